@@ -3,18 +3,26 @@ kind: DaemonSet
 metadata:
   labels:
     app.kubernetes.io/name: kube-vip-ds
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
   name: kube-vip-ds
   namespace: {{ .Release.Namespace }}
 spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: kube-vip-ds
+  {{- with .Values.updateStrategy }}
+  updateStrategy:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
   template:
     metadata:
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       labels:
-        app.kubernetes.io/name: kube-vip-ds
-        app.kubernetes.io/version: "0.1.0"
+        {{- $labels := dict "app.kubernetes.io/name" "kube-vip-ds" "app.kubernetes.io/version" .Chart.AppVersion }}
+        {{- toYaml (merge $labels (.Values.podLabels | default dict)) | nindent 8 }}
     spec:
       containers:
       - args:
@@ -26,17 +34,39 @@ spec:
               fieldPath: spec.nodeName
         - name: config_file
           value: /etc/vipcast/config.yaml
+        {{- with .Values.staticPodVIP }}
+        - name: address
+          value: {{ . | quote }}
+        - name: control_socket
+          value: /run/vipcast/services.sock
+        - name: prometheus_server
+          value: {{ include "vipcast.http" $ | quote }}
+        {{- end }}
+        {{- with .Values.extraEnv }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
         image: {{ .Values.image | default (printf "vipcast:%s" .Chart.AppVersion) | quote }}
-        imagePullPolicy: IfNotPresent
+        imagePullPolicy: {{ .Values.imagePullPolicy | default "IfNotPresent" }}
         name: kube-vip
+        {{- if (.Values.podMonitor).enabled }}
+        ports:
+        - name: metrics
+          containerPort: {{ include "vipcast.http" . | splitList ":" | last }}
+        {{- end }}
+        {{- $liveness := .Values.livenessProbe | default dict }}
+        {{- if dig "enabled" (not (include "vipcast.mayWait" .)) $liveness }}
+        livenessProbe:
+          {{- $probe := dict "initialDelaySeconds" 10 "periodSeconds" 10 "timeoutSeconds" 6 "failureThreshold" 6 }}
+          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "status")) }}
+          {{- include "vipcast.probe" (list $probe $liveness) | nindent 10 }}
+        {{- end }}
+        {{- $readiness := .Values.readinessProbe | default dict }}
+        {{- if dig "enabled" true $readiness }}
         readinessProbe:
-          exec:
-            command:
-            - /vipcast
-            - status
-            - --ready
-          periodSeconds: 5
-          timeoutSeconds: 6
+          {{- $probe := dict "periodSeconds" 5 "timeoutSeconds" 6 }}
+          {{- $_ := set $probe "exec" (dict "command" (list "/vipcast" "status" "--ready")) }}
+          {{- include "vipcast.probe" (list $probe $readiness) | nindent 10 }}
+        {{- end }}
         {{- with .Values.resources }}
         resources:
           {{- toYaml . | nindent 10 }}
@@ -61,21 +91,35 @@ spec:
         - mountPath: /etc/vipcast-secrets
           name: secrets
           readOnly: true
+        {{- with .Values.extraVolumeMounts }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       hostNetwork: true
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- if .Values.affinity }}
       affinity:
-        {{- toYaml . | nindent 8 }}
+        {{- toYaml .Values.affinity | nindent 8 }}
+      {{- else if and (include "vipcast.needsAPIServer" .) (not .Values.nodeSelector) }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/master
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: Exists
       {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      priorityClassName: system-node-critical
-      serviceAccountName: kube-vip
+      priorityClassName: {{ dig "priorityClassName" "system-node-critical" .Values.AsMap | quote }}
+      serviceAccountName: {{ include "vipcast.serviceAccount" . }}
       terminationGracePeriodSeconds: 80
       {{- with .Values.tolerations }}
       tolerations:
@@ -93,3 +137,6 @@ spec:
         secret:
           optional: true
           secretName: vipcast
+      {{- with .Values.extraVolumes }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}

@@ -1,8 +1,11 @@
+{{- if dig "serviceAccount" "create" true .Values.AsMap }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: kube-vip
+  name: {{ include "vipcast.serviceAccount" . }}
   namespace: {{ .Release.Namespace }}
+{{- end }}
+{{- if dig "rbac" "create" true .Values.AsMap }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -40,6 +43,29 @@ rules:
   - events
   verbs:
   - create
+{{- if include "vipcast.metallbNamespace" . }}
+- apiGroups:
+  - ""
+  resources:
+  - namespaces
+  verbs:
+  - get
+  - list
+  - watch
+- apiGroups:
+  - apiextensions.k8s.io
+  resourceNames:
+  - ipaddresspools.metallb.io
+  - l2advertisements.metallb.io
+  - bgpadvertisements.metallb.io
+  - bgppeers.metallb.io
+  - bfdprofiles.metallb.io
+  - communities.metallb.io
+  resources:
+  - customresourcedefinitions
+  verbs:
+  - get
+{{- end }}
 - apiGroups:
   - ""
   resources:
@@ -82,5 +108,6 @@ roleRef:
   name: system:kube-vip-role
 subjects:
 - kind: ServiceAccount
-  name: kube-vip
+  name: {{ include "vipcast.serviceAccount" . }}
   namespace: {{ .Release.Namespace }}
+{{- end }}
