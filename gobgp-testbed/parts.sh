@@ -42,6 +42,7 @@ kea-dhcp6-server kea-dhcp6
 qemu-system-x86 qemu-system-x86_64
 busybox-static  /usr/share/doc/busybox-static
 git             git
+jq              jq
 openssl         openssl
 python3         /usr/bin/python3
 lowdown         lowdown
@@ -49,7 +50,7 @@ shellcheck      shellcheck
 systemd         systemd-analyze
 "
 # Services installed by these packages, which must not be started on the host.
-readonly SERVICES="bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
+readonly SERVICES="docker-registry:docker-registry bird2:bird frr:frr openbgpd:openbgpd exabgp:exabgp etcd-server:etcd nftables:nftables keepalived:keepalived haproxy:haproxy prometheus:prometheus kea-dhcp4-server:kea-dhcp4-server kea-dhcp6-server:kea-dhcp6-server containerd:containerd containernetworking-plugins:cni-dhcp.socket containernetworking-plugins:cni-dhcp"
 # Needed only for benchmark comparisons.
 readonly RIVALS="
 keepalived      /usr/sbin/keepalived
@@ -171,18 +172,20 @@ build_programs() {
     echo "$stamp" >"$bin/.kubernetes.stamp"
 }
 
-# A separate module, because only benchmarks need it.
+# MetalLB's programs, CRDs and Helm chart. It pins its own dependencies, so it is not part of the shared Go module.
 build_metallb() {
-    local module=go.universe.tf/metallb directory
-    ! up_to_date metallb-speaker "$METALLB" || return 0
-    quiet "building MetalLB's speaker (about 2 minutes)" \
-        env CGO_ENABLED=0 GOBIN="$bin" go install -trimpath -ldflags '-s -w' "$module/speaker@v$METALLB"
-    mv "$bin/speaker" "$bin/metallb-speaker"
+    local module=go.universe.tf/metallb directory name
+    ! up_to_date metallb-controller "$METALLB" || return 0
+    quiet "building MetalLB (about 2 minutes)" \
+        env CGO_ENABLED=0 GOBIN="$bin" go install -trimpath -ldflags '-s -w' "$module"/{controller,speaker}"@v$METALLB"
+    for name in controller speaker; do
+        mv "$bin/$name" "$bin/metallb-$name"
+    done
     directory=$(go mod download -json "$module@v$METALLB" | sed -n 's/.*"Dir": "\(.*\)",/\1/p')
-    rm -rf "$bin/metallb-crds"
-    cp -r "$directory/config/crd/bases" "$bin/metallb-crds"
-    chmod -R u+w "$bin/metallb-crds"
-    echo "$METALLB" >"$bin/.metallb-speaker.stamp"
+    rm -rf "$bin"/metallb-{crds,chart}
+    cp -r --no-preserve=mode "$directory/config/crd/bases" "$bin/metallb-crds"
+    cp -r --no-preserve=mode "$directory/charts/metallb" "$bin/metallb-chart"
+    echo "$METALLB" >"$bin/.metallb-controller.stamp"
 }
 
 # build_release NAME COMMIT: builds an earlier release for the upgrade scenarios. It shares the target directory for its

@@ -9,7 +9,6 @@ mod egress;
 pub mod failover;
 mod idle;
 pub mod lan;
-mod many_addresses;
 mod metrics;
 pub(crate) mod report;
 pub mod scale;
@@ -49,7 +48,7 @@ enum Measure {
     Cluster(fn(&mut Cluster, &mut Measurements) -> Result<()>),
 }
 
-const PARTS: [Part; 6] = [
+const PARTS: [Part; 5] = [
     Part { name: "start", description: "startup and shutdown latency", measure: Measure::Cluster(start::measure) },
     Part {
         name: "table",
@@ -61,11 +60,6 @@ const PARTS: [Part; 6] = [
         name: "services",
         description: "1,000 Services on three nodes with four routers",
         measure: Measure::Cluster(services::measure),
-    },
-    Part {
-        name: "crowd",
-        description: "200 and 2,000 addresses in ARP mode",
-        measure: Measure::Cluster(many_addresses::measure),
     },
     Part {
         name: "egress",

@@ -53,6 +53,11 @@ impl Cluster {
     /// # Errors
     /// If a program is missing or fails to start.
     pub fn start(site: Site) -> Result<Self> {
+        Self::start_with(site, &[])
+    }
+
+    /// The same with additional flags for the API servers, which last until [`Cluster::reset`].
+    pub(crate) fn start_with(site: Site, flags: &[&str]) -> Result<Self> {
         let lab = &site.lab;
         let pki = Pki::create(&lab.run.dir().join("pki"))?;
         let etcd_host = lab.host("etcd", &[(Net::Management, 5)])?;
@@ -62,13 +67,29 @@ impl Cluster {
             etcd.wait_healthy(Duration::from_secs(30))?;
             Ok(etcd)
         })?;
-        let servers = step("three API servers", || start_servers(lab, &pki, &etcd.endpoints()))?;
+        let servers = step("three API servers", || start_servers(lab, &pki, &etcd.endpoints(), flags))?;
 
         let admin = pki.client("kubernetes-admin", Some("system:masters"))?;
         let user = pki.client(VIPCAST_USER, None)?;
         let cluster = Self { servers, etcd, etcd_host, stacked: None, pki, admin, user, site };
         step("kube-vip's ClusterRole", || cluster.api(1)?.grant_kube_vip_role())?;
+        cluster.wait_all_servers_listed()?;
         Ok(cluster)
+    }
+
+    /// Waits until the `kubernetes` Service lists every API server, which can take 10 s after they are ready. Until
+    /// then, vipcast knows no other server if its own fails.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_all_servers_listed(&self) -> Result<()> {
+        let api = self.api(1)?;
+        wait::until("all API servers in their EndpointSlice", API_START, || {
+            let (_, slice) = api.request("GET", &format!("{SLICES}/kubernetes"), None)?;
+            let listed = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
+            ensure!(listed == usize::from(SERVERS), "it lists {listed}");
+            Ok(())
+        })
     }
 
     /// etcd's host.
@@ -295,7 +316,7 @@ impl Cluster {
         stacked.remove()
     }
 
-    fn delete_all(&self, path: &str) -> Result<()> {
+    pub(crate) fn delete_all(&self, path: &str) -> Result<()> {
         let api = self.api(1)?;
         // Retry, because the API server may still be reconnecting to etcd.
         let list = wait::until(&format!("GET {path}"), API_START, || {
@@ -328,10 +349,14 @@ fn server(number: u8) -> String {
     format!("https://{}:{}", Net::Management.v4(10 + number), apiserver::PORT)
 }
 
-fn start_servers(lab: &Lab, pki: &Pki, etcd: &str) -> Result<Vec<ApiServer>> {
+fn start_servers(lab: &Lab, pki: &Pki, etcd: &str, flags: &[&str]) -> Result<Vec<ApiServer>> {
     let mut servers = Vec::new();
     for (node, number) in lab.nodes.iter().zip(11..) {
-        servers.push(ApiServer::start(node, Net::Management.v4(number), VIP, pki, etcd)?);
+        let mut server = ApiServer::start(node, Net::Management.v4(number), VIP, pki, etcd)?;
+        if !flags.is_empty() {
+            server.run_with(flags)?;
+        }
+        servers.push(server);
     }
 
     for server in &servers {

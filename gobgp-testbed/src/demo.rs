@@ -59,8 +59,8 @@ enum Network {
 }
 
 impl Network {
-    fn start(site: &mut Site, is_fabric: bool) -> Result<Self> {
-        if is_fabric {
+    fn start(site: &mut Site, options: &Options) -> Result<Self> {
+        if options.fabric {
             return step("a spine and three leaves", || Fabric::start(site, Layout::THREE_RACKS)).map(Self::ThreeRacks);
         }
         step("BIRD", || site.router(Kind::Bird, Conf::new(Kind::Bird))).map(Self::OneRouter)
@@ -85,7 +85,7 @@ impl Network {
     /// Adds a node's peer.
     fn peered(&self, spec: Spec, node: u8) -> Spec {
         match self {
-            Self::OneRouter(router) => spec.peer(router.kind().address(), router.asn(), "", false),
+            Self::OneRouter(router) => spec.plain_peer(router.kind().address(), router.asn()),
             Self::ThreeRacks(fabric) => fabric.peered(spec, node),
         }
     }
@@ -99,9 +99,9 @@ enum Backend {
 }
 
 impl Backend {
-    fn build(has_kubernetes: bool) -> Result<Self> {
+    fn build(options: &Options) -> Result<Self> {
         let site = Site::build()?;
-        if has_kubernetes {
+        if options.kubernetes {
             return Ok(Self::Kubernetes(Box::new(Cluster::start(site)?)));
         }
         site.lab.client_via(Kind::Bird.number())?;
@@ -124,21 +124,21 @@ impl Backend {
 
     /// The lease holder, or an empty string if there is none or it is unknown.
     fn holder(&self) -> Result<String> {
-        let site = match self {
-            Self::Members(site) => site,
+        match self {
+            Self::Members(site) => Ok(site.lab.nodes.iter().find_map(reported_holder).unwrap_or_default()),
             Self::Kubernetes(cluster) => {
-                return Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()));
+                Ok(cluster.lease()?.map_or_else(String::new, |lease| lease.holder().to_owned()))
             }
-        };
-
-        let query = |node: &Host| {
-            let socket = socket("vipcast", node).display().to_string();
-            let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
-            let output: Value = serde_json::from_str(&output).ok()?;
-            Some(output.pointer("/leadership/holder")?.as_str()?.to_owned())
-        };
-        Ok(site.lab.nodes.iter().find_map(query).unwrap_or_default())
+        }
     }
+}
+
+/// The lease holder according to `vipcast status` on this node, if that responds.
+fn reported_holder(node: &Host) -> Option<String> {
+    let socket = socket("vipcast", node).display().to_string();
+    let output = node.exec(paths::vipcast().ok()?, &["status", "--json", "--controlSocket", &socket]).ok()?;
+    let status: Value = serde_json::from_str(&output).ok()?;
+    Some(status.pointer("/leadership/holder")?.as_str()?.to_owned())
 }
 
 /// Runs `demo [--kubernetes] [--fabric] [--keep]`.
@@ -152,8 +152,8 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     let servers = if options.kubernetes { "three API servers, " } else { "" };
     let routers = if options.fabric { "a leaf-spine fabric" } else { "a router" };
     println!("creating three nodes, {servers}{routers} and a client in network namespaces");
-    let mut backend = Backend::build(options.kubernetes)?;
-    let network = Network::start(backend.site(), options.fabric)?;
+    let mut backend = Backend::build(&options)?;
+    let network = Network::start(backend.site(), &options)?;
     let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
 
     println!("\n  time s  event");
@@ -168,8 +168,8 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     let leader = timeline.watch_until_served(&backend, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
-    timeline
-        .print("ready", &format!("n{leader} exchanges heartbeats with its successors, {}", successors.join(" and ")));
+    let successors = successors.join(" and ");
+    timeline.print("ready", &format!("n{leader} exchanges heartbeats with its successors, {successors}"));
     timeline.watch(&backend, OBSERVATION)?;
 
     timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
@@ -213,7 +213,10 @@ fn leave_running(mut backend: Backend, timeline: Timeline, vipcasts: Vec<Rc<Proc
 }
 
 fn vipcast_path() -> String {
-    paths::vipcast().map_or_else(|_| "vipcast".to_owned(), |path| path.display().to_string())
+    match paths::vipcast() {
+        Ok(path) => path.display().to_string(),
+        Err(_) => "vipcast".to_owned(),
+    }
 }
 
 /// Prints state changes as they occur.
@@ -253,7 +256,8 @@ impl Timeline {
     fn poll(&mut self, backend: &Backend) -> Result<()> {
         let lease = backend.holder()?;
         if lease != self.lease {
-            self.print("lease", &if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") });
+            let message = if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") };
+            self.print("lease", &message);
             self.lease = lease;
         }
 
@@ -262,10 +266,8 @@ impl Timeline {
             Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
         };
         if route != self.route {
-            self.print(
-                self.network.router().host().name(),
-                &format!("{PREFIX} {}", if route.is_empty() { "withdrawn" } else { &route }),
-            );
+            let change = if route.is_empty() { "withdrawn" } else { &route };
+            self.print(self.network.router().host().name(), &format!("{PREFIX} {change}"));
             self.route = route;
         }
 

@@ -142,10 +142,12 @@ impl Process {
     /// If the wait times out.
     pub fn wait_log_since(&self, mark: u64, pattern: &Pattern, timeout: Duration) -> Result<String> {
         wait::until(&format!("{pattern} in {}", self.log().path().display()), timeout, || {
-            let first = self.logged_since(mark, pattern).into_iter().next();
-            first.with_context(|| {
-                self.logged_since(mark, &event(pattern.name)).pop().unwrap_or_else(|| "no such event".to_owned())
-            })
+            if let Some(first) = self.logged_since(mark, pattern).into_iter().next() {
+                return Ok(first);
+            }
+            // The latest line with the same event shows which field differs.
+            let similar = self.logged_since(mark, &event(pattern.name)).pop();
+            anyhow::bail!("{}", similar.as_deref().unwrap_or("no such event"))
         })
     }
 
@@ -180,11 +182,15 @@ impl Process {
 pub fn field(line: &str, key: &str) -> Option<String> {
     if line.starts_with('{') {
         let object: Value = serde_json::from_str(line).ok()?;
-        return object.get(key).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+        return match object.get(key)? {
+            Value::String(text) => Some(text.clone()),
+            other => Some(other.to_string()),
+        };
     }
 
     // Search from the end: the message comes first and may contain something that looks like a field.
-    text_fields(line)?.into_iter().rfind(|(name, _)| *name == key).map(|(_, value)| value)
+    let (_, value) = text_fields(line)?.into_iter().rfind(|(name, _)| *name == key)?;
+    Some(value)
 }
 
 /// Parses `TIMESTAMP LEVEL TARGET: MESSAGE key=value key="value"`.
@@ -205,7 +211,8 @@ fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
 /// Splits a leading ` key=` off `text`.
 fn next_key(text: &str) -> Option<(&str, &str)> {
     let (key, rest) = text.strip_prefix(' ')?.split_once('=')?;
-    (!key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '_')).then_some((key, rest))
+    let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+    is_key.then_some((key, rest))
 }
 
 /// Splits off a value that extends to the next key. It may contain spaces.

@@ -160,12 +160,20 @@ impl Fabric {
         Leaf::first(self.layout.rack_of(node)).uplink_address().into()
     }
 
-    /// Removes or restores the carrier of a leaf's link to the spine.
+    /// Removes the carrier of a leaf's link to the spine.
     ///
     /// # Errors
     /// If a network command fails.
-    pub fn uplink_carrier(lab: &Lab, leaf: Leaf, up: bool) -> Result<()> {
-        lab.segment_carrier(&leaf.name(), up)
+    pub fn drop_uplink_carrier(lab: &Lab, leaf: Leaf) -> Result<()> {
+        lab.segment_carrier(&leaf.name(), false)
+    }
+
+    /// Reverses [`Fabric::drop_uplink_carrier`].
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn restore_uplink_carrier(lab: &Lab, leaf: Leaf) -> Result<()> {
+        lab.segment_carrier(&leaf.name(), true)
     }
 
     /// Drops all frames between these leaves and the spine, without loss of carrier, until [`Lab::heal_all`].
@@ -173,7 +181,8 @@ impl Fabric {
     /// # Errors
     /// If a network command fails.
     pub fn cut_uplinks(lab: &Lab, leaves: &[Leaf]) -> Result<()> {
-        lab.cut_segments(&leaves.iter().map(|leaf| leaf.name()).collect::<Vec<_>>())
+        let segments: Vec<String> = leaves.iter().map(|leaf| leaf.name()).collect();
+        lab.cut_segments(&segments)
     }
 
     /// Powers off a leaf permanently. The spine and its nodes lose carrier.
@@ -182,9 +191,10 @@ impl Fabric {
     /// If the leaves share the data network, or a network command fails.
     pub fn power_off(&self, lab: &Lab, leaf: Leaf) -> Result<()> {
         ensure!(self.layout.attachment != Attachment::SharedLan, "a leaf on the data network has no links of its own");
+
         let router = self.router(leaf)?;
         router.freeze()?;
-        Self::uplink_carrier(lab, leaf, false)?;
+        Self::drop_uplink_carrier(lab, leaf)?;
         for node in self.layout.nodes_in(leaf.rack) {
             lab.segment_carrier(&self.layout.link(node, leaf).segment, false)?;
         }
@@ -198,9 +208,8 @@ impl Fabric {
     /// If a ping gets no reply.
     pub fn expect_pods(lab: &Lab, node: u8) -> Result<()> {
         let pod = host_router::pod_address(node).to_string();
-        lab.client
-            .exec("ping", &["-c", "1", "-W", "1", &pod])
-            .with_context(|| format!("the pods of n{node} are unreachable"))?;
+        let ping = lab.client.exec("ping", &["-c", "1", "-W", "1", &pod]);
+        ping.with_context(|| format!("the pods of n{node} are unreachable"))?;
         Ok(())
     }
 
@@ -213,16 +222,11 @@ impl Fabric {
         let local = Leaf::first(self.layout.rack_of(node));
         let remote = self.leaves.iter().find(|(leaf, _)| leaf.rack != local.rack);
         let (remote, remote_router) = remote.context("the fabric has only one rack")?;
-        let best = |router: &Router, next_hop: IpAddr| -> Result<Path> {
-            let paths = router.paths(PREFIX)?;
-            let best = paths.iter().find(|path| path.best && path.next_hop == next_hop).cloned();
-            best.with_context(|| format!("{} has {paths:?}", router.host().name()))
-        };
 
         Ok([
-            best(self.router(local)?, self.session_address(node))?,
-            best(&self.spine, self.spine_next_hop(node))?,
-            best(remote_router, remote.spine_address().into())?,
+            best_path_via(self.router(local)?, self.session_address(node))?,
+            best_path_via(&self.spine, self.spine_next_hop(node))?,
+            best_path_via(remote_router, remote.spine_address().into())?,
         ])
     }
 
@@ -255,6 +259,13 @@ impl Fabric {
         let leaf = self.leaves.iter().find(|(leaf, _)| best.next_hop == leaf.uplink_address());
         leaf.map(|(leaf, _)| leaf.rack).with_context(|| format!("{best:?}"))
     }
+}
+
+/// The router's best path to the VIP, which must have this next hop.
+fn best_path_via(router: &Router, next_hop: IpAddr) -> Result<Path> {
+    let paths = router.paths(PREFIX)?;
+    let best = paths.iter().find(|path| path.best && path.next_hop == next_hop).cloned();
+    best.with_context(|| format!("{} has {paths:?}", router.host().name()))
 }
 
 impl Drop for Fabric {

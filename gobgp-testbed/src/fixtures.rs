@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host::capture;
 use crate::lab::{NODE_AS, Net, node_address};
-use crate::parts::capture::{Capture, CapturedMessage, Packet};
+use crate::parts::capture::{Capture, Packet};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::paths::cached;
 use crate::process::Process;
@@ -36,6 +36,11 @@ const UPDATE: u8 = 2;
 const NOTIFICATION: u8 = 3;
 const KEEPALIVE: u8 = 4;
 const ROUTE_REFRESH: u8 = 5;
+/// The offset of a message's type, after the marker and the length (RFC 4271 §4.1).
+const TYPE_OFFSET: usize = 18;
+
+/// The `session` field of a message from an eBGP session.
+const EBGP: &str = "external, four-octet AS";
 
 /// A captured message that is not yet written.
 struct Recorded {
@@ -52,11 +57,15 @@ struct Recorded {
 pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
     check_tools()?;
     ensure!(directory.join("README.md").exists(), "{} is not bgp-fixtures/", directory.display());
-    let unknown = routers.iter().find(|name| !KINDS.iter().any(|kind| kind.to_string() == **name));
+    let known = KINDS.map(|kind| kind.to_string());
+    let unknown = routers.iter().find(|name| !known.iter().any(|kind| kind == **name));
     ensure!(unknown.is_none(), "unknown router {unknown:?}; expected one of {KINDS:?}");
 
     let mut site = Site::build()?;
-    for kind in KINDS.into_iter().filter(|kind| routers.is_empty() || routers.contains(&kind.to_string().as_str())) {
+    for kind in KINDS {
+        if !routers.is_empty() && !routers.contains(&kind.to_string().as_str()) {
+            continue;
+        }
         println!("{kind} ...");
         let version = version(kind)?;
         let mut recorded = record_session(&mut site, kind)?;
@@ -82,18 +91,21 @@ pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
 }
 
 fn version(kind: Kind) -> Result<String> {
-    let debian = |name: &str, package: &str| -> Result<String> {
-        Ok(format!("{name} {}", capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?))
-    };
     match kind {
         Kind::Gobgpd => {
-            Ok(capture(Command::new(cached("gobgpd")?).arg("--version"))?.trim().replace("gobgpd", "GoBGP"))
+            let output = capture(Command::new(cached("gobgpd")?).arg("--version"))?;
+            Ok(output.trim().replace("gobgpd", "GoBGP"))
         }
-        Kind::Frr => debian("FRR", "frr"),
-        Kind::Bird => debian("BIRD", "bird2"),
-        Kind::Openbgpd => debian("OpenBGPD", "openbgpd"),
-        Kind::Exabgp => debian("ExaBGP", "exabgp"),
+        Kind::Frr => debian_version("FRR", "frr"),
+        Kind::Bird => debian_version("BIRD", "bird2"),
+        Kind::Openbgpd => debian_version("OpenBGPD", "openbgpd"),
+        Kind::Exabgp => debian_version("ExaBGP", "exabgp"),
     }
+}
+
+fn debian_version(name: &str, package: &str) -> Result<String> {
+    let version = capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
+    Ok(format!("{name} {version}"))
 }
 
 /// Renders the file: a description, the decoded fields and the bytes.
@@ -129,8 +141,8 @@ impl Recording {
         let router = site.router(kind, conf)?;
         let capture = Capture::start(site.node(1)?, Net::Data)?;
 
-        let spec = site.spec(1, &[]).peer(kind.address(), router.asn(), password, false);
-        let spec = spec.peer(address6(kind), router.asn(), password, false);
+        let spec = site.spec(1, &[]).md5_peer(kind.address(), router.asn(), password);
+        let spec = spec.md5_peer(kind.address6(), router.asn(), password);
         let spec = flags.iter().fold(spec, |spec, (flag, value)| spec.flag(flag, value));
         let vipcast = site.vipcast(1, &spec)?;
         Ok(Self { kind, router, vipcast, capture })
@@ -157,13 +169,18 @@ impl Recording {
         })
     }
 
+    /// The first matching TCP segment from this address.
+    fn wait_segment(&self, description: &str, from: IpAddr, matches: fn(&Packet) -> bool) -> Result<Packet> {
+        wait::until(description, TIMEOUT, || {
+            let packets = self.capture.packets()?;
+            let found = packets.iter().find(|packet| packet.from == from && matches(packet));
+            found.cloned().with_context(|| format!("{} segments", packets.len()))
+        })
+    }
+
     fn count(&self) -> Result<usize> {
         Ok(self.capture.messages()?.len())
     }
-}
-
-fn address6(kind: Kind) -> IpAddr {
-    IpAddr::V6(Net::Data.v6(kind.number()))
 }
 
 fn node_address6() -> IpAddr {
@@ -176,7 +193,7 @@ fn conf(kind: Kind) -> Conf {
 }
 
 fn has_type(kind: u8) -> impl Fn(&[u8]) -> bool {
-    move |bytes| bytes.get(18) == Some(&kind)
+    move |bytes| bytes.get(TYPE_OFFSET) == Some(&kind)
 }
 
 /// Matches an UPDATE that contains this encoded prefix.
@@ -196,54 +213,54 @@ fn message(name: &'static str, description: &str, session: &str, bytes: Vec<u8>)
 
 /// A session from OPEN to Cease.
 fn record_session(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
-    const EBGP: &str = "external, four-octet AS";
     let recording = Recording::begin(site, conf(kind), kind, &[], "")?;
     let ipv4 = kind.address();
-    let ipv6 = address6(kind);
+    let ipv6 = kind.address6();
     recording.wait_established()?;
 
     let mut recorded = Vec::new();
-    let mut record = |name, description: &str, bytes| -> Result<()> {
-        recorded.push(message(name, description, EBGP, bytes)?);
-        Ok(())
-    };
-    record("open", "its OPEN", recording.wait("OPEN", ipv4, 0, has_type(OPEN))?)?;
-    record("keepalive", "a KEEPALIVE", recording.wait("KEEPALIVE", ipv4, 0, has_type(KEEPALIVE))?)?;
+    let open = recording.wait("OPEN", ipv4, 0, has_type(OPEN))?;
+    recorded.push(message("open", "its OPEN", EBGP, open)?);
+    let keepalive = recording.wait("KEEPALIVE", ipv4, 0, has_type(KEEPALIVE))?;
+    recorded.push(message("keepalive", "a KEEPALIVE", EBGP, keepalive)?);
 
     recording.router.announce()?;
-    record("announce-ipv4", "a route", recording.wait("a route", ipv4, 0, update_of(NLRI4))?)?;
-    record("announce-ipv6", "an IPv6 route over IPv4", recording.wait("a route", ipv4, 0, update_of(NLRI6))?)?;
-    record(
-        "announce-ipv6-over-ipv6",
-        "an IPv6 route over IPv6",
-        recording.wait("a route", ipv6, 0, update_of(NLRI6))?,
-    )?;
+    for (name, description, from, nlri) in [
+        ("announce-ipv4", "a route", ipv4, NLRI4),
+        ("announce-ipv6", "an IPv6 route over IPv4", ipv4, NLRI6),
+        ("announce-ipv6-over-ipv6", "an IPv6 route over IPv6", ipv6, NLRI6),
+    ] {
+        let update = recording.wait("a route", from, 0, update_of(nlri))?;
+        recorded.push(message(name, description, EBGP, update)?);
+    }
 
     let mark = recording.count()?;
     recording.router.withdraw()?;
-    record("withdraw-ipv4", "a route withdrawn", recording.wait("a withdrawal", ipv4, mark, update_of(NLRI4))?)?;
-    record("withdraw-ipv6", "an IPv6 route withdrawn", recording.wait("a withdrawal", ipv4, mark, update_of(NLRI6))?)?;
+    for (name, description, nlri) in
+        [("withdraw-ipv4", "a route withdrawn", NLRI4), ("withdraw-ipv6", "an IPv6 route withdrawn", NLRI6)]
+    {
+        let update = recording.wait("a withdrawal", ipv4, mark, update_of(nlri))?;
+        recorded.push(message(name, description, EBGP, update)?);
+    }
 
     if kind != Kind::Gobgpd {
         recording.router.request_refresh(node_address(1))?;
-        record(
-            "route-refresh",
-            "routes asked for again",
-            recording.wait("ROUTE-REFRESH", ipv4, mark, has_type(ROUTE_REFRESH))?,
-        )?;
+        let refresh = recording.wait("ROUTE-REFRESH", ipv4, mark, has_type(ROUTE_REFRESH))?;
+        recorded.push(message("route-refresh", "routes asked for again", EBGP, refresh)?);
     }
 
     recording.router.shut_down(node_address(1), REASON)?;
-    record("shutdown", "shut by its operator", recording.wait("a Cease", ipv4, mark, has_type(NOTIFICATION))?)?;
+    let cease = recording.wait("a Cease", ipv4, mark, has_type(NOTIFICATION))?;
+    recorded.push(message("shutdown", "shut by its operator", EBGP, cease)?);
 
     // Some routers do not send End-of-RIB.
     for (name, family) in [("end-of-rib-ipv4", "ipv4"), ("end-of-rib-ipv6", "ipv6")] {
-        let expected = format!("UPDATE end of rib {family}");
-        let is_end_of_rib = |captured: &&CapturedMessage| {
-            captured.from == ipv4 && summary::summarize(&captured.bytes).is_some_and(|line| line == expected)
-        };
-        if let Some(captured) = recording.capture.messages()?.iter().find(is_end_of_rib) {
-            record(name, "End-of-RIB", captured.bytes.clone())?;
+        let expected = Some(format!("UPDATE end of rib {family}"));
+        let messages = recording.capture.messages()?;
+        let found =
+            messages.iter().find(|captured| captured.from == ipv4 && summary::summarize(&captured.bytes) == expected);
+        if let Some(captured) = found {
+            recorded.push(message(name, "End-of-RIB", EBGP, captured.bytes.clone())?);
         }
     }
     Ok(recorded)
@@ -266,14 +283,14 @@ fn record_hold_timer(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     recording.vipcast.freeze()?;
     let bytes = recording.wait("NOTIFICATION", kind.address(), 0, has_type(NOTIFICATION))?;
     recording.vipcast.thaw()?;
-    Ok(vec![message("hold-timer-expired", "its hold timer expired", "external, four-octet AS", bytes)?])
+    Ok(vec![message("hold-timer-expired", "its hold timer expired", EBGP, bytes)?])
 }
 
 /// vipcast connects with an AS that the router does not expect.
 fn record_bad_peer_as(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let recording = Recording::begin(site, conf(kind), kind, &[("localAS", "64999")], "")?;
     let bytes = recording.wait("NOTIFICATION", kind.address(), 0, has_type(NOTIFICATION))?;
-    Ok(vec![message("bad-peer-as", "it expected another AS", "external, four-octet AS", bytes)?])
+    Ok(vec![message("bad-peer-as", "it expected another AS", EBGP, bytes)?])
 }
 
 /// TCP-MD5 segments: from both ends with the correct key, and one with a wrong key.
@@ -285,45 +302,34 @@ fn record_md5(site: &mut Site, kind: Kind) -> Result<Vec<Recorded>> {
     let recording = Recording::begin(site, conf.clone(), kind, &[], PASSWORD)?;
     recording.wait_established()?;
 
-    let find = |recording: &Recording, description: &str, from: IpAddr, matches: fn(&Packet) -> bool| {
-        wait::until(description, TIMEOUT, || {
-            let packets = recording.capture.packets()?;
-            let found = packets.iter().find(|packet| packet.from == from && matches(packet));
-            found.cloned().with_context(|| format!("{} segments", packets.len()))
-        })
-    };
-
-    let mut recorded = Vec::new();
-    let mut record = |name, description: &str, key: &str, packet: Packet| {
-        let fields = vec![
-            "kind: segment".to_owned(),
-            format!("source: {}", packet.from),
-            format!("destination: {}", packet.to),
-            format!("key: {PASSWORD}"),
-            format!("signed-with: {key}"),
-        ];
-        recorded.push(Recorded { name, description: description.to_owned(), fields, bytes: packet.bytes });
-    };
-
     let ipv4 = kind.address();
-    let ipv6 = address6(kind);
-    record("md5-syn-ack", "its SYN-ACK, signed", PASSWORD, find(&recording, "a SYN-ACK", ipv4, Packet::is_syn_ack)?);
-    record("md5-data", "its first data, signed", PASSWORD, find(&recording, "data", ipv4, Packet::has_data)?);
-    record(
-        "md5-data-ipv6",
-        "its first data over IPv6, signed",
-        PASSWORD,
-        find(&recording, "data", ipv6, Packet::has_data)?,
-    );
+    let syn_ack = recording.wait_segment("a SYN-ACK", ipv4, Packet::is_syn_ack)?;
+    let data = recording.wait_segment("data", ipv4, Packet::has_data)?;
+    let ipv6_data = recording.wait_segment("data", kind.address6(), Packet::has_data)?;
 
     // Release the router before the site stops it.
     drop(recording);
     let wrong = Recording::begin(site, conf, kind, &[], WRONG_PASSWORD)?;
-    let syn = find(&wrong, "a SYN", node_address(1), Packet::is_syn)?;
-    record("md5-wrong-key", "what it drops: a peer's SYN that is signed with another key", WRONG_PASSWORD, syn);
-    ensure!(
-        !wrong.capture.packets()?.iter().any(|packet| packet.from == ipv4),
-        "{kind} responded to a SYN with the wrong key"
-    );
-    Ok(recorded)
+    let syn = wrong.wait_segment("a SYN", node_address(1), Packet::is_syn)?;
+    let has_responded = wrong.capture.packets()?.iter().any(|packet| packet.from == ipv4);
+    ensure!(!has_responded, "{kind} responded to a SYN with the wrong key");
+
+    Ok(vec![
+        segment("md5-syn-ack", "its SYN-ACK, signed", PASSWORD, syn_ack),
+        segment("md5-data", "its first data, signed", PASSWORD, data),
+        segment("md5-data-ipv6", "its first data over IPv6, signed", PASSWORD, ipv6_data),
+        segment("md5-wrong-key", "what it drops: a peer's SYN that is signed with another key", WRONG_PASSWORD, syn),
+    ])
+}
+
+/// The fixture of a TCP segment that is signed with `key`.
+fn segment(name: &'static str, description: &str, key: &str, packet: Packet) -> Recorded {
+    let fields = vec![
+        "kind: segment".to_owned(),
+        format!("source: {}", packet.from),
+        format!("destination: {}", packet.to),
+        format!("key: {PASSWORD}"),
+        format!("signed-with: {key}"),
+    ];
+    Recorded { name, description: description.to_owned(), fields, bytes: packet.bytes }
 }

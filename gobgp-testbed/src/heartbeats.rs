@@ -44,16 +44,25 @@ pub fn wait_ready(vipcast: &Process, role: Role, count: usize, within: Duration)
     })
 }
 
+/// Whether the process's latest report for this role names a successor.
+#[must_use]
+pub fn has_successor(vipcast: &Process, role: Role) -> bool {
+    successors(&vipcast.output(), role).is_ok_and(|all| !all.is_empty())
+}
+
 /// The current successors. A fallback or the loss of the lease cancels an earlier report.
 fn successors(log: &str, role: Role) -> Result<Vec<String>> {
     let reports = [event("fast_failover_ready"), event("fast_failover_unavailable"), event("lease_lost")];
-    let is_report = |line: &&str| {
-        reports.iter().any(|report| report.matches(line)) && field(line, "lease").is_some_and(|name| role.has(&name))
-    };
-    let line = log.lines().rfind(is_report).context("nothing was reported")?;
+    let latest = log.lines().rfind(|line| {
+        let is_report = reports.iter().any(|report| report.matches(line));
+        is_report && field(line, "lease").is_some_and(|name| role.has(&name))
+    });
+    let line = latest.context("nothing was reported")?;
     let [ready, ..] = &reports;
     ensure!(ready.matches(line), "the latest report is {line}");
-    Ok(field(line, "successors").unwrap_or_default().split_terminator(',').map(str::to_owned).collect())
+
+    let successors = field(line, "successors").unwrap_or_default();
+    Ok(successors.split_terminator(',').map(str::to_owned).collect())
 }
 
 #[cfg(test)]

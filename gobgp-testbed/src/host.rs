@@ -168,6 +168,22 @@ impl Host {
         ensure!(all.contains(&address) == is_present, "{device} of {} has {all:?}", self.name());
         Ok(())
     }
+
+    /// Checks that the device has the address.
+    ///
+    /// # Errors
+    /// If it does not.
+    pub fn expect_bound(&self, device: &str, address: IpAddr) -> Result<()> {
+        self.expect_address(device, address, true)
+    }
+
+    /// Checks that the device does not have the address.
+    ///
+    /// # Errors
+    /// If it does.
+    pub fn expect_unbound(&self, device: &str, address: IpAddr) -> Result<()> {
+        self.expect_address(device, address, false)
+    }
 }
 
 impl Drop for Inner {

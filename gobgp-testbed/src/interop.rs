@@ -43,8 +43,10 @@ const GRACEFUL_SHUTDOWN_DELAY: Duration = Duration::from_secs(6);
 /// If a program does not start or a session has an unexpected result.
 pub fn run(names: &[&str]) -> Result<()> {
     check_tools()?;
-    let selected: Vec<Kind> =
-        KINDS.into_iter().filter(|kind| names.is_empty() || names.contains(&kind.to_string().as_str())).collect();
+    let mut selected = KINDS.to_vec();
+    if !names.is_empty() {
+        selected.retain(|kind| names.contains(&kind.to_string().as_str()));
+    }
     ensure!(
         !selected.is_empty(),
         "unknown routers {names:?}; expected one of {:?}",
@@ -67,7 +69,8 @@ pub fn run(names: &[&str]) -> Result<()> {
     if names.is_empty() {
         document::write(tables.iter().map(|(table, _)| table.as_str()))?;
     }
-    let failed = tables.iter().flat_map(|(_, results)| results).filter(|(_, result)| result.is_failure()).count();
+    let results = tables.iter().flat_map(|(_, results)| results);
+    let failed = results.filter(|(_, result)| result.is_failure()).count();
     ensure!(failed == 0, "{failed} cells had an unexpected result; logs in {}", lab.run.dir().display());
     Ok(())
 }

@@ -44,6 +44,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
 const DWELL_MARGIN: Duration = Duration::from_secs(11);
+/// How long a frozen leader stays frozen, at least.
+const FREEZE_DURATION: Duration = Duration::from_secs(12);
 
 /// The VIP, an address in the nodes' subnet.
 #[must_use]
@@ -296,7 +298,7 @@ impl<'a> Lan<'a> {
             near.first_takeover_reply(holder, from)?.context("no other node replied")
         })?;
         if failure == Failure::Frozen {
-            sleep(Duration::from_secs(12).saturating_sub(clock::since(from)));
+            sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
         }
         sleep(OBSERVATION);
 
@@ -327,7 +329,7 @@ impl<'a> Lan<'a> {
             }
             Failure::Frozen => self.speaker(holder)?.freeze(),
             Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
-            Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
+            Failure::NoCarrier => self.cluster.site.lab.drop_carrier(&node, Net::Data),
             Failure::ServerDead => self.server(holder)?.process()?.freeze(),
             Failure::ServerKilled => self.server(holder).map(|server| server.kill()),
             Failure::SilentLink => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
@@ -354,7 +356,7 @@ impl<'a> Lan<'a> {
             Failure::Frozen => self.speaker(holder)?.thaw(),
             Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
             Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
-            Failure::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
+            Failure::NoCarrier => self.cluster.site.lab.restore_carrier(&node, Net::Data),
             Failure::ServerDead => self.server(holder)?.process()?.thaw(),
             Failure::ServerKilled => self.server(holder)?.restart(),
             Failure::PowerLoss | Failure::EtcdLeaderLost => {

@@ -24,7 +24,8 @@ Tests:
 
 Benchmarks (reports go to target/bench/; published results are in docs/benchmarks.md):
   bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
-  bench scale [PART...]         Measure the cost of Services by their number and by nodes (parts: local, nodes, bgp)
+  bench scale [PART...] [--size N] [--peer NAME]
+                                Measure the cost of Services by number and by nodes (parts: local, nodes, ecmp, arp, bgp)
   bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only NAME]
                                 Measure BGP failover with two routers (1 hour), or in three racks
   bench failover --redraw       Regenerate the report and chart from target/bench/failover.csv

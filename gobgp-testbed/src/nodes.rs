@@ -51,7 +51,16 @@ impl fmt::Display for Fault {
 
 /// The vipcast processes and their flags, by node number.
 #[derive(Debug, Default)]
-pub struct Nodes(BTreeMap<u8, (Spec, Rc<Process>)>);
+pub struct Nodes {
+    instances: BTreeMap<u8, Instance>,
+}
+
+/// The latest vipcast process on one node, and its flags.
+#[derive(Debug)]
+struct Instance {
+    spec: Spec,
+    process: Rc<Process>,
+}
 
 impl Nodes {
     /// Starts vipcast on a node.
@@ -60,7 +69,7 @@ impl Nodes {
     /// If the program is missing.
     pub fn start(&mut self, site: &mut Site, number: u8, spec: Spec) -> Result<()> {
         let process = site.vipcast(number, &spec)?;
-        self.0.insert(number, (spec, process));
+        self.instances.insert(number, Instance { spec, process });
         Ok(())
     }
 
@@ -69,7 +78,8 @@ impl Nodes {
     /// # Errors
     /// If it was never started.
     pub fn restart(&mut self, site: &mut Site, number: u8) -> Result<()> {
-        let (spec, _) = self.0.remove(&number).with_context(|| format!("vipcast was not started on n{number}"))?;
+        let Instance { spec, .. } =
+            self.instances.remove(&number).with_context(|| format!("vipcast was not started on n{number}"))?;
         self.start(site, number, spec)
     }
 
@@ -78,15 +88,15 @@ impl Nodes {
     /// # Errors
     /// If none was started.
     pub fn vipcast(&self, number: u8) -> Result<&Process> {
-        self.0
+        self.instances
             .get(&number)
-            .map(|(_, process)| process.as_ref())
+            .map(|instance| instance.process.as_ref())
             .with_context(|| format!("vipcast was not started on n{number}"))
     }
 
     /// The latest process on each node.
     pub fn all(&self) -> impl Iterator<Item = &Process> {
-        self.0.values().map(|(_, process)| process.as_ref())
+        self.instances.values().map(|instance| instance.process.as_ref())
     }
 
     /// Injects a fault.

@@ -52,6 +52,12 @@ pub fn screenshot() -> Option<PathBuf> {
     variable("TESTBED_PICTURE")
 }
 
+/// The seeds for the differential test with MetalLB, from `TESTBED_SEEDS`.
+#[must_use]
+pub fn seeds() -> Option<String> {
+    variable("TESTBED_SEEDS").map(|seeds| seeds.display().to_string())
+}
+
 /// `etcd` or `kube-apiserver` from `KUBEBUILDER_ASSETS` (the envtest convention), if that is set.
 fn asset(name: &str) -> Option<PathBuf> {
     variable("KUBEBUILDER_ASSETS").map(|dir| dir.join(name)).filter(|path| path.exists())

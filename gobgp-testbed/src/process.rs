@@ -262,10 +262,12 @@ impl Log {
     pub fn since_last_start(&self) -> String {
         let text = self.text();
         // `Process::spawn` writes a header line that starts with "# ".
-        let is_line_start = |offset: usize| offset == 0 || text.get(..offset).is_some_and(|head| head.ends_with('\n'));
-        let header = text.rmatch_indices("# ").map(|(offset, _)| offset).find(|offset| is_line_start(*offset));
-        let split = header.and_then(|offset| text.get(offset..)?.split_once('\n'));
-        split.map(|(_, output)| output.to_owned()).unwrap_or_default()
+        let header = text.rfind("\n# ").map(|newline| newline + 1);
+        let from_header = text.get(header.unwrap_or(0)..).unwrap_or_default();
+        match from_header.split_once('\n') {
+            Some((first_line, output)) if first_line.starts_with("# ") => output.to_owned(),
+            _ => String::new(),
+        }
     }
 
     /// The last `count` lines.
@@ -284,7 +286,8 @@ impl Log {
         wait::until(&format!("a line with {fragments:?} in {}", self.path.display()), within, || {
             let text = self.since(mark);
             let line = text.lines().find(|line| fragments.iter().all(|fragment| line.contains(fragment)));
-            line.map(str::to_owned).with_context(|| format!("the last line is {:?}", text.lines().last().unwrap_or("")))
+            let last = text.lines().last().unwrap_or_default();
+            line.map(str::to_owned).with_context(|| format!("the last line is {last:?}"))
         })
     }
 }

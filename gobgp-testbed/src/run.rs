@@ -31,7 +31,14 @@ pub struct Run {
     /// Locked while this process runs, so that `clean` skips the run.
     _lock: File,
     reaper: Child,
-    keep_logs: bool,
+    logs: Logs,
+}
+
+/// What cleanup does with a run's directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Logs {
+    Keep,
+    Remove,
 }
 
 impl Run {
@@ -58,7 +65,7 @@ impl Run {
             .stdin(Stdio::piped())
             .spawn()
             .context("failed to start the reaper")?;
-        Ok(Self { id, dir, _lock: lock, reaper, keep_logs: false })
+        Ok(Self { id, dir, _lock: lock, reaper, logs: Logs::Remove })
     }
 
     /// The run's ID, part of all its names.
@@ -81,7 +88,7 @@ impl Run {
 
     /// Keeps the directory and its logs after the run.
     pub fn keep_logs(&mut self) {
-        self.keep_logs = true;
+        self.logs = Logs::Keep;
     }
 
     /// Stops the reaper, so that running processes outlive this one until `testbed clean`. The caller must leak the
@@ -97,7 +104,7 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        if let Err(error) = tear_down(&self.id, self.keep_logs) {
+        if let Err(error) = tear_down(&self.id, self.logs) {
             eprintln!("testbed: cleanup failed: {error:#}; try `testbed clean`");
         }
         self.leave_running();
@@ -112,7 +119,7 @@ pub fn reap(id: &str) -> Result<()> {
     let mut message = Vec::new();
     std::io::stdin().read_to_end(&mut message)?;
     if message != CLEAN_EXIT {
-        tear_down(id, false)?;
+        tear_down(id, Logs::Remove)?;
         eprintln!("testbed: the run ended early; its namespaces, processes and files are removed");
     }
     Ok(())
@@ -123,10 +130,7 @@ pub fn reap(id: &str) -> Result<()> {
 /// # Errors
 /// If something cannot be removed.
 pub fn clean() -> Result<()> {
-    let mut ids: Vec<String> = namespaces()?
-        .iter()
-        .filter_map(|name| Some(name.strip_prefix(PREFIX)?.split_once('-')?.0.to_owned()))
-        .collect();
+    let mut ids: Vec<String> = namespaces()?.iter().filter_map(|namespace| run_id(namespace)).collect();
     if let Ok(entries) = fs::read_dir(base_dir()) {
         ids.extend(entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()));
     }
@@ -137,7 +141,7 @@ pub fn clean() -> Result<()> {
         if in_progress(id) {
             println!("run {id} is still in progress; skipped");
         } else {
-            tear_down(id, false)?;
+            tear_down(id, Logs::Remove)?;
             println!("run {id} removed");
         }
     }
@@ -145,6 +149,12 @@ pub fn clean() -> Result<()> {
         println!("nothing to remove");
     }
     Ok(())
+}
+
+/// The ID of the run that a namespace belongs to.
+fn run_id(namespace: &str) -> Option<String> {
+    let (id, _host) = namespace.strip_prefix(PREFIX)?.split_once('-')?;
+    Some(id.to_owned())
 }
 
 fn base_dir() -> PathBuf {
@@ -158,19 +168,24 @@ fn in_progress(id: &str) -> bool {
 
 fn namespaces() -> Result<Vec<String>> {
     let list = capture(Command::new("ip").args(["netns", "list"]))?;
-    Ok(list.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+    let names = list.lines().filter_map(|line| line.split_whitespace().next());
+    Ok(names.map(str::to_owned).collect())
 }
 
-fn tear_down(id: &str, keep_logs: bool) -> Result<()> {
+fn tear_down(id: &str, logs: Logs) -> Result<()> {
     let prefix = format!("{PREFIX}{id}-");
     let owned = namespaces()?.into_iter().filter(|name| name.starts_with(&prefix));
     // A namespace that cannot be removed must not block the others.
-    let errors: Vec<String> =
-        owned.filter_map(|namespace| remove_namespace(&namespace).err()).map(|error| format!("{error:#}")).collect();
+    let mut errors = Vec::new();
+    for namespace in owned {
+        if let Err(error) = remove_namespace(&namespace) {
+            errors.push(format!("{error:#}"));
+        }
+    }
     ensure!(errors.is_empty(), "{}", errors.join("; "));
 
     remove_control_groups(&prefix)?;
-    if !keep_logs {
+    if logs == Logs::Remove {
         match fs::remove_dir_all(base_dir().join(id)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
             _ => {}

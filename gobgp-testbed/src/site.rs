@@ -72,7 +72,7 @@ impl Site {
             .flag("bgpHoldTimer", 9)
             .flag("bgpKeepAliveInterval", 3)
             .flag("nodeName", format!("n{number}"));
-        routers.iter().fold(spec, |spec, router| spec.peer(router.kind().address(), router.kind().asn(), "", false))
+        routers.iter().fold(spec, |spec, router| spec.plain_peer(router.kind().address(), router.kind().asn()))
     }
 
     /// Starts a router, which stops when the scenario ends.
@@ -185,8 +185,8 @@ impl Site {
         self.lab.client_via(Kind::Bird.number())?;
 
         for (node, number) in self.lab.nodes.iter().zip(1..) {
-            self.lab.carrier(node, Net::Data, true)?;
-            self.lab.carrier(node, Net::Management, true)?;
+            self.lab.restore_carrier(node, Net::Data)?;
+            self.lab.restore_carrier(node, Net::Management)?;
             Lab::remove_leftovers(node, number)?;
             node.nft("flush ruleset")?;
             // Enabled by kubeadm nodes and kube-proxy.

@@ -28,15 +28,9 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments, clock::wall().as_secs())?;
     check_tools()?;
     println!("{options}; vip_preserve_on_leadership_loss={}", options.preserves());
+
     let mut cluster = Cluster::start(Site::build()?)?;
-    let result = SoakFixture::start(&mut cluster, options).and_then(|mut fixture| {
-        let mut summary = Summary::default();
-        let result = run_rounds(&mut fixture, options, &mut summary);
-        summary.print();
-        result?;
-        ensure!(summary.findings.is_empty(), "{} findings, listed in the summary", summary.findings.len());
-        Ok(())
-    });
+    let result = run_on(&mut cluster, options);
     if result.is_err() {
         println!("{}process logs: {}", cluster.report(), cluster.site.lab.run.dir().display());
         cluster.site.lab.run.keep_logs();
@@ -47,19 +41,32 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Runs all rounds, and prints the summary even if the cluster does not recover.
+fn run_on(cluster: &mut Cluster, options: Options) -> Result<()> {
+    let mut fixture = SoakFixture::start(cluster, options)?;
+    let mut summary = Summary::default();
+    let result = run_rounds(&mut fixture, options, &mut summary);
+    summary.print();
+
+    result?;
+    ensure!(summary.findings.is_empty(), "{} findings, listed in the summary", summary.findings.len());
+    Ok(())
+}
+
 /// Continues after a finding, for as long as the cluster recovers.
 fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Summary) -> Result<()> {
     let mut plan = Plan::new(options.seed, options.mode);
     let addresses = options.mode.addresses();
     let mut owners = fixture.wait_served(clock::now())?;
+
     let start = clock::now();
     let mut from = start;
     while clock::since(start) < options.duration {
         let round = plan.next_round(&owners);
         let heading = format!("{} owners {owners:?}; {round}", timestamp()?);
         println!("{heading}");
-        for (action, _) in &round.0 {
-            *summary.faults.entry(action.kind()).or_default() += 1;
+        for step in &round.steps {
+            *summary.faults.entry(step.action.kind()).or_default() += 1;
         }
 
         let injected = fixture.inject(&round)?;
@@ -71,8 +78,11 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
         let result = dual_ownership::check_round(&round, &samples, healed, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
         println!("    {}, {} moves", result.impact, moves.len());
+
+        let mut findings = result.findings;
         let unjustified = moves.iter().filter(|moved| !moved.has_cause(&injected));
-        for finding in result.findings.into_iter().chain(unjustified.map(|moved| format!("{moved} without a cause"))) {
+        findings.extend(unjustified.map(|moved| format!("{moved} without a cause")));
+        for finding in findings {
             println!("    FINDING: {finding}");
             summary.findings.push(format!("{heading}: {finding}"));
         }
@@ -87,7 +97,8 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
 
 /// The time as vipcast logs it.
 fn timestamp() -> Result<String> {
-    Ok(jiff::Timestamp::from_second(clock::wall().as_secs().try_into()?)?.to_string())
+    let seconds = i64::try_from(clock::wall().as_secs())?;
+    Ok(jiff::Timestamp::from_second(seconds)?.to_string())
 }
 
 #[derive(Default)]
@@ -103,7 +114,8 @@ impl Summary {
     fn print(&self) {
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         println!("\n{} rounds completed; faults: {}", self.impacts.len(), faults.join(", "));
-        println!("worst round: {}", self.impacts.iter().copied().fold(Impact::default(), Impact::worst));
+        let worst = self.impacts.iter().copied().fold(Impact::default(), Impact::worst);
+        println!("worst round: {worst}");
         println!("findings: {}", self.findings.len());
         for line in &self.findings {
             println!("  {line}");

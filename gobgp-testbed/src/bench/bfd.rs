@@ -31,6 +31,14 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// The duration of the soak test.
 const SOAK: Duration = Duration::from_secs(600);
 
+/// The scheduling policy that vipcast may use for its BFD thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scheduling {
+    Realtime,
+    /// vipcast runs without `CAP_SYS_NICE`.
+    Normal,
+}
+
 /// Measures the time to detect a link failure, and the CPU use of sessions at several intervals.
 ///
 /// # Errors
@@ -130,7 +138,10 @@ pub fn soak() -> Result<()> {
         router.set_realtime()?;
     }
 
-    let vipcasts = [("with", start(&site, realtime_node, true)?), ("without", start(&site, normal_node, false)?)];
+    let vipcasts = [
+        ("with", start(&site, realtime_node, Scheduling::Realtime)?),
+        ("without", start(&site, normal_node, Scheduling::Normal)?),
+    ];
     for router in &routers {
         wait_up(router, realtime_node)?;
         wait_up(router, normal_node)?;
@@ -173,22 +184,25 @@ fn wait_up(router: &Router, node: u8) -> Result<()> {
 
 /// Measures the worst wake-up latency of a top-priority thread, which reveals stalls of the whole machine.
 fn longest_stall() -> Result<Duration> {
-    const SLEEP: Duration = Duration::from_millis(5);
-    let measure = || -> Result<Duration> {
-        let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
-        capture(Command::new("chrt").args(["--rr", "--pid", "20", &thread]))?;
-        let start = clock::now();
-        let mut longest = Duration::ZERO;
-        while clock::since(start) < SOAK {
-            let before = clock::now();
-            sleep(SLEEP);
-            longest = longest.max(clock::since(before).saturating_sub(SLEEP));
-        }
-        Ok(longest)
-    };
     // Use a separate thread, so that nothing inherits the priority.
-    std::thread::scope(|scope| scope.spawn(measure).join())
+    std::thread::scope(|scope| scope.spawn(measure_wakeup_latency).join())
         .unwrap_or_else(|_| bail!("the latency probe thread panicked"))
+}
+
+/// Gives the calling thread real-time priority, and returns its worst wake-up latency during [`SOAK`].
+fn measure_wakeup_latency() -> Result<Duration> {
+    const SLEEP: Duration = Duration::from_millis(5);
+
+    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
+    capture(Command::new("chrt").args(["--rr", "--pid", "20", &thread]))?;
+    let start = clock::now();
+    let mut longest = Duration::ZERO;
+    while clock::since(start) < SOAK {
+        let before = clock::now();
+        sleep(SLEEP);
+        longest = longest.max(clock::since(before).saturating_sub(SLEEP));
+    }
+    Ok(longest)
 }
 
 /// False positives counted from a log.
@@ -210,18 +224,21 @@ fn count_false_positives(log: &Log, mark: u64) -> FalsePositives {
     }
 }
 
-fn start(site: &Site, number: u8, realtime: bool) -> Result<Process> {
+fn start(site: &Site, number: u8, scheduling: Scheduling) -> Result<Process> {
     let peers = KINDS.map(|kind| peer_text(kind.address(), kind.asn(), false, FAST, ""));
     let spec = peers.into_iter().fold(site.spec(number, &[]), Spec::peer_text);
     let host = site.node(number)?;
     let program = paths::vipcast()?;
     let process = host.spawn("vipcast", Path::new("setpriv"), |command| {
-        if !realtime {
+        if scheduling == Scheduling::Normal {
             command.args(["--bounding-set", "-sys_nice"]);
         }
         command.arg("--").arg(program).args(spec.args());
     })?;
-    let expected = if realtime { event("bfd_realtime") } else { event("bfd_not_realtime") };
+    let expected = match scheduling {
+        Scheduling::Realtime => event("bfd_realtime"),
+        Scheduling::Normal => event("bfd_not_realtime"),
+    };
     process.wait_log(&expected, TIMEOUT)?;
     Ok(process)
 }

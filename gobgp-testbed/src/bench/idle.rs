@@ -24,6 +24,16 @@ const WINDOW: Duration = Duration::from_secs(20);
 /// Short enough to sample idle threads, which exit after 10 s.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The metrics under which the cost of an idle process is recorded.
+#[derive(Clone, Copy)]
+struct CostMetrics {
+    memory: &'static Metric,
+    cpu: &'static Metric,
+}
+
+const LEADER: CostMetrics = CostMetrics { memory: &LEADER_MEMORY, cpu: &LEADER_CPU };
+const FOLLOWER: CostMetrics = CostMetrics { memory: &FOLLOWER_MEMORY, cpu: &FOLLOWER_CPU };
+
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let baseline = measure_gobgpd(cluster, &router, results)?;
@@ -39,9 +49,8 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
         let cpu_percent = watch(&processes)?;
         for (number, (process, cpu_percent)) in (1..=3).zip(vipcasts.iter().zip(cpu_percent)) {
-            let (memory, cpu) =
-                if number == leader { (&LEADER_MEMORY, &LEADER_CPU) } else { (&FOLLOWER_MEMORY, &FOLLOWER_CPU) };
-            add(results, Program::Vipcast, memory, cpu, process, cpu_percent)?;
+            let metrics = if number == leader { LEADER } else { FOLLOWER };
+            add(results, Program::Vipcast, metrics, process, cpu_percent)?;
         }
     }
 
@@ -78,7 +87,7 @@ fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements
     for run in 1..=RUNS {
         println!("  gobgpd alone, run {run} of {RUNS}: {} s", WINDOW.as_secs());
         let cpu_percent = watch(&[process])?.into_iter().sum();
-        add(results, Program::Gobgpd, &LEADER_MEMORY, &LEADER_CPU, process, cpu_percent)?;
+        add(results, Program::Gobgpd, LEADER, process, cpu_percent)?;
     }
     before.per_second(cluster)
 }
@@ -86,22 +95,26 @@ fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements
 fn add(
     results: &mut Measurements,
     program: Program,
-    memory: &'static Metric,
-    cpu: &'static Metric,
+    metrics: CostMetrics,
     process: &Process,
     cpu_percent: f64,
 ) -> Result<()> {
     let kib = u32::try_from(process.resident_kib()?)?;
-    results.add(memory, program, f64::from(kib));
-    results.add(cpu, program, cpu_percent);
+    results.add(metrics.memory, program, f64::from(kib));
+    results.add(metrics.cpu, program, cpu_percent);
     Ok(())
 }
 
 /// The CPU use of each process during one window, in percent of one core.
 pub(super) fn watch(processes: &[&Process]) -> Result<Vec<f64>> {
+    watch_for(processes, WINDOW)
+}
+
+/// The same during a window of this length.
+pub(super) fn watch_for(processes: &[&Process], window: Duration) -> Result<Vec<f64>> {
     let start = clock::now();
     let mut meters: Vec<Meter> = processes.iter().map(|process| Meter::new(process)).collect::<Result<_>>()?;
-    while clock::since(start) < WINDOW {
+    while clock::since(start) < window {
         sleep(SAMPLE_INTERVAL);
         for meter in &mut meters {
             meter.sample()?;
@@ -113,14 +126,14 @@ pub(super) fn watch(processes: &[&Process]) -> Result<Vec<f64>> {
 }
 
 /// Measures the CPU time of a process, including threads that have exited.
-struct Meter<'a> {
+pub(super) struct Meter<'a> {
     process: &'a Process,
     before: BTreeMap<String, Duration>,
     last: BTreeMap<String, Duration>,
 }
 
 impl<'a> Meter<'a> {
-    fn new(process: &'a Process) -> Result<Self> {
+    pub(super) fn new(process: &'a Process) -> Result<Self> {
         let before = process.cpu_by_thread()?;
         Ok(Self { process, last: before.clone(), before })
     }
@@ -128,6 +141,12 @@ impl<'a> Meter<'a> {
     fn sample(&mut self) -> Result<()> {
         self.last.extend(self.process.cpu_by_thread()?);
         Ok(())
+    }
+
+    /// The CPU time since the start.
+    pub(super) fn read(&mut self) -> Result<Duration> {
+        self.sample()?;
+        Ok(self.total())
     }
 
     fn total(&self) -> Duration {

@@ -30,14 +30,22 @@ address. Stale replies come from the old owner after the first reply from the ne
 struct Measurements {
     impacts: Vec<(Failure, Impact)>,
     starts: Vec<Duration>,
-    idle: Option<IdleCost>,
+    idle: Vec<IdleCost>,
 }
 
-/// The resource use of an idle leader.
+/// The resource use of an idle process.
 #[derive(Debug, Clone, Copy)]
 struct IdleCost {
+    role: &'static str,
     resident_kib: u64,
     cpu_percent: f64,
+}
+
+/// Something to measure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Case {
+    Idle,
+    Failure(Failure),
 }
 
 /// A program and its settings.
@@ -125,35 +133,34 @@ pub fn run(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn parse_case(name: &str) -> Result<Failure> {
+fn parse_case(name: &str) -> Result<Case> {
+    if name == "idle" {
+        return Ok(Case::Idle);
+    }
     let known = Failure::ALL.map(|failure| failure.to_string()).join(", ");
     let case = Failure::ALL.into_iter().find(|failure| failure.to_string() == name);
-    case.with_context(|| format!("unknown case {name:?}; expected one of {known}"))
+    case.map(Case::Failure).with_context(|| format!("unknown case {name:?}; expected idle or one of {known}"))
 }
 
 /// Measures these cases or, if there are none, all cases, the idle leader and start-up.
 fn measure(
     cluster: &mut Cluster,
     subject: &Subject,
-    cases: &[Failure],
+    cases: &[Case],
     runs: usize,
     results: &mut Measurements,
 ) -> Result<()> {
-    let is_selected =
-        |failure: &Failure| subject.is_measured_with(*failure) && (cases.is_empty() || cases.contains(failure));
+    let includes = |case| cases.is_empty() || cases.contains(&case);
+    let is_selected = |failure: &Failure| subject.is_measured_with(*failure) && includes(Case::Failure(*failure));
     let (stacked, external): (Vec<Failure>, Vec<Failure>) =
         Failure::ALL.into_iter().filter(is_selected).partition(|failure| *failure == Failure::EtcdLeaderLost);
 
     let Subject { speaker, environment, .. } = subject;
-    if !external.is_empty() {
+    if !external.is_empty() || includes(Case::Idle) {
         cluster.reset()?;
         let mut lan = Lan::start(cluster, speaker.clone(), environment.clone())?;
-        if cases.is_empty() {
-            let holder = lan.settle(Duration::ZERO)?;
-            lan.wait_others(holder)?;
-            let process = lan.speaker(holder)?;
-            let cpu_percent = idle::watch(&[process])?.into_iter().sum();
-            results.idle = Some(IdleCost { resident_kib: process.resident_kib()?, cpu_percent });
+        if includes(Case::Idle) {
+            results.idle = measure_idle(&lan)?;
         }
         inject_failures(&mut lan, speaker, &external, runs, results)?;
         if cases.is_empty() && !subject.is_tuned {
@@ -172,6 +179,19 @@ fn measure(
         inject_failures(&mut lan, speaker, &stacked, runs, results)?;
     }
     Ok(())
+}
+
+fn measure_idle(lan: &Lan<'_>) -> Result<Vec<IdleCost>> {
+    let holder = lan.settle(Duration::ZERO)?;
+    lan.wait_others(holder)?;
+    let processes = [lan.speaker(holder)?, lan.speaker(holder % 3 + 1)?];
+    let cpu = idle::watch(&processes)?;
+
+    let mut costs = Vec::new();
+    for ((role, process), cpu_percent) in ["leader", "follower"].into_iter().zip(processes).zip(cpu) {
+        costs.push(IdleCost { role, resident_kib: process.resident_kib()?, cpu_percent });
+    }
+    Ok(costs)
 }
 
 fn inject_failures(
@@ -199,7 +219,10 @@ fn inject_failures(
 fn table(subject: &Subject, results: &Measurements) -> String {
     let Subject { name, speaker, .. } = subject;
     let Some((first, _)) = results.impacts.first() else {
-        return format!("\n## {name}\n\nNone of the selected cases applies.\n");
+        if results.idle.is_empty() {
+            return format!("\n## {name}\n\nNone of the selected cases applies.\n");
+        }
+        return format!("\n## {name}\n\n{}", idle_lines(&results.idle));
     };
     let runs = results.impacts.iter().filter(|(injected, _)| injected == first).count();
     let mut text = format!(
@@ -231,8 +254,13 @@ fn table(subject: &Subject, results: &Measurements) -> String {
     if !results.starts.is_empty() {
         let _ = writeln!(text, "Startup to first reply, with no previous owner: {}.", summary(results.starts.clone()));
     }
-    if let Some(IdleCost { resident_kib, cpu_percent }) = results.idle {
-        let _ = writeln!(text, "Idle leader: {resident_kib} KiB resident, {cpu_percent:.2} % of a core.");
+    text + &idle_lines(&results.idle)
+}
+
+fn idle_lines(costs: &[IdleCost]) -> String {
+    let mut text = String::new();
+    for IdleCost { role, resident_kib, cpu_percent } in costs {
+        let _ = writeln!(text, "Idle {role}: {resident_kib} KiB resident, {cpu_percent:.2} % of a core.");
     }
     text
 }

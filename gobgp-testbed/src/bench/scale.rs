@@ -1,274 +1,190 @@
 //! Measures how the cost of Services grows with the number of Services and of nodes.
 
+mod arp;
+mod bgp;
+mod fleet;
+mod nodes;
+
+use std::fmt;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use serde_json::json;
+use anyhow::{Context, Result, bail, ensure};
 
-use super::TIMEOUT;
-use super::idle::RequestCounts;
+use super::idle::Meter;
+use crate::clock;
 use crate::cluster::Cluster;
-use crate::host::Host;
-use crate::lab::Net;
-use crate::parts::api::{Api, NODES};
-use crate::parts::router::{Conf, Kind};
-use crate::parts::service::{ADDRESSES, Service};
-use crate::parts::vipcast::Spec;
+use crate::parts::apiserver::ApiServer;
+use crate::parts::kubevip::{self, Environment};
+use crate::paths;
 use crate::process::Process;
 use crate::site::{Site, check_tools};
-use crate::{clock, wait};
 
-/// The window for idle rates: two periods of the slowest heartbeat.
-const IDLE_WINDOW: Duration = Duration::from_secs(24);
-/// The window for the CPU time of endpoint changes: two periods of vipcast's address verification.
-const WINDOW: Duration = Duration::from_secs(30);
-/// The number of changes in that window. Those that change a route are further apart, so that no two share a batch.
-const CHANGES: u32 = 300;
-const ROUTE_CHANGES: u32 = 30;
+/// How long a program may take to announce all addresses and finish its API requests.
+const START_LIMIT: Duration = Duration::from_secs(60);
+/// A streaming list needs a later etcd than Debian's. With that feature on, kube-vip's watches deliver nothing.
+const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
 
-type Part = (&'static str, fn(&mut Cluster) -> Result<()>);
-/// `bgp` is last, because removing its Services takes minutes.
-const PARTS: [Part; 3] = [("local", local), ("nodes", nodes), ("bgp", bgp)];
+type Part = (&'static str, fn(&mut Cluster, &Options) -> Result<()>);
+const PARTS: [Part; 5] = [
+    ("local", nodes::local),
+    ("nodes", nodes::nodes),
+    ("ecmp", nodes::ecmp),
+    ("arp", arp::measure),
+    ("bgp", bgp::measure),
+];
 
-/// Runs all parts, or the named ones, and prints one line per result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Program {
+    Vipcast,
+    KubeVip,
+    Metallb,
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Vipcast => "vipcast",
+            Self::KubeVip => "kube-vip",
+            Self::Metallb => "MetalLB",
+        })
+    }
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Options {
+    parts: Vec<String>,
+    /// In ascending order. They replace the default sizes of each part.
+    sizes: Vec<u32>,
+    /// The programs to compare with. `None` stands for all.
+    peers: Option<Vec<Program>>,
+}
+
+impl Options {
+    fn parse(args: &[&str]) -> Result<Self> {
+        let known = PARTS.map(|(name, _)| name);
+        let mut options = Self::default();
+        let mut args = args.iter().copied();
+        while let Some(arg) = args.next() {
+            match arg {
+                "--size" => options.add_size(args.next().unwrap_or_default())?,
+                "--peer" => options.add_peer(args.next().unwrap_or_default())?,
+                part if known.contains(&part) => options.parts.push(part.to_owned()),
+                other => bail!("invalid argument {other:?}; expected --size, --peer or one of {known:?}"),
+            }
+        }
+        options.sizes.sort_unstable();
+        Ok(options)
+    }
+
+    fn add_size(&mut self, text: &str) -> Result<()> {
+        let size = text.parse().ok().filter(|size| *size > 0);
+        self.sizes.push(size.with_context(|| format!("invalid --size {text:?}; expected a positive number"))?);
+        Ok(())
+    }
+
+    fn add_peer(&mut self, name: &str) -> Result<()> {
+        let peers = self.peers.get_or_insert_default();
+        match name {
+            "kube-vip" => peers.push(Program::KubeVip),
+            "metallb" => peers.push(Program::Metallb),
+            "none" => {}
+            other => bail!("invalid --peer {other:?}; expected kube-vip, metallb or none"),
+        }
+        Ok(())
+    }
+
+    fn sizes_or(&self, default: &[u32]) -> Vec<u32> {
+        if self.sizes.is_empty() { default.to_vec() } else { self.sizes.clone() }
+    }
+
+    /// vipcast, and then its peers.
+    fn programs(&self) -> Vec<Program> {
+        let peers = self.peers.as_deref().unwrap_or(&[Program::Metallb, Program::KubeVip]);
+        [&[Program::Vipcast], peers].concat()
+    }
+}
+
+/// Runs `bench scale [PART].. [--size N].. [--peer NAME]..`, and prints one line per result.
 ///
 /// # Errors
-/// If a name is unknown or a measurement fails.
-pub fn run(names: &[&str]) -> Result<()> {
-    let known = PARTS.map(|(name, _)| name);
-    ensure!(names.iter().all(|name| known.contains(name)), "unknown part in {names:?}; expected any of {known:?}");
+/// If the arguments are invalid or a measurement of vipcast fails.
+pub fn run(args: &[&str]) -> Result<()> {
+    let options = Options::parse(args)?;
     check_tools()?;
     println!("{}", super::description()?);
 
-    let mut cluster = Cluster::start(Site::build()?)?;
     for (name, measure) in PARTS {
-        if names.is_empty() || names.contains(&name) {
-            cluster.reset()?;
-            measure(&mut cluster).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
+        if options.parts.is_empty() || options.parts.iter().any(|part| part == name) {
+            // A new cluster starts faster than thousands of Services can be deleted.
+            let mut cluster = Cluster::start_with(Site::build()?, &API_FLAGS)?;
+            measure(&mut cluster, &options).inspect_err(|_| cluster.site.lab.run.keep_logs())?;
         }
     }
     Ok(())
 }
 
-fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
-    let address = format!("10.90.{}.{}", number / 250, number % 250 + 1);
-    let spec = json!({"externalTrafficPolicy": policy});
-    let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
-    service.set_endpoints("a", &[(node, true, true)])?;
-    Ok(service)
-}
-
-fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
-    let kubeconfig = cluster.kubeconfig(number)?;
-    Ok(Spec::manager()
-        .switch("services")
-        .flag("nodeName", format!("n{number}"))
-        .flag("k8sConfigPath", kubeconfig.display()))
-}
-
-fn elected(spec: Spec) -> Spec {
-    spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
-}
-
-fn with_bgp(spec: Spec) -> Spec {
-    spec.switch("bgp").flag("localAS", 65000).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false)
-}
-
-/// The sum of a metric over all API servers, for the series that contain all `parts`.
-fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
-    (1..=3).map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
-}
-
-/// The load on the API servers, per second.
-#[derive(Clone, Copy)]
-struct ApiLoad {
-    calls: f64,
-    /// Delivered Lease watch events.
-    events: f64,
-}
-
-impl ApiLoad {
-    /// The load in addition to `baseline`.
-    fn above(self, baseline: Self) -> Self {
-        Self { calls: self.calls - baseline.calls, events: self.events - baseline.events }
-    }
-}
-
-fn measure_idle(cluster: &Cluster) -> Result<ApiLoad> {
-    let event_count = || metric(cluster, &["apiserver_watch_events_total{", "\"leases\""]);
-    let requests_before = RequestCounts::now(cluster)?;
-    let events_before = event_count()?;
-    let from = clock::now();
-
-    sleep(IDLE_WINDOW);
-    let events = (event_count()? - events_before) / clock::since(from).as_secs_f64();
-    Ok(ApiLoad { calls: requests_before.per_second(cluster)?, events })
-}
-
-/// Waits until every Service has an owner.
-fn wait_hosts(services: &[Service]) -> Result<()> {
-    for service in services {
-        wait::until(&format!("a node to serve {}", service.name), TIMEOUT, || {
-            let has_owner = service.object()?.pointer("/metadata/annotations/kube-vip.io~1vipHost").is_some();
-            ensure!(has_owner, "it has no vipHost annotation");
-            Ok(())
-        })?;
-    }
-    Ok(())
-}
-
-/// Elected Services with policy Local on three nodes.
-fn local(cluster: &mut Cluster) -> Result<()> {
-    let open_watches = |cluster: &Cluster| metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""]);
-    let api = cluster.api(1)?;
-    let baseline = measure_idle(cluster)?;
-    let baseline_watches = open_watches(cluster)?;
-    for number in 1..=3 {
-        cluster.site.vipcast(number, &elected(spec(cluster, number)?))?;
-    }
-
-    let mut services = Vec::new();
-    for count in [10, 100] {
-        for number in services.len()..count {
-            services.push(service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
+/// Prints the result of one program at one size. The failure of a peer is a result too.
+fn print_row(cluster: &mut Cluster, program: Program, size: u32, result: Result<String>) -> Result<()> {
+    match result {
+        Ok(text) => println!("{program}, {size}: {text}"),
+        Err(error) => {
+            ensure!(program != Program::Vipcast, "{program}, {size}: {error:#}");
+            cluster.site.lab.run.keep_logs();
+            println!("{program}, {size}: {error:#}");
         }
-        wait_hosts(&services)?;
-
-        let calls = measure_idle(cluster)?.above(baseline).calls;
-        let watches = open_watches(cluster)? - baseline_watches;
-        let connections = |number| {
-            let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
-            Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
-        };
-        let connections = (1..=3).map(connections).collect::<Result<Vec<_>>>()?;
-        println!(
-            "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
-        );
     }
     Ok(())
 }
 
-/// One process per node, first with an election and 100 Services, then with ECMP.
-fn nodes(cluster: &mut Cluster) -> Result<()> {
-    let api = cluster.api(1)?;
-    let baseline = measure_idle(cluster)?;
+/// Starts kube-vip for Services only. `environment` is that for the control plane.
+fn start_kube_vip(cluster: &Cluster, number: u8, mut environment: Environment) -> Result<Process> {
+    environment.retain(|(name, _)| !matches!(*name, "address" | "cp_enable"));
+    environment.push(("svc_enable", "true".to_owned()));
+    kubevip::start(cluster.site.node(number)?, &paths::cached("kube-vip")?, environment)
+}
 
-    let mut hosts = Vec::new();
-    for index in 0..50 {
-        let name = format!("w{index}");
-        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
-        hosts.push(cluster.site.lab.host(&name, &[(Net::Data, 100 + index), (Net::Management, 100 + index)])?);
+/// The CPU time of all API servers, without etcd.
+struct ApiMeter<'a>(Vec<Meter<'a>>);
+
+impl<'a> ApiMeter<'a> {
+    fn new(servers: &'a [ApiServer]) -> Result<Self> {
+        let meters = servers.iter().map(|server| Meter::new(server.process()?));
+        Ok(Self(meters.collect::<Result<_>>()?))
     }
 
-    nodes_with_election(cluster, &hosts, baseline)?;
-    nodes_with_ecmp(cluster, &hosts, baseline)
-}
+    fn total(&mut self) -> Result<Duration> {
+        self.0.iter_mut().map(Meter::read).sum()
+    }
 
-fn start_on(host: &Host, spec: &Spec) -> Result<Process> {
-    // The API servers share two cores with all of these processes.
-    sleep(Duration::from_millis(400));
-    spec.clone().flag("nodeName", host.name()).start(host)
-}
+    /// Waits until the servers are at rest, and returns since when. Returns `None` if they are still busy at `deadline`.
+    fn wait_idle(&mut self, deadline: Duration) -> Result<Option<Duration>> {
+        const INTERVAL: Duration = Duration::from_secs(1);
+        /// About three times their own load.
+        const IDLE_CPU: Duration = Duration::from_millis(150);
 
-fn nodes_with_election(cluster: &Cluster, hosts: &[Host], baseline: ApiLoad) -> Result<()> {
-    let api = cluster.api(1)?;
-    let spec = elected(spec(cluster, 1)?);
-    let services = (0..100).map(|number| service(&api, number, "Local", &format!("w{}", number % 50)));
-    let services = services.collect::<Result<Vec<_>>>()?;
-
-    let mut processes = Vec::new();
-    for count in [25, 50] {
-        for host in hosts.iter().take(count).skip(processes.len()) {
-            processes.push(start_on(host, &spec)?);
+        loop {
+            let from = clock::now();
+            let before = self.total()?;
+            sleep(INTERVAL);
+            if self.total()?.saturating_sub(before) < IDLE_CPU {
+                return Ok(Some(from));
+            }
+            if clock::now() >= deadline {
+                return Ok(None);
+            }
         }
-        wait_hosts(services.get(..count).unwrap_or_default())?;
-
-        let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
-        println!("{count} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s");
     }
-    Ok(())
 }
 
-fn nodes_with_ecmp(cluster: &Cluster, hosts: &[Host], baseline: ApiLoad) -> Result<()> {
-    let api = cluster.api(1)?;
-    let spec = with_bgp(spec(cluster, 1)?);
-    let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
-    sleep(IDLE_WINDOW / 2);
-    let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
-
-    let status_writes =
-        || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
-    let before = status_writes()?;
-    for number in 100..120 {
-        service(&api, number, "Cluster", "w0")?.wait_status(&[&format!("10.90.0.{}", number + 1)], TIMEOUT)?;
-        sleep(Duration::from_millis(500));
+/// When the API servers came to rest, as returned by [`ApiMeter::wait_idle`].
+fn describe_rest(started: Duration, idle_at: Option<Duration>) -> String {
+    match idle_at {
+        Some(at) => format!("API at rest after {:.1} s", at.saturating_sub(started).as_secs_f64()),
+        None => format!("API still busy after {} s", START_LIMIT.as_secs()),
     }
-    for process in &processes {
-        process.alive()?;
-    }
-
-    let writes = (status_writes()? - before) / 20.0;
-    println!(
-        "50 nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, {writes:.2} status writes per new Service"
-    );
-    Ok(())
 }
 
-/// The CPU time of an endpoint change on a node that advertises many Services.
-fn bgp(cluster: &mut Cluster) -> Result<()> {
-    let api = cluster.api(1)?;
-    let bird = cluster.site.router(Kind::Bird, Conf { hold: 90, no_kernel_routes: true, ..Conf::new(Kind::Bird) })?;
-    let spec = with_bgp(spec(cluster, 1)?).switch("disableServiceUpdates");
-    let changed = service(&api, 0, "Cluster", "n1")?;
-    let wait_routes = |count: usize| {
-        wait::until(&format!("{count} routes"), TIMEOUT, || {
-            ensure!(bird.count()? == count, "BIRD has {} routes", bird.count()?);
-            Ok(())
-        })
-    };
-
-    let mut created = 1;
-    for count in [500, 5000] {
-        for number in created..count {
-            service(&api, number, "Cluster", "n1")?;
-        }
-        created = count;
-        let vipcast = spec.start(cluster.site.node(1)?)?;
-        wait_routes(count)?;
-        sleep(Duration::from_secs(5));
-
-        let idle = cpu_millis(&vipcast, ROUTE_CHANGES, |_| Ok(()))?;
-        let endpoint_only = cpu_millis(&vipcast, CHANGES, |is_ready| {
-            changed.set_endpoints("a", &[("n1", true, true), ("n2", is_ready, is_ready)])
-        })?;
-        let route = cpu_millis(&vipcast, ROUTE_CHANGES, |is_ready| {
-            changed.set_endpoints("a", &[("n1", is_ready, is_ready)])?;
-            wait_routes(count - usize::from(!is_ready))
-        })?;
-
-        let per_endpoint_change = (endpoint_only - idle) / f64::from(CHANGES);
-        let per_route_change = (route - idle) / f64::from(ROUTE_CHANGES);
-        let idle = idle / WINDOW.as_secs_f64();
-        let megabytes = f64::from(u32::try_from(vipcast.resident_kib()?)?) * 1.024 / 1000.0;
-        println!(
-            "{count} BGP Services: idle CPU {idle:.2} ms/s, per endpoint change {per_endpoint_change:.2} ms, \
-             or {per_route_change:.2} ms if a route changes; {megabytes:.1} MB resident"
-        );
-    }
-    Ok(())
-}
-
-/// The CPU time in milliseconds that a process uses in one [`WINDOW`] with evenly spaced changes, which alternate
-/// between `false` and `true`. Threads are sampled throughout, because idle ones exit.
-fn cpu_millis(process: &Process, changes: u32, change: impl Fn(bool) -> Result<()>) -> Result<f64> {
-    let start = clock::now();
-    let mut threads = process.cpu_by_thread()?;
-    let before: Duration = threads.values().sum();
-    for round in 1..=changes {
-        change(round % 2 == 0)?;
-        sleep((WINDOW * round / changes).saturating_sub(clock::since(start)));
-        threads.extend(process.cpu_by_thread()?);
-    }
-    Ok(threads.values().sum::<Duration>().saturating_sub(before).as_secs_f64() * 1000.0)
+fn resident_megabytes(process: &Process) -> Result<f64> {
+    Ok(f64::from(u32::try_from(process.resident_kib()?)?) * 1.024 / 1000.0)
 }

@@ -30,6 +30,8 @@ const ELECTED_SERVICES: usize = 100;
 const NODES: usize = 3;
 /// The host number of the first router.
 const FIRST_ROUTER: u8 = 201;
+/// The number of routers.
+const ROUTERS: u8 = 4;
 /// Window for counting API requests.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);
 
@@ -99,7 +101,7 @@ fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
             Conf { router_id, hold: 90, no_kernel_routes: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
         Router::start(Kind::Bird, &host, conf)
     };
-    (0..4).map(router).collect()
+    (0..ROUTERS).map(router).collect()
 }
 
 fn service(api: &Api, number: usize) -> Result<Service> {
@@ -123,7 +125,7 @@ fn spec(cluster: &Cluster, number: u8, switches: &[&'static str]) -> Result<Spec
     for name in switches {
         spec = spec.switch(name);
     }
-    for index in 0..4 {
+    for index in 0..ROUTERS {
         spec = spec.peer(Net::Data.v4(FIRST_ROUTER + index).into(), Kind::Bird.asn(), "", false);
     }
     Ok(spec)

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{Context, Result};
 
@@ -58,8 +59,9 @@ pub(super) fn table(kind: Kind, version: &str, results: &[(Cell, CellResult)]) -
 
     for (cell, result) in results {
         if let CellResult::Failed(reason) = result {
-            let _ =
-                writeln!(text, "\nFailed: {}, hold {}, {}: {reason}", row_name(*cell), cell.hold, key_name(cell.md5));
+            let row = row_name(*cell);
+            let key = key_name(cell.md5);
+            let _ = writeln!(text, "\nFailed: {row}, hold {}, {key}: {reason}", cell.hold);
         }
     }
     text
@@ -90,7 +92,7 @@ fn key_name(md5: Md5) -> &'static str {
 pub(super) fn version(kind: Kind) -> Result<String> {
     let package = match kind {
         Kind::Gobgpd => {
-            let output = capture(std::process::Command::new(paths::cached("gobgpd")?).arg("--version"))?;
+            let output = capture(Command::new(paths::cached("gobgpd")?).arg("--version"))?;
             return Ok(format!("GoBGP, {}", output.trim()));
         }
         Kind::Bird => "bird2",
@@ -98,7 +100,7 @@ pub(super) fn version(kind: Kind) -> Result<String> {
         Kind::Openbgpd => "openbgpd",
         Kind::Exabgp => "exabgp",
     };
-    let output = capture(std::process::Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
+    let output = capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
     Ok(format!("Debian's {package} {output}"))
 }
 

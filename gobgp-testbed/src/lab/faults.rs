@@ -38,7 +38,10 @@ impl Lab {
     /// # Errors
     /// If `nft` fails.
     pub fn partition(&self, one: &Host, other: &Host, net: Net) -> Result<()> {
-        if let (Net::Data, Some(one), Some(other)) = (net, self.wiring(one), self.wiring(other)) {
+        if net == Net::Data
+            && let Some(one) = self.wiring(one)
+            && let Some(other) = self.wiring(other)
+        {
             // Routers lie between the two, so only the addresses identify their packets.
             let addresses: Vec<String> = one.addresses().chain(other.addresses()).map(|ip| ip.to_string()).collect();
             let both = format!("{{ {} }}", addresses.join(", "));
@@ -110,6 +113,22 @@ impl Lab {
             self.fabric.ip(&format!("link set {port} {state}"))?;
         }
         Ok(())
+    }
+
+    /// Removes the carrier of a host's link.
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn drop_carrier(&self, host: &Host, net: Net) -> Result<()> {
+        self.carrier(host, net, false)
+    }
+
+    /// Reverses [`Lab::drop_carrier`].
+    ///
+    /// # Errors
+    /// If a network command fails.
+    pub fn restore_carrier(&self, host: &Host, net: Net) -> Result<()> {
+        self.carrier(host, net, true)
     }
 
     /// The bridge ports of [`Lab::devices`].

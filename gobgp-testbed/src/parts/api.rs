@@ -9,6 +9,7 @@ use super::https::HttpsClient;
 use super::pki::Pair;
 use crate::clock;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::wait::{self, Fatal};
 
 /// The API path of Leases.
@@ -89,7 +90,8 @@ impl Api {
         let (code, text) = self.send("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
         let series = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
-        Ok(series.filter_map(|line| line.rsplit_once(' ')?.1.parse().ok()).sum())
+        let values = series.filter_map(|line| line.rsplit_once(' ')).map(|(_, value)| value);
+        Ok(values.filter_map(|value| value.parse().ok()).sum())
     }
 
     /// Creates an object, unless it already exists.
@@ -132,13 +134,12 @@ impl Api {
         ensure!(code == 200, "GET {path}: {code} {list}");
 
         let mut events = Vec::new();
-        for event in list.get("items").and_then(Value::as_array).into_iter().flatten() {
-            let involves = |field: &str, value: &str| {
-                event.pointer(&format!("/involvedObject/{field}")).and_then(Value::as_str) == Some(value)
-            };
-            if involves("kind", kind) && involves("name", name) {
-                let text = |field: &str| event.get(field).and_then(Value::as_str).unwrap_or_default();
-                events.push(format!("{} {}: {}", text("type"), text("reason"), text("message")));
+        for event in list.items_at("/items") {
+            if event.text_at("/involvedObject/kind") == kind && event.text_at("/involvedObject/name") == name {
+                let event_type = event.text_at("/type");
+                let reason = event.text_at("/reason");
+                let message = event.text_at("/message");
+                events.push(format!("{event_type} {reason}: {message}"));
             }
         }
         events.sort();
@@ -181,6 +182,27 @@ impl Api {
         let (code, response) = self.request("PATCH", path, Some(patch))?;
         ensure!(code == 200, "PATCH {path}: {code} {response}");
         Ok(())
+    }
+
+    /// Creates or replaces an object by server-side apply, which keeps the fields that controllers have set.
+    ///
+    /// # Errors
+    /// If the server rejects the request.
+    pub fn apply(&self, object: &Value) -> Result<()> {
+        let path = format!("{}?fieldManager=testbed&force=true", object_path(object)?);
+        let (code, response) = self.send_as("application/apply-patch+yaml", "PATCH", &path, Some(object))?;
+        ensure!(matches!(code, 200 | 201), "PATCH {path}: {code} {response}");
+        Ok(())
+    }
+
+    /// The objects of a collection.
+    ///
+    /// # Errors
+    /// If the request fails.
+    pub fn list(&self, path: &str) -> Result<Vec<Value>> {
+        let (code, list) = self.request("GET", path, None)?;
+        ensure!(code == 200, "GET {path}: {code} {list}");
+        Ok(list.get("items").and_then(Value::as_array).cloned().unwrap_or_default())
     }
 
     /// Binds a service account of kube-system to kube-vip's `ClusterRole`.
@@ -247,6 +269,25 @@ impl Api {
         self.create(&format!("{RBAC}/clusterroles"), &role)?;
         self.create(&format!("{RBAC}/clusterrolebindings"), &binding)
     }
+}
+
+/// The API path of an object.
+///
+/// # Errors
+/// If it has no `apiVersion`, `kind` or name.
+pub fn object_path(object: &Value) -> Result<String> {
+    let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
+    let required = |pointer| text(pointer).with_context(|| format!("no {pointer} in {object}"));
+    let group = match required("/apiVersion")? {
+        "v1" => "/api/v1".to_owned(),
+        group => format!("/apis/{group}"),
+    };
+    let plural = match required("/kind")?.to_lowercase() {
+        kind if kind == "community" => "communities".to_owned(),
+        kind => kind + "s",
+    };
+    let namespace = text("/metadata/namespace").map(|name| format!("/namespaces/{name}")).unwrap_or_default();
+    Ok(format!("{group}{namespace}/{plural}/{}", required("/metadata/name")?))
 }
 
 /// An RBAC policy rule.

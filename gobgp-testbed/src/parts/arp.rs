@@ -20,6 +20,10 @@ use crate::{clock, wait};
 const ETH_P_ARP: u16 = 0x0806;
 /// Ethernet, IPv4, and the lengths of their addresses.
 const HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+/// The length of an ARP packet for Ethernet and IPv4 (RFC 826).
+const PACKET_LEN: usize = 28;
+const REQUEST: u8 = 1;
+const REPLY: u8 = 2;
 /// Holds all packets of a takeover, however late they are read.
 const RECEIVE_BUFFER: usize = 64 << 20;
 /// Requests are sent in batches of this size, so that a responder in user space can keep up.
@@ -88,7 +92,7 @@ impl Observer {
 
         let [_, network, ..] = Net::Data.v4(number).octets();
         let mac = [2, 0, 0, 0, network, number];
-        let request = [&HEADER[..], &[0, 1], &mac, &Net::Data.v4(number).octets(), &[0; 6]].concat();
+        let request = [&HEADER[..], &[0, REQUEST], &mac, &Net::Data.v4(number).octets(), &[0; 6]].concat();
         Ok(Self { socket, broadcast, request })
     }
 
@@ -98,7 +102,7 @@ impl Observer {
     /// If the socket fails.
     pub fn received(&self) -> Result<Vec<Packet>> {
         let mut packets = Vec::new();
-        let mut bytes = [0; 28];
+        let mut bytes = [0; PACKET_LEN];
         loop {
             match (&self.socket).read(&mut bytes) {
                 Ok(_) => packets.extend(decode(bytes)),
@@ -131,7 +135,7 @@ impl Observer {
 
             let sent = clock::now();
             let mut is_late = false;
-            while !is_late && !batch.iter().all(|address| replies.values().any(|replied| replied.contains(address))) {
+            while !is_late && !are_answered(batch, &replies) {
                 sleep(Duration::from_millis(1));
                 is_late = clock::since(sent) > REPLY_TIMEOUT;
                 for Packet { node, kind } in self.received()? {
@@ -192,20 +196,26 @@ impl Observer {
     }
 }
 
+/// Whether some node has replied for each of the addresses.
+fn are_answered(addresses: &[Ipv4Addr], replies: &BTreeMap<u8, BTreeSet<Ipv4Addr>>) -> bool {
+    addresses.iter().all(|address| replies.values().any(|replied| replied.contains(address)))
+}
+
 /// Returns `None` for ordinary requests, and for packets that are not from a node.
-fn decode(bytes: [u8; 28]) -> Option<Packet> {
-    let [_, _, _, _, _, _, _, operation, _, _, _, _, _, host, a, b, c, d, .., e, f, g, h] = bytes;
-    let sender = Ipv4Addr::new(a, b, c, d);
-    let target = Ipv4Addr::new(e, f, g, h);
+fn decode(bytes: [u8; PACKET_LEN]) -> Option<Packet> {
+    let (&[_, operation], rest) = bytes.get(HEADER.len()..)?.split_first_chunk::<2>()?;
+    let (sender_mac, rest) = rest.split_first_chunk::<6>()?;
+    let sender = Ipv4Addr::from(*rest.first_chunk::<4>()?);
+    let target = Ipv4Addr::from(*rest.last_chunk::<4>()?);
     let kind = match operation {
         _ if sender == target => Kind::Announcement(sender),
-        1 if sender.is_unspecified() => Kind::Probe(target),
-        2 => Kind::Reply(sender),
+        REQUEST if sender.is_unspecified() => Kind::Probe(target),
+        REPLY => Kind::Reply(sender),
         _ => return None,
     };
 
     // The last octet of a MAC address is the host number, which is 10 + N for node N.
-    let node = host.checked_sub(10).filter(|node| (1..=3).contains(node))?;
+    let node = sender_mac.last()?.checked_sub(10).filter(|node| (1..=3).contains(node))?;
     Some(Packet { node, kind })
 }
 

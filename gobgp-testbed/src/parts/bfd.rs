@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::wait;
 
 use super::bird;
@@ -131,12 +132,14 @@ fn profiles(conf: &Conf) -> impl Iterator<Item = (usize, Bfd)> {
 
 /// The options of a neighbor in BIRD's configuration.
 pub(super) fn bird_option(neighbor: &Neighbor) -> String {
-    let option = |bfd: Bfd| {
-        let Bfd { tx, rx, multiplier } = bfd;
-        format!("bfd {{ min tx interval {tx} ms; min rx interval {rx} ms; multiplier {multiplier}; }};")
-    };
-    let source = neighbor.source.map(|source| format!("source address {source}; ")).unwrap_or_default();
-    source + &neighbor.bfd.map(option).unwrap_or_default()
+    let mut options = String::new();
+    if let Some(source) = neighbor.source {
+        options += &format!("source address {source}; ");
+    }
+    if let Some(Bfd { tx, rx, multiplier }) = neighbor.bfd {
+        options += &format!("bfd {{ min tx interval {tx} ms; min rx interval {rx} ms; multiplier {multiplier}; }};");
+    }
+    options
 }
 
 /// BIRD's BFD protocol, if any neighbor uses BFD.
@@ -154,14 +157,13 @@ fn frr_session(entry: &Value) -> Result<Session> {
         let number = entry.get(field).and_then(Value::as_u64);
         number.with_context(|| format!("a BFD session without {field}: {entry}"))
     };
-    let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
 
     // RFC 5880 §6.8.4 and §6.8.7: the slower side determines each interval.
     let interval = number("transmit-interval")?.max(number("remote-receive-interval")?);
     let receive_interval = number("receive-interval")?.max(number("remote-transmit-interval")?);
     Ok(Session {
-        peer: text("peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
-        state: text("status").to_owned(),
+        peer: entry.text_at("/peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
+        state: entry.text_at("/status").to_owned(),
         interval: millis(interval),
         detection_time: millis(receive_interval * number("remote-detect-multiplier")?),
     })
@@ -174,11 +176,14 @@ pub(super) fn parse_bird(output: &str) -> Result<Vec<Session>> {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let [peer, _, state, _, interval, timeout] = columns.as_slice() else { continue };
         let Ok(peer) = peer.parse() else { continue };
-        let seconds = |column: &str| -> Result<Duration> {
-            Ok(Duration::from_secs_f64(column.parse().with_context(|| format!("birdc printed {line:?}"))?))
-        };
-        let state = (*state).to_owned();
-        sessions.push(Session { peer, state, interval: seconds(interval)?, detection_time: seconds(timeout)? });
+        let interval = interval.parse().with_context(|| format!("birdc printed {line:?}"))?;
+        let timeout = timeout.parse().with_context(|| format!("birdc printed {line:?}"))?;
+        sessions.push(Session {
+            peer,
+            state: (*state).to_owned(),
+            interval: Duration::from_secs_f64(interval),
+            detection_time: Duration::from_secs_f64(timeout),
+        });
     }
     Ok(sessions)
 }

@@ -67,9 +67,10 @@ fn config(conf: &Conf) -> String {
 fn bgp_protocol(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
     let error_wait = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
     let password = neighbor.password.as_ref().map(|password| format!("password \"{password}\";")).unwrap_or_default();
-    let hops = match (neighbor.multihop, neighbor.ttl_security) {
-        (Some(hops), _) | (None, Some(hops @ 2..)) => format!("multihop {hops};"),
-        (None, _) => "direct;".to_owned(),
+    // TTL security for more than one hop makes the session multihop.
+    let hops = match neighbor.multihop.or(neighbor.ttl_security.filter(|hops| *hops > 1)) {
+        Some(hops) => format!("multihop {hops};"),
+        None => "direct;".to_owned(),
     };
     let ttl_security = if neighbor.ttl_security.is_some() { "ttl security on;" } else { "" };
     let zone = neighbor.interface.as_ref().map(|name| format!("%{name}")).unwrap_or_default();
@@ -93,28 +94,32 @@ fn bgp_protocol(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
 
 /// The routes of [`super::router_commands`], which are disabled until a command enables them.
 fn documentation_routes(conf: &Conf) -> String {
-    let protocol = |number: u8, prefix: &str| {
-        format!(
-            "protocol static documentation{number} {{ disabled; ipv{number}; route {prefix} blackhole {{ bgp_med = {MED}; \
-             bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n",
-            // A standard community has room for 16 bits.
-            asn = conf.asn & 0xffff,
-        )
-    };
-    [protocol(4, PREFIX4), protocol(6, PREFIX6)].concat()
+    [documentation_route(conf, 4, PREFIX4), documentation_route(conf, 6, PREFIX6)].concat()
+}
+
+fn documentation_route(conf: &Conf, version: u8, prefix: &str) -> String {
+    // A standard community has room for 16 bits.
+    let asn = conf.asn & 0xffff;
+    format!(
+        "protocol static documentation{version} {{ disabled; ipv{version}; route {prefix} blackhole {{ bgp_med = {MED}; \
+                         bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n"
+    )
 }
 
 fn channels(neighbor: &Neighbor) -> String {
-    let extended = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
-    let channel = |family: &Family| match family {
+    neighbor.families.iter().map(|family| channel(neighbor, *family)).collect()
+}
+
+fn channel(neighbor: &Neighbor, family: Family) -> String {
+    match family {
         Family::V4 => {
+            let extended = if neighbor.extended_next_hop { "extended next hop on;" } else { "" };
             let learned = if neighbor.transit { "source = RTS_BGP || " } else { "" };
             let exported = format!("{learned}proto = \"flood\" || proto = \"documentation4\"");
             format!("ipv4 {{ import filter last_choice; export where {exported}; {extended} }};\n")
         }
         Family::V6 => "ipv6 { import filter last_choice; export where proto = \"documentation6\"; };\n".to_owned(),
-    };
-    neighbor.families.iter().map(channel).collect()
+    }
 }
 
 pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
@@ -142,7 +147,8 @@ pub(super) fn count(host: &Host) -> Result<usize> {
 
 /// Parses `<shown> of <routes> routes for <networks> networks`.
 fn parse_count(output: &str) -> Result<usize> {
-    let counted = output.lines().find_map(|line| line.split_once(" of ").map(|(count, _)| count.trim().parse()));
+    let summary = output.lines().find_map(|line| line.split_once(" of "));
+    let counted = summary.map(|(count, _)| count.trim().parse());
     Ok(counted.with_context(|| format!("birdc printed {output:?}"))??)
 }
 
@@ -184,6 +190,7 @@ fn parse(output: &str, prefix: &str) -> Result<Vec<Path>> {
                 best,
             });
         }
+
         if current == prefix
             && let Some(path) = paths.last_mut()
         {
@@ -219,7 +226,7 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
     parse_sessions(&query(host, &["show", "protocols", "all", "\"peer*\""])?)
 }
 
-/// The session's heading, which includes the time of its last state change in milliseconds.
+/// The session's heading, which includes the time of its last state change.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let output = query(host, &["show", "protocols", "all", "\"peer*\""])?;
     let mut heading = None;
@@ -229,7 +236,11 @@ pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
         }
         if line.trim() == format!("Neighbor address: {peer}") {
             // peer0 BGP --- up 16:04:12.345 Established
-            return Ok(heading.context("a neighbor without its protocol")?.to_owned());
+            let heading = heading.context("a neighbor without its protocol")?;
+            // BIRD converts the time for each query, so its milliseconds vary. Only the tenths are kept.
+            let (start, rest) = heading.split_once('.').context("a heading without a time")?;
+            let (fraction, state) = rest.split_once(' ').unwrap_or((rest, ""));
+            return Ok(format!("{start}.{fraction:.1} {state}"));
         }
     }
     bail!("BIRD has no neighbor {peer}: {output}")
@@ -240,9 +251,10 @@ fn parse_sessions(output: &str) -> Result<Vec<Session>> {
     let mut state = String::new();
     for line in output.lines() {
         let Some((name, value)) = line.trim().split_once(':') else { continue };
-        match (name, value.trim()) {
-            ("BGP state", value) => value.clone_into(&mut state),
-            ("Neighbor address", value) => {
+        let value = value.trim();
+        match name {
+            "BGP state" => value.clone_into(&mut state),
+            "Neighbor address" => {
                 // A link-local address is followed by `%interface`.
                 let address = value.split('%').next().unwrap_or_default();
                 sessions.push(Session {
@@ -252,7 +264,7 @@ fn parse_sessions(output: &str) -> Result<Vec<Session>> {
                     last_error: String::new(),
                 });
             }
-            ("Last error", value) => {
+            "Last error" => {
                 if let Some(session) = sessions.last_mut() {
                     value.clone_into(&mut session.last_error);
                 }

@@ -39,7 +39,9 @@ pub fn width(host: &Host, page: &str, window: u32) -> Result<u32> {
     )?;
 
     let dom = run(host, &["--dump-dom", &format!("file://{}", file.display())])?;
-    let width = dom.rsplit(WIDTH_MARKER).next().and_then(|rest| rest.split('<').next()?.trim().parse().ok());
+    let after_marker = dom.rsplit(WIDTH_MARKER).next().unwrap_or_default();
+    let digits = after_marker.split('<').next().unwrap_or_default();
+    let width = digits.trim().parse().ok();
     width.with_context(|| format!("the page was not rendered: {dom}"))
 }
 

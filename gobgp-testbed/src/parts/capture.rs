@@ -1,6 +1,7 @@
 //! Captures traffic with tcpdump and parses it into timestamped BGP messages.
 
 mod datagram;
+mod headers;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,6 +17,21 @@ use crate::process::Process;
 use crate::{clock, wait};
 
 pub use datagram::Datagram;
+use headers::tcp::{self, ACK, FIN, RESET, SYN};
+use headers::{Segment, read, read_u16};
+
+/// The offset of a BGP message's length, after the marker (RFC 4271 §4.1).
+const LENGTH_OFFSET: usize = 16;
+/// The offset of a BGP message's type.
+const TYPE_OFFSET: usize = 18;
+
+const OPEN: u8 = 1;
+const UPDATE: u8 = 2;
+const NOTIFICATION: u8 = 3;
+const KEEPALIVE: u8 = 4;
+
+/// TCP sequence numbers wrap, so a distance of this much or more is negative.
+const HALF_SEQUENCE_SPACE: usize = 1 << 31;
 
 /// The type of a captured event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,22 +96,26 @@ pub struct Packet {
 }
 
 impl Packet {
+    fn of(segment: &Segment<'_>) -> Self {
+        Self { from: segment.from.ip(), to: segment.to.ip(), bytes: segment.bytes.to_vec() }
+    }
+
     /// Whether it is a SYN without ACK.
     #[must_use]
     pub fn is_syn(&self) -> bool {
-        self.bytes.get(13).is_some_and(|flags| flags & (SYN | ACK) == SYN)
+        self.bytes.get(tcp::FLAGS).is_some_and(|flags| flags & (SYN | ACK) == SYN)
     }
 
     /// Whether it is a SYN-ACK.
     #[must_use]
     pub fn is_syn_ack(&self) -> bool {
-        self.bytes.get(13).is_some_and(|flags| flags & (SYN | ACK) == SYN | ACK)
+        self.bytes.get(tcp::FLAGS).is_some_and(|flags| flags & (SYN | ACK) == SYN | ACK)
     }
 
     /// Whether it has a payload.
     #[must_use]
     pub fn has_data(&self) -> bool {
-        self.bytes.get(12).is_some_and(|offset| usize::from(offset >> 4) * 4 < self.bytes.len())
+        tcp::header_len(&self.bytes).is_some_and(|header_len| header_len < self.bytes.len())
     }
 }
 
@@ -168,12 +188,8 @@ impl Capture {
     /// As [`Capture::events`].
     pub fn packets(&self) -> Result<Vec<Packet>> {
         let file = self.bytes()?;
-        let packet = |segment: Segment<'_>| Packet {
-            from: segment.from.ip(),
-            to: segment.to.ip(),
-            bytes: segment.bytes.to_vec(),
-        };
-        Ok(frames(&file)?.into_iter().filter_map(|(_, frame)| segment(frame)).map(packet).collect())
+        let segments = frames(&file)?.into_iter().filter_map(|(_, frame)| Segment::parse(frame));
+        Ok(segments.map(|segment| Packet::of(&segment)).collect())
     }
 
     /// The file that tcpdump writes.
@@ -216,34 +232,60 @@ impl Capture {
 /// The frames of a pcap file with nanosecond timestamps in native byte order, without an incomplete last frame.
 fn frames(file: &[u8]) -> Result<Vec<(Duration, &[u8])>> {
     const MAGIC: u32 = 0xa1b2_3c4d;
-    const HEADER: usize = 24;
-    const RECORD: usize = 16;
-    let read_u32 = |bytes: &[u8], at: usize| {
-        let field = bytes.get(at..at + 4).and_then(|field| field.try_into().ok());
-        field.map(u32::from_ne_bytes)
-    };
-    let Some(mut rest) = file.get(HEADER..) else { return Ok(Vec::new()) };
-    ensure!(read_u32(file, 0) == Some(MAGIC), "not a pcap file with nanosecond timestamps");
+    const FILE_HEADER_LEN: usize = 24;
+
+    let Some(mut rest) = file.get(FILE_HEADER_LEN..) else { return Ok(Vec::new()) };
+    ensure!(read_native_u32(file, 0) == Some(MAGIC), "not a pcap file with nanosecond timestamps");
 
     let mut frames = Vec::new();
-    while let (Some(seconds), Some(nanos), Some(length)) = (read_u32(rest, 0), read_u32(rest, 4), read_u32(rest, 8)) {
-        let end = RECORD + usize::try_from(length)?;
-        let Some(frame) = rest.get(RECORD..end) else { break };
-        frames.push((Duration::new(u64::from(seconds), nanos), frame));
+    while let Some(header) = RecordHeader::parse(rest) {
+        let end = RecordHeader::LEN + usize::try_from(header.captured_len)?;
+        let Some(frame) = rest.get(RecordHeader::LEN..end) else { break };
+        frames.push((Duration::new(u64::from(header.seconds), header.nanos), frame));
         rest = rest.get(end..).unwrap_or_default();
     }
     Ok(frames)
 }
 
+/// The header of one frame in a pcap file.
+struct RecordHeader {
+    seconds: u32,
+    nanos: u32,
+    captured_len: u32,
+}
+
+impl RecordHeader {
+    const LEN: usize = 16;
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            seconds: read_native_u32(bytes, 0)?,
+            nanos: read_native_u32(bytes, 4)?,
+            captured_len: read_native_u32(bytes, 8)?,
+        })
+    }
+}
+
+fn read_native_u32(bytes: &[u8], at: usize) -> Option<u32> {
+    read(bytes, at).map(u32::from_ne_bytes)
+}
+
 /// Reassembles TCP segments into messages.
 #[derive(Debug, Default)]
 struct Reader {
-    streams: BTreeMap<[SocketAddr; 2], Stream>,
+    streams: BTreeMap<Direction, Stream>,
     events: Vec<CapturedEvent>,
     messages: Vec<CapturedMessage>,
 }
 
-/// One direction of a connection: the bytes of an incomplete message, and the next sequence number.
+/// One direction of a connection.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Direction {
+    from: SocketAddr,
+    to: SocketAddr,
+}
+
+/// The state of one direction: the bytes of an incomplete message, and the next sequence number.
 #[derive(Debug)]
 struct Stream {
     next: u32,
@@ -252,9 +294,10 @@ struct Stream {
 
 impl Reader {
     fn frame(&mut self, at: Duration, frame: &[u8]) {
-        let Some(Segment { from, to, sequence, flags, data, .. }) = segment(frame) else { return };
+        let Some(Segment { from, to, sequence, flags, data, .. }) = Segment::parse(frame) else { return };
         let mut record = |what| self.events.push(CapturedEvent { at, from: from.ip(), to: to.ip(), what });
-        let stream = self.streams.entry([from, to]).or_insert(Stream { next: sequence, buffer: Vec::new() });
+        let stream =
+            self.streams.entry(Direction { from, to }).or_insert(Stream { next: sequence, buffer: Vec::new() });
         if flags & SYN != 0 {
             *stream = Stream { next: sequence.wrapping_add(1), buffer: Vec::new() };
             record(EventKind::Syn);
@@ -262,12 +305,12 @@ impl Reader {
 
         // Skip retransmitted data, and give up on data that tcpdump missed.
         let overlap = usize::try_from(stream.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
-        let retransmitted = if overlap < 1 << 31 { overlap } else { 0 };
+        let retransmitted = if overlap < HALF_SEQUENCE_SPACE { overlap } else { 0 };
         if let Some(new) = data.get(retransmitted..).filter(|new| !new.is_empty()) {
             stream.next = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
             stream.buffer.extend(new);
             while let Some(message) = take_message(&mut stream.buffer) {
-                record(classify(message.get(TYPE..).unwrap_or_default()));
+                record(classify(message.get(TYPE_OFFSET..).unwrap_or_default()));
                 self.messages.push(CapturedMessage { at, from: from.ip(), to: to.ip(), bytes: message });
             }
         }
@@ -280,62 +323,9 @@ impl Reader {
     }
 }
 
-/// The offset of the message type, after the marker and length.
-const TYPE: usize = 18;
-
-const ACK: u8 = 0x10;
-const FIN: u8 = 1;
-const SYN: u8 = 2;
-const RESET: u8 = 4;
-
-struct Segment<'a> {
-    from: SocketAddr,
-    to: SocketAddr,
-    sequence: u32,
-    flags: u8,
-    /// The header and the payload.
-    bytes: &'a [u8],
-    data: &'a [u8],
-}
-
-const TCP: u8 = 6;
-const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
-
-/// The TCP segment in an Ethernet frame.
-fn segment(frame: &[u8]) -> Option<Segment<'_>> {
-    let packet = frame.get(14..)?;
-    let (source, destination, segment) = if frame.get(12..14)? == ETHERTYPE_IPV4 {
-        if *packet.get(9)? != TCP {
-            return None;
-        }
-        let header = usize::from(packet.first()? & 0x0f) * 4;
-        let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
-        // The packet may be shorter than the frame.
-        let length = usize::from(read_u16(packet, 2)?);
-        (address(12)?, address(16)?, packet.get(header..length)?)
-    } else {
-        if *packet.get(6)? != TCP {
-            return None;
-        }
-        let address = |at: usize| Some(IpAddr::from(<[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?));
-        let length = usize::from(read_u16(packet, 4)?);
-        (address(8)?, address(24)?, packet.get(40..40 + length)?)
-    };
-
-    let data = segment.get(usize::from(segment.get(12)? >> 4) * 4..)?;
-    let sequence = u32::from_be_bytes(segment.get(4..8)?.try_into().ok()?);
-    let from = SocketAddr::new(source, read_u16(segment, 0)?);
-    let to = SocketAddr::new(destination, read_u16(segment, 2)?);
-    Some(Segment { from, to, sequence, flags: *segment.get(13)?, bytes: segment, data })
-}
-
-fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_be_bytes(bytes.get(at..at + 2)?.try_into().ok()?))
-}
-
 /// Removes the next complete message from the buffer.
 fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
-    let length = usize::from(read_u16(buffer, 16)?);
+    let length = usize::from(read_u16(buffer, LENGTH_OFFSET)?);
     let message = buffer.get(..length)?.to_vec();
     buffer.drain(..length);
     Some(message)
@@ -343,10 +333,10 @@ fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
 
 fn classify(message: &[u8]) -> EventKind {
     match message {
-        [1, ..] => EventKind::Open,
-        [2, body @ ..] => classify_update(body).unwrap_or(EventKind::Other(2)),
-        [3, code, subcode, ..] => EventKind::Notification(*code, *subcode),
-        [4] => EventKind::Keepalive,
+        [OPEN, ..] => EventKind::Open,
+        [UPDATE, body @ ..] => classify_update(body).unwrap_or(EventKind::Other(UPDATE)),
+        [NOTIFICATION, code, subcode, ..] => EventKind::Notification(*code, *subcode),
+        [KEEPALIVE] => EventKind::Keepalive,
         [kind, ..] => EventKind::Other(*kind),
         [] => EventKind::Other(0),
     }
@@ -355,6 +345,9 @@ fn classify(message: &[u8]) -> EventKind {
 fn classify_update(body: &[u8]) -> Option<EventKind> {
     const MP_REACH: u8 = 14;
     const MP_UNREACH: u8 = 15;
+    const EXTENDED_LENGTH: u8 = 0x10;
+    /// The length of an AFI and a SAFI.
+    const FAMILY_LEN: usize = 3;
 
     let withdrawn = usize::from(read_u16(body, 0)?);
     let attributes = body.get(2 + withdrawn..)?;
@@ -365,12 +358,12 @@ fn classify_update(body: &[u8]) -> Option<EventKind> {
     let mut announces = !prefixes.is_empty();
     let mut withdraws = withdrawn > 0;
     while let [flags, code, ..] = rest {
-        let extended = flags & 0x10 != 0;
+        let extended = flags & EXTENDED_LENGTH != 0;
         let start = if extended { 4 } else { 3 };
         let length = if extended { usize::from(read_u16(rest, 2)?) } else { usize::from(*rest.get(2)?) };
         announces |= *code == MP_REACH;
         // An address family without prefixes is End-of-RIB.
-        withdraws |= *code == MP_UNREACH && length > 3;
+        withdraws |= *code == MP_UNREACH && length > FAMILY_LEN;
         rest = rest.get(start + length..)?;
     }
 

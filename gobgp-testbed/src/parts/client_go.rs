@@ -94,11 +94,12 @@ impl Contender {
     #[must_use]
     pub fn events(&self) -> Vec<(Duration, String)> {
         let text = self.process.output();
-        let parse = |line: &str| {
+        let events = text.lines().filter_map(|line| {
             let (time, message) = line.split_once(' ')?;
-            Some((Duration::from_millis(time.parse().ok()?), message.to_owned()))
-        };
-        text.lines().filter_map(parse).collect()
+            let time = Duration::from_millis(time.parse().ok()?);
+            Some((time, message.to_owned()))
+        });
+        events.collect()
     }
 
     /// Waits until the candidate logs `message`, and returns the time of that line.

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::json::Lookup as _;
+
 /// Well-known communities (IANA's registry): the low 16 bits under 65535, and their names.
 const WELL_KNOWN: &[(u16, &[&str])] = &[
     (0, &["graceful-shutdown"]),
@@ -28,9 +30,9 @@ fn standard(community: &str) -> String {
 
 /// Parses the communities of a GoBGP path. `attribute(code, field)` returns a field of the attribute with that code.
 pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Result<BTreeSet<String>> {
-    let list = |code, field| attribute(code, field).and_then(|list| list.as_array().cloned()).unwrap_or_default();
-    let number = |entry: &Value, field: &str| {
-        entry.get(field).and_then(Value::as_u64).with_context(|| format!("no {field} in the community {entry}"))
+    let list = |code, field| match attribute(code, field) {
+        Some(Value::Array(items)) => items,
+        _ => Vec::new(),
     };
 
     let mut communities = BTreeSet::new();
@@ -50,6 +52,11 @@ pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Resu
     Ok(communities)
 }
 
+fn number(entry: &Value, field: &str) -> Result<u64> {
+    let number = entry.get(field).and_then(Value::as_u64);
+    number.with_context(|| format!("no {field} in the community {entry}"))
+}
+
 /// Normalizes an extended community from GoBGP, which prints a four-octet AS in asdot notation.
 fn gobgp_extended(entry: &Value) -> Result<String> {
     let value = entry.get("value").and_then(Value::as_str);
@@ -58,56 +65,83 @@ fn gobgp_extended(entry: &Value) -> Result<String> {
         Some(3) => "soo",
         _ => return Ok(entry.to_string()),
     };
+
     let value = value.with_context(|| format!("no value in the community {entry}"))?;
     let (administrator, number) = value.rsplit_once(':').with_context(|| format!("invalid community {value:?}"))?;
-    let administrator = match administrator.split_once('.') {
-        Some((high, low)) if !low.contains('.') => (high.parse::<u32>()? * 65536 + low.parse::<u32>()?).to_string(),
-        _ => administrator.to_owned(),
-    };
+    let administrator = as_plain(administrator)?;
     Ok(format!("{kind}:{administrator}:{number}"))
+}
+
+/// Converts an AS number in asdot notation (RFC 5396) to decimal. Other text, such as an IPv4 address, is unchanged.
+fn as_plain(administrator: &str) -> Result<String> {
+    match administrator.split_once('.') {
+        Some((high, low)) if !low.contains('.') => {
+            let asn = high.parse::<u32>()? * 65536 + low.parse::<u32>()?;
+            Ok(asn.to_string())
+        }
+        _ => Ok(administrator.to_owned()),
+    }
 }
 
 /// Parses one of BIRD's attributes: `(65000,1) (65000,2)`, `(rt, 65000, 1) (ro, 65000, 1)`, `(65000, 1, 2)`.
 pub(super) fn from_bird(value: &str) -> Result<BTreeSet<String>> {
-    let communities = value.split_terminator(')').map(|community| {
-        let inner =
-            community.trim_start().strip_prefix('(').with_context(|| format!("invalid communities {value:?}"))?;
+    let mut communities = BTreeSet::new();
+    for community in value.split_terminator(')') {
+        let inner = community.trim_start().strip_prefix('(');
+        let inner = inner.with_context(|| format!("invalid communities {value:?}"))?;
         let parts: Vec<&str> = inner.split(',').map(str::trim).collect();
         ensure!(parts.iter().all(|part| !part.is_empty()), "invalid communities {value:?}");
-        Ok(match parts.as_slice() {
+
+        communities.insert(match parts.as_slice() {
             ["ro", rest @ ..] => format!("soo:{}", rest.join(":")),
             parts => parts.join(":"),
-        })
-    });
-    communities.collect()
+        });
+    }
+    Ok(communities)
 }
 
 /// Parses the communities of an FRR path.
 pub(super) fn from_frr(entry: &Value) -> Result<BTreeSet<String>> {
-    let list_of = |attribute: &str| -> Result<Vec<String>> {
-        let Some(found) = entry.get(attribute) else { return Ok(Vec::new()) };
-        let text = found.get("string").and_then(Value::as_str).with_context(|| format!("FRR printed {found}"))?;
-        Ok(text.split_whitespace().map(str::to_owned).collect())
-    };
-    let extended = list_of("extendedCommunity")?.into_iter().map(|community| match community.split_once(':') {
-        Some(("RT", rest)) => format!("rt:{rest}"),
-        Some(("SoO", rest)) => format!("soo:{rest}"),
-        _ => community,
-    });
-    let standard = list_of("community")?.into_iter().map(|community| standard(&community));
-    Ok(standard.chain(extended).chain(list_of("largeCommunity")?).collect())
+    let mut communities = BTreeSet::new();
+    for community in frr_list(entry, "community")? {
+        communities.insert(standard(community));
+    }
+    for community in frr_list(entry, "extendedCommunity")? {
+        communities.insert(match community.split_once(':') {
+            Some(("RT", rest)) => format!("rt:{rest}"),
+            Some(("SoO", rest)) => format!("soo:{rest}"),
+            _ => community.to_owned(),
+        });
+    }
+    for community in frr_list(entry, "largeCommunity")? {
+        communities.insert(community.to_owned());
+    }
+    Ok(communities)
+}
+
+fn frr_list<'a>(entry: &'a Value, attribute: &str) -> Result<Vec<&'a str>> {
+    let Some(found) = entry.get(attribute) else { return Ok(Vec::new()) };
+    let text = found.get("string").and_then(Value::as_str).with_context(|| format!("FRR printed {found}"))?;
+    Ok(text.split_whitespace().collect())
 }
 
 /// Parses the communities of a path from bgpctl.
 pub(super) fn from_openbgpd(entry: &Value) -> Result<BTreeSet<String>> {
-    let list_of = |attribute: &str| -> Result<Vec<String>> {
-        let list = entry.get(attribute).and_then(Value::as_array).cloned().unwrap_or_default();
-        let text = |value: &Value| value.as_str().map(str::to_owned).with_context(|| format!("bgpctl printed {value}"));
-        list.iter().map(text).collect()
-    };
-    let extended = list_of("extended_communities")?.into_iter().map(|community| community.replace(' ', ":"));
-    let standard = list_of("communities")?.into_iter().map(|community| standard(&community));
-    Ok(standard.chain(extended).chain(list_of("large_communities")?).collect())
+    let mut communities = BTreeSet::new();
+    for value in entry.items_at("/communities") {
+        communities.insert(standard(bgpctl_text(value)?));
+    }
+    for value in entry.items_at("/extended_communities") {
+        communities.insert(bgpctl_text(value)?.replace(' ', ":"));
+    }
+    for value in entry.items_at("/large_communities") {
+        communities.insert(bgpctl_text(value)?.to_owned());
+    }
+    Ok(communities)
+}
+
+fn bgpctl_text(value: &Value) -> Result<&str> {
+    value.as_str().with_context(|| format!("bgpctl printed {value}"))
 }
 
 /// Parses the communities from the attributes of an UPDATE that `ExaBGP` logged.
@@ -116,8 +150,10 @@ pub(super) fn from_exabgp(attributes: &Value) -> Result<BTreeSet<String>> {
     let mut communities = BTreeSet::new();
     for entry in list("community").iter().chain(&list("large-community")) {
         let numbers = entry.as_array().with_context(|| format!("exabgp wrote the community {entry}"))?;
-        communities.insert(numbers.iter().map(Value::to_string).collect::<Vec<_>>().join(":"));
+        let numbers: Vec<String> = numbers.iter().map(Value::to_string).collect();
+        communities.insert(numbers.join(":"));
     }
+
     for entry in list("extended-community") {
         let text = entry.get("string").and_then(Value::as_str);
         let text = text.with_context(|| format!("exabgp wrote the community {entry}"))?;

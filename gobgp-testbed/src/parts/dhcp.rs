@@ -62,10 +62,14 @@ impl Server {
     /// # Errors
     /// If it cannot be read.
     pub fn leases(&self) -> Result<Vec<IpAddr>> {
-        let parse = |text: &String| {
-            if text.starts_with("address,") { parse_kea_leases(text) } else { parse_dnsmasq_leases(text) }
-        };
-        let mut leases: Vec<IpAddr> = self.record()?.iter().flat_map(parse).collect();
+        let mut leases = Vec::new();
+        for text in self.record()? {
+            if text.starts_with("address,") {
+                leases.extend(parse_kea_leases(&text));
+            } else {
+                leases.extend(parse_dnsmasq_leases(&text));
+            }
+        }
         leases.sort_unstable();
         Ok(leases)
     }
@@ -75,13 +79,14 @@ impl Server {
     /// # Errors
     /// If it cannot be read.
     pub fn record(&self) -> Result<Vec<String>> {
-        let read = |file: &PathBuf| {
+        let mut contents = Vec::new();
+        for file in &self.leases {
             let text = fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;
             // dnsmasq truncates the file before rewriting it.
             ensure!(!text.is_empty(), "{} is empty", file.display());
-            Ok(text)
-        };
-        self.leases.iter().map(read).collect()
+            contents.push(text);
+        }
+        Ok(contents)
     }
 }
 
@@ -176,26 +181,25 @@ fn create_empty(host: &Host, name: &str) -> Result<PathBuf> {
 
 /// One line per lease: expiry, client, address and host name.
 fn parse_dnsmasq_leases(text: &str) -> Vec<IpAddr> {
-    text.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
+    let third_columns = text.lines().filter_map(|line| line.split_whitespace().nth(2));
+    third_columns.filter_map(|address| address.parse().ok()).collect()
 }
 
 /// One line per change; the last for an address is current. The address comes first, then the lifetime, the expiry and
 /// the state.
 fn parse_kea_leases(text: &str) -> Vec<IpAddr> {
-    let mut active = BTreeMap::new();
-    let mut lines = text.lines().map(|line| line.split(',').collect::<Vec<_>>());
-    let names = lines.next().unwrap_or_default();
-    let column = |name| names.iter().position(|column| *column == name);
-    let lifetime = column("valid_lifetime");
-    let state = column("state");
+    let mut lines = text.lines();
+    let columns = lines.next().unwrap_or_default().split(',');
 
+    let mut active = BTreeMap::new();
     for line in lines {
-        let has = |column: Option<usize>, value| column.and_then(|column| line.get(column)) == Some(&value);
-        if let Some(address) = line.first().and_then(|address| address.parse().ok()) {
-            active.insert(address, has(state, "0") && !has(lifetime, "0"));
-        }
+        let row: BTreeMap<&str, &str> = columns.clone().zip(line.split(',')).collect();
+        let Some(Ok(address)) = row.get("address").map(|address| address.parse()) else { continue };
+        let is_active = row.get("state") == Some(&"0") && row.get("valid_lifetime") != Some(&"0");
+        active.insert(address, is_active);
     }
-    active.into_iter().filter_map(|(address, is_active)| is_active.then_some(address)).collect()
+    active.retain(|_, is_active| *is_active);
+    active.into_keys().collect()
 }
 
 #[cfg(test)]

@@ -95,8 +95,12 @@ impl EgressFixture {
     /// If the API server rejects it.
     pub fn service(&self, cluster: &Cluster, annotations: &[(&str, &str)]) -> Result<Service> {
         let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
-        let addresses = format!("{},{}", self.vips[0], self.vips[1]);
-        Service::create(&cluster.api(1)?, "web", &[&[(ADDRESSES, addresses.as_str())], annotations].concat(), &families)
+        let [ipv4, ipv6] = self.vips;
+        let addresses = format!("{ipv4},{ipv6}");
+
+        let mut all_annotations = vec![(ADDRESSES, addresses.as_str())];
+        all_annotations.extend_from_slice(annotations);
+        Service::create(&cluster.api(1)?, "web", &all_annotations, &families)
     }
 }
 

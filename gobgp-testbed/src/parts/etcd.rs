@@ -243,7 +243,8 @@ impl Etcd {
 
         let (host, _) = self.member_hosts.get(index).context("no such member")?;
         let status = self.status()?;
-        let id = status.lines().nth(index).and_then(|line| line.split(", ").nth(1)).context("no member ID")?;
+        let member = status.lines().nth(index).unwrap_or_default();
+        let id = member.split(", ").nth(1).context("no member ID")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
         ensure!(self.leader()? == index, "the etcd leader did not move");
         Ok(())

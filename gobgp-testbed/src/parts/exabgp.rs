@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::communities;
 use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::paths::{current_exe, debian};
 use crate::process::Process;
 use crate::wait;
@@ -80,11 +81,11 @@ fn neighbor_section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
         neighbor.address, conf.router_id, conf.asn, neighbor.asn, conf.hold
     );
 
-    let family = |family: &Family| match family {
+    let families = neighbor.families.iter().map(|family| match family {
         Family::V4 => " ipv4 unicast;",
         Family::V6 => " ipv6 unicast;",
-    };
-    let families: String = neighbor.families.iter().map(family).collect();
+    });
+    let families: String = families.collect();
     let _ = writeln!(text, " family {{{families} }}");
 
     if neighbor.extended_next_hop {
@@ -130,7 +131,11 @@ pub fn helper(file: &str) -> Result<()> {
 fn events(host: &Host) -> Result<Vec<Value>> {
     let text = std::fs::read_to_string(event_log(host))?;
     let complete = text.rfind('\n').and_then(|end| text.get(..end)).unwrap_or_default();
-    complete.lines().map(|line| serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))).collect()
+    let mut events = Vec::new();
+    for line in complete.lines() {
+        events.push(serde_json::from_str(line).with_context(|| format!("exabgp wrote {line:?}"))?);
+    }
+    Ok(events)
 }
 
 fn peer(event: &Value) -> Option<IpAddr> {
@@ -147,18 +152,20 @@ fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
     let mut table: Vec<(IpAddr, Path)> = Vec::new();
     for event in events {
         let Some(peer) = peer(event) else { continue };
-        let update = event.pointer("/neighbor/message/update");
-        let routes = |field: &str| update.and_then(|update| update.get(field)?.get(family));
-        let withdrawn = routes("withdraw").is_some_and(|list| contains_prefix(list, prefix));
-        let announced = routes("announce").and_then(Value::as_object).into_iter().flatten();
-        let next_hop = announced.filter(|(_, list)| contains_prefix(list, prefix)).map(|(next_hop, _)| next_hop).next();
-        let down = event.pointer("/neighbor/state").and_then(Value::as_str) == Some("down");
+        let update = event.pointer("/neighbor/message/update").unwrap_or(&Value::Null);
+        let withdrawals = update.pointer(&format!("/withdraw/{family}"));
+        let withdrawn = withdrawals.is_some_and(|list| contains_prefix(list, prefix));
+        let down = event.text_at("/neighbor/state") == "down";
+
+        let announcements = update.pointer(&format!("/announce/{family}")).and_then(Value::as_object);
+        let announcement = announcements.into_iter().flatten().find(|(_, list)| contains_prefix(list, prefix));
+        let next_hop = announcement.map(|(next_hop, _)| next_hop);
 
         if withdrawn || down || next_hop.is_some() {
             table.retain(|(from, _)| *from != peer);
         }
         if let Some(next_hop) = next_hop {
-            let attributes = update.and_then(|update| update.get("attribute")).unwrap_or(&Value::Null);
+            let attributes = update.get("attribute").unwrap_or(&Value::Null);
             table.push((peer, path(prefix, next_hop, attributes)?));
         }
     }
@@ -166,11 +173,12 @@ fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
 }
 
 fn contains_prefix(list: &Value, prefix: &str) -> bool {
-    list.as_array().into_iter().flatten().any(|entry| entry.get("nlri").and_then(Value::as_str) == Some(prefix))
+    list.items_at("").iter().any(|entry| entry.text_at("/nlri") == prefix)
 }
 
 fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<Path> {
-    let number = |field: &str| attributes.get(field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
+    let number =
+        |field: &str| attributes.get(field).and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
     let asns = attributes.get("as-path").and_then(Value::as_array).into_iter().flatten();
     Ok(Path {
         prefix: prefix.to_owned(),
@@ -190,14 +198,18 @@ pub(super) fn sessions(host: &Host, neighbors: &[Neighbor]) -> Result<Vec<Sessio
 }
 
 fn session(events: &[Value], address: IpAddr) -> Session {
-    let text = |event: &Value, field| event.pointer(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let mut changes = events
-        .iter()
-        .rev()
-        .filter(|event| peer(event) == Some(address) && event.get("type").and_then(Value::as_str) == Some("state"));
-    let state = changes.clone().next().map(|event| text(event, "/neighbor/state")).unwrap_or_default();
-    let last_error = changes.find_map(|event| Some(event.pointer("/neighbor/reason")?.as_str()?.to_owned()));
-    Session { peer: address, established: state == "up", state, last_error: last_error.unwrap_or_default() }
+    let mut state = "";
+    let mut last_error = "";
+    for event in events {
+        if peer(event) != Some(address) || event.text_at("/type") != "state" {
+            continue;
+        }
+        state = event.text_at("/neighbor/state");
+        if let Some(Value::String(reason)) = event.pointer("/neighbor/reason") {
+            last_error = reason;
+        }
+    }
+    Session { peer: address, established: state == "up", state: state.to_owned(), last_error: last_error.to_owned() }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Drives FRR's zebra, bfdd and bgpd, and parses their JSON output.
 
 use std::fmt::Write;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::fs::chown;
 use std::path::{self, PathBuf};
 use std::process::Command;
@@ -15,6 +15,7 @@ use super::communities;
 use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
 use super::vty;
 use crate::host::{Host, capture};
+use crate::json::Lookup as _;
 use crate::paths::debian;
 use crate::process::Process;
 use crate::wait;
@@ -32,8 +33,7 @@ fn directory(host: &Host) -> PathBuf {
 pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
     let dir = directory(host);
     std::fs::create_dir_all(&dir)?;
-    let owner = |flag| -> Result<u32> { Ok(capture(Command::new("id").args([flag, "frr"]))?.trim().parse()?) };
-    chown(&dir, Some(owner("-u")?), Some(owner("-g")?))?;
+    chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
 
     let no_zebra_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
     let zebra = format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_zebra_batching}");
@@ -41,30 +41,40 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
     std::fs::write(dir.join("bfdd.conf"), bfd::bfdd_config(conf))?;
     std::fs::write(dir.join("bgpd.conf"), config(conf))?;
 
-    let daemon = |name: &str, program: &str, extra_args: &[&str]| {
-        host.spawn(name, &debian(program, "frr")?, |command| {
-            command.arg("-f").arg(dir.join(format!("{name}.conf"))).arg("-i").arg(dir.join(format!("{name}.pid")));
-            command.arg("-z").arg(dir.join("zebra.sock")).arg("--vty_socket").arg(&dir).args(["-P", "0"]);
-            command.args(extra_args);
-        })
-    };
-
     // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s.
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
-    let zebra = daemon("zebra", ZEBRA, &[])?;
+    let zebra = spawn_daemon(host, "zebra", ZEBRA, &[])?;
     wait_for_socket(&zebra, &socket)?;
     let mut processes = vec![zebra];
+
     if conf.neighbors.iter().any(|neighbor| neighbor.bfd.is_some()) {
         let control = dir.join("bfdd.sock");
         let vty = dir.join("bfdd.vty");
         let _ = std::fs::remove_file(&vty);
-        let bfdd = daemon("bfdd", BFDD, &["--bfdctl", &control.to_string_lossy()])?;
+        let bfdd = spawn_daemon(host, "bfdd", BFDD, &["--bfdctl", &control.to_string_lossy()])?;
         wait_for_socket(&bfdd, &vty)?;
         processes.push(bfdd);
     }
-    processes.push(daemon("bgpd", BGPD, &["-p", &conf.port.to_string()])?);
+    processes.push(spawn_daemon(host, "bgpd", BGPD, &["-p", &conf.port.to_string()])?);
     Ok(processes)
+}
+
+/// The user or group ID of FRR's account, as `id` prints it with this flag.
+pub(crate) fn frr_id(flag: &str) -> Result<u32> {
+    let output = capture(Command::new("id").args([flag, "frr"]))?;
+    Ok(output.trim().parse()?)
+}
+
+fn spawn_daemon(host: &Host, name: &str, program: &str, extra_args: &[&str]) -> Result<Process> {
+    let dir = directory(host);
+    host.spawn(name, &debian(program, "frr")?, |command| {
+        command.arg("-f").arg(dir.join(format!("{name}.conf")));
+        command.arg("-i").arg(dir.join(format!("{name}.pid")));
+        command.arg("-z").arg(dir.join("zebra.sock"));
+        command.arg("--vty_socket").arg(&dir).args(["-P", "0"]);
+        command.args(extra_args);
+    })
 }
 
 fn wait_for_socket(daemon: &Process, socket: &path::Path) -> Result<()> {
@@ -103,6 +113,7 @@ fn config(conf: &Conf) -> String {
         if let Some(hops) = conf.ebgp_multihop(neighbor) {
             let _ = writeln!(text, "{peer} ebgp-multihop {hops}");
         }
+
         if let Some(hops) = neighbor.ttl_security {
             let _ = writeln!(text, "{peer} ttl-security hops {hops}");
         }
@@ -139,25 +150,23 @@ pub(super) fn set_password(host: &Host, conf: &Conf, neighbor: IpAddr, password:
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
-    let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
+    let family = Family::of_prefix(prefix).keyword();
     let output = vty::query(host, BGP, &format!("show bgp {family} unicast {prefix} json"))?;
-    output.get("paths").and_then(Value::as_array).into_iter().flatten().map(|entry| path(prefix, entry)).collect()
+    output.items_at("/paths").iter().map(|entry| path(prefix, entry)).collect()
 }
 
 fn path(prefix: &str, entry: &Value) -> Result<Path> {
-    let number = |field: &str| entry.get(field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
-    let text = |pointer: &str| entry.pointer(pointer).and_then(Value::as_str);
-    let next_hop = text("/nexthops/0/ip").with_context(|| format!("a path without next hop: {entry}"))?;
-    let asns = text("/aspath/string").unwrap_or_default().split_whitespace();
+    let next_hop = entry.text_at("/nexthops/0/ip");
+    let asns = entry.text_at("/aspath/string").split_whitespace();
     Ok(Path {
         prefix: prefix.to_owned(),
-        next_hop: next_hop.parse()?,
+        next_hop: next_hop.parse().with_context(|| format!("a path without next hop: {entry}"))?,
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
-        origin: Origin::from_name(text("/origin").unwrap_or_default())?,
-        med: number("metric"),
-        local_pref: number("locPrf"),
+        origin: Origin::from_name(entry.text_at("/origin"))?,
+        med: entry.u32_at("/metric"),
+        local_pref: entry.u32_at("/locPrf"),
         communities: communities::from_frr(entry)?,
-        best: entry.pointer("/bestpath/overall").and_then(Value::as_bool).unwrap_or(false),
+        best: entry.is_true_at("/bestpath/overall"),
     })
 }
 
@@ -170,31 +179,37 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
 /// The number of times that the session was established and dropped.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let output = vty::query(host, BGP, "show bgp neighbors json")?;
-    let count = |name: &str| {
-        let count = output.pointer(&format!("/{peer}/{name}")).and_then(Value::as_u64);
-        count.with_context(|| format!("FRR reports no {name} for {peer}"))
-    };
-    Ok(format!("up {} times, down {}", count("connectionsEstablished")?, count("connectionsDropped")?))
+    let up = output.u32_at(&format!("/{peer}/connectionsEstablished"));
+    let down = output.u32_at(&format!("/{peer}/connectionsDropped"));
+    let (up, down) = up.zip(down).with_context(|| format!("FRR reports no connection counts for {peer}"))?;
+    Ok(format!("up {up} times, down {down}"))
 }
 
 /// An unnumbered neighbor is named after its interface. It has no address until FRR discovers one.
 fn peer_address(name: &str, discovered: &str) -> Result<IpAddr> {
-    match (name.parse(), discovered) {
-        (Ok(address), _) => Ok(address),
-        (Err(_), "none") => Ok(IpAddr::from([0; 16])),
-        (Err(_), discovered) => Ok(discovered.parse()?),
+    if let Ok(address) = name.parse() {
+        return Ok(address);
     }
+    if discovered == "none" {
+        return Ok(Ipv6Addr::UNSPECIFIED.into());
+    }
+    Ok(discovered.parse()?)
 }
 
 fn session(address: &str, peer: &Value) -> Result<Session> {
-    let text = |field: &str| peer.get(field).and_then(Value::as_str).unwrap_or_default();
-    let reasons = [text("lastResetDueTo"), text("lastNotificationReason"), text("lastErrorCodeSubcode")];
+    let parsed = peer_address(address, peer.text_at("/bgpNeighborAddr"));
+    let state = peer.text_at("/bgpState");
+    let mut reasons = vec![
+        peer.text_at("/lastResetDueTo"),
+        peer.text_at("/lastNotificationReason"),
+        peer.text_at("/lastErrorCodeSubcode"),
+    ];
+    reasons.retain(|reason| !reason.is_empty());
     Ok(Session {
-        peer: peer_address(address, text("bgpNeighborAddr"))
-            .with_context(|| format!("vtysh printed the peer {address:?}"))?,
-        established: text("bgpState") == "Established",
-        state: text("bgpState").to_owned(),
-        last_error: reasons.iter().filter(|reason| !reason.is_empty()).copied().collect::<Vec<_>>().join(", "),
+        peer: parsed.with_context(|| format!("vtysh printed the peer {address:?}"))?,
+        established: state == "Established",
+        state: state.to_owned(),
+        last_error: reasons.join(", "),
     })
 }
 

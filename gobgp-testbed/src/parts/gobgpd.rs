@@ -9,11 +9,20 @@ use serde_json::Value;
 use super::communities;
 use super::router::{Conf, Family, Origin, Path, Session};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::paths::cached;
 use crate::process::Process;
 
 /// The port of gobgpd's gRPC API.
 pub(super) const API_PORT: &str = "50051";
+
+// The type codes of path attributes (RFC 4271 §4.3, RFC 4760 §3).
+const ORIGIN: u64 = 1;
+const AS_PATH: u64 = 2;
+const NEXT_HOP: u64 = 3;
+const MULTI_EXIT_DISC: u64 = 4;
+const LOCAL_PREF: u64 = 5;
+const MP_REACH_NLRI: u64 = 14;
 
 pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     let file = host.file("gobgpd.toml");
@@ -29,6 +38,7 @@ fn config(conf: &Conf) -> String {
     if let Some(text) = &conf.text {
         return text.clone();
     }
+
     let mut text = format!(
         "[global.config]\nas = {}\nrouter-id = \"{}\"\nport = {}\nlocal-address-list = [\"0.0.0.0\", \"::\"]\n\
          [global.use-multiple-paths.config]\nenabled = {}\n",
@@ -52,6 +62,7 @@ fn config(conf: &Conf) -> String {
         if let Some(hops) = conf.ebgp_multihop(neighbor) {
             let _ = write!(text, "[neighbors.ebgp-multihop.config]\nenabled = true\nmultihop-ttl = {hops}\n");
         }
+
         if neighbor.ttl_security.is_some() {
             text.push_str("[neighbors.ttl-security.config]\nenabled = true\nttl-min = 255\n");
         }
@@ -71,7 +82,7 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
 }
 
 pub(super) fn originate(host: &Host, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
-    let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
+    let family = Family::of_prefix(prefix).keyword();
     let next_hop = next_hop.to_string();
     let med = med.to_string();
     let args = ["global", "rib", "add", "-a", family, prefix, "origin", "igp", "nexthop", &next_hop, "med", &med];
@@ -92,7 +103,7 @@ pub(super) fn delete_all(host: &Host) -> Result<()> {
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
-    let family = if prefix.contains(':') { "ipv6" } else { "ipv4" };
+    let family = Family::of_prefix(prefix).keyword();
     parse(&query(host, &["global", "rib", "-a", family])?, prefix)
 }
 
@@ -102,31 +113,33 @@ fn parse(table: &Value, prefix: &str) -> Result<Vec<Path>> {
 }
 
 fn path(prefix: &str, entry: &Value) -> Result<Path> {
-    let attribute = |code: u64, field: &str| {
-        let mut attributes = entry.get("attrs").and_then(Value::as_array).into_iter().flatten();
-        let found = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
-        found.and_then(|attribute| attribute.get(field))
+    let next_hop = attribute(entry, NEXT_HOP).get("nexthop");
+    let next_hop = next_hop.or(attribute(entry, MP_REACH_NLRI).get("nexthop")).and_then(Value::as_str);
+    let segments = attribute(entry, AS_PATH).items_at("/as_paths");
+    let asns = segments.iter().flat_map(|segment| segment.items_at("/asns"));
+    let origin = match attribute(entry, ORIGIN).u32_at("/value") {
+        None | Some(0) => Origin::Igp,
+        Some(1) => Origin::Egp,
+        _ => Origin::Incomplete,
     };
-    let number = |code, field| attribute(code, field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
 
-    // The next hop is in NEXT_HOP (3) or in MP_REACH_NLRI (14).
-    let next_hop = attribute(3, "nexthop").or_else(|| attribute(14, "nexthop")).and_then(Value::as_str);
-    let segments = attribute(2, "as_paths").and_then(Value::as_array).into_iter().flatten();
-    let asns = segments.filter_map(|segment| segment.get("asns").and_then(Value::as_array)).flatten();
     Ok(Path {
         prefix: prefix.to_owned(),
         next_hop: next_hop.with_context(|| format!("a path without next hop: {entry}"))?.parse()?,
         as_path: asns.filter_map(|asn| u32::try_from(asn.as_u64()?).ok()).collect(),
-        origin: match number(1, "value") {
-            None | Some(0) => Origin::Igp,
-            Some(1) => Origin::Egp,
-            _ => Origin::Incomplete,
-        },
-        med: number(4, "metric"),
-        local_pref: number(5, "value"),
-        communities: communities::from_gobgp(|code, field| attribute(code, field).cloned())?,
-        best: entry.get("best").and_then(Value::as_bool).unwrap_or(false),
+        origin,
+        med: attribute(entry, MULTI_EXIT_DISC).u32_at("/metric"),
+        local_pref: attribute(entry, LOCAL_PREF).u32_at("/value"),
+        communities: communities::from_gobgp(|code, field| attribute(entry, code).get(field).cloned())?,
+        best: entry.is_true_at("/best"),
     })
+}
+
+/// The path attribute with this type code, or `null`.
+fn attribute(entry: &Value, code: u64) -> &Value {
+    let mut attributes = entry.items_at("/attrs").iter();
+    let found = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
+    found.unwrap_or(&Value::Null)
 }
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {

@@ -124,13 +124,7 @@ fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
             }
         }
 
-        let (status, body) = loop {
-            match next_response(control_file)? {
-                Some(response) => break response,
-                None => thread::sleep(Duration::from_millis(50)),
-            }
-        };
-
+        let Reply { status, body } = wait_reply(control_file)?;
         println!("answer {status}");
         let length = body.len();
         write!(
@@ -140,25 +134,41 @@ fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
     }
 }
 
-/// The status and body, or `None` for no response.
-fn next_response(control_file: &Path) -> Result<Option<(&'static str, &'static str)>> {
-    static COUNT: AtomicU64 = AtomicU64::new(0);
-    const HEALTHY: (&str, &str) = ("200 OK", "ok");
-    const UNHEALTHY: (&str, &str) = ("500 Internal Server Error", "[+]ping ok\n[-]etcd failed: reason withheld\n");
+/// An HTTP response.
+struct Reply {
+    status: &'static str,
+    body: &'static str,
+}
 
-    let name = fs::read_to_string(control_file)?;
-    let response = Response::ALL.into_iter().find(|response| response.as_str() == name);
-    Ok(match response.with_context(|| format!("unknown response {name:?}"))? {
-        Response::Healthy => Some(HEALTHY),
-        Response::Unhealthy => Some(UNHEALTHY),
-        Response::Redirect => Some(("302 Found", "")),
-        Response::Hang => None,
-        Response::Flapping => {
-            let count = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
-            // Half of the bits of a well-mixed number (SplitMix64) are ones.
-            let mut mixed = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            Some(if mixed >> 63 == 0 { HEALTHY } else { UNHEALTHY })
+impl Reply {
+    const HEALTHY: Self = Self { status: "200 OK", body: "ok" };
+    const UNHEALTHY: Self =
+        Self { status: "500 Internal Server Error", body: "[+]ping ok\n[-]etcd failed: reason withheld\n" };
+    const REDIRECT: Self = Self { status: "302 Found", body: "" };
+}
+
+/// The reply that the control file selects. Blocks while that is [`Response::Hang`].
+fn wait_reply(control_file: &Path) -> Result<Reply> {
+    loop {
+        let name = fs::read_to_string(control_file)?;
+        let response = Response::ALL.into_iter().find(|response| response.as_str() == name);
+        match response.with_context(|| format!("unknown response {name:?}"))? {
+            Response::Healthy => return Ok(Reply::HEALTHY),
+            Response::Unhealthy => return Ok(Reply::UNHEALTHY),
+            Response::Redirect => return Ok(Reply::REDIRECT),
+            Response::Flapping => return Ok(random_reply()),
+            Response::Hang => thread::sleep(Duration::from_millis(50)),
         }
-    })
+    }
+}
+
+/// Healthy or unhealthy, equally often.
+fn random_reply() -> Reply {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let count = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
+
+    // Half of the bits of a well-mixed number (SplitMix64) are ones.
+    let mut mixed = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    if mixed >> 63 == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
 }

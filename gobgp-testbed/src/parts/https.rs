@@ -54,24 +54,27 @@ impl HttpsClient<'_> {
 
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
+
         let (head, body) =
             response.split_once("\r\n\r\n").with_context(|| format!("invalid HTTP response: {response:?}"))?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-        Ok((status.with_context(|| format!("no status in {head:?}"))?, body.to_owned()))
+        let status = status.with_context(|| format!("no status in {head:?}"))?;
+        Ok((status, body.to_owned()))
     }
 
     fn config(&self) -> Result<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(self.ca)?)?;
+
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
-        Ok(match self.client {
-            Some(Pair { certificate, key }) => builder.with_client_auth_cert(
-                vec![CertificateDer::from_pem_file(certificate)?],
-                PrivateKeyDer::from_pem_file(key)?,
-            )?,
-            None => builder.with_no_client_auth(),
-        })
+        let Some(Pair { certificate, key }) = self.client else {
+            return Ok(builder.with_no_client_auth());
+        };
+
+        let certificate = CertificateDer::from_pem_file(certificate)?;
+        let key = PrivateKeyDer::from_pem_file(key)?;
+        Ok(builder.with_client_auth_cert(vec![certificate], key)?)
     }
 }

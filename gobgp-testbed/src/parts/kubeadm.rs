@@ -58,19 +58,23 @@ impl Kubeadm {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
         let firewall = repository_file("docs/examples/firewall.nft")?;
         let hosts = [site.node(1)?.clone(), site.node(2)?.clone()];
-        let mut start = |number| {
-            let ipv6 = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
-            let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6}"))?;
-            node.run("mkdir -p /etc/kubernetes/manifests /etc/cni/net.d /opt/cni/bin")?;
-            node.run(&format!("ln -sf {CNI_PLUGINS}/* /opt/cni/bin"))?;
-            node.write("/etc/nftables.conf", &firewall)?;
-            node.run("nft -f /etc/nftables.conf")?;
-            anyhow::Ok(node)
-        };
-        let cluster = Self { control_plane: start(1)?, worker: start(2)?, hosts };
+        let control_plane = Self::boot_node(site, 1, &firewall)?;
+        let worker = Self::boot_node(site, 2, &firewall)?;
+        let cluster = Self { control_plane, worker, hosts };
+
         let images = [node::kubernetes_images_with_iptables, node::vipcast_image, node::busybox_image];
         node::import(site.lab.run.dir(), &images, &cluster.nodes())?;
         Ok(cluster)
+    }
+
+    fn boot_node(site: &mut Site, number: u8, firewall: &str) -> Result<Node> {
+        let ipv6 = "::1 localhost ip6-localhost ip6-loopback\nff02::1 ip6-allnodes\nff02::2 ip6-allrouters\n";
+        let node = site.full_node(number, &format!("127.0.1.1 n{number}\n{ipv6}"))?;
+        node.run("mkdir -p /etc/kubernetes/manifests /etc/cni/net.d /opt/cni/bin")?;
+        node.run(&format!("ln -sf {CNI_PLUGINS}/* /opt/cni/bin"))?;
+        node.write("/etc/nftables.conf", firewall)?;
+        node.run("nft -f /etc/nftables.conf")?;
+        Ok(node)
     }
 
     fn init(&self, vip: IpAddr) -> Result<()> {
@@ -175,6 +179,7 @@ impl Kubeadm {
         let list = "for id in $(ctr -n k8s.io tasks list -q); do
             find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
         done";
+
         let mut found = 0;
         let mut warnings = BTreeSet::new();
         for node in self.nodes() {

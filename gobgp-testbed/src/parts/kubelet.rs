@@ -139,22 +139,18 @@ impl Kubelet {
         }
 
         let binary = paths::vipcast()?;
-        let aliases = spec.get("hostAliases").and_then(Value::as_array).into_iter().flatten();
-        let hosts: String =
-            aliases.map(|alias| format!("{} {}\n", text(alias, "ip"), text(alias, "/hostnames/0"))).collect();
-        let hosts = format!("127.0.0.1 localhost\n::1 localhost\n{hosts}");
         let programs = [libraries(&binary), libraries(Path::new(SETPRIV)), vec![SETPRIV.to_owned()]].concat();
-        lines.extend(BTreeSet::from_iter(programs).iter().map(|file| bind(Path::new(file), file, true)));
+        for file in BTreeSet::from_iter(programs) {
+            lines.push(bind(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));
+        }
         lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
-        lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts)));
+        lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts_file(spec))));
         lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
 
         // The testbed's kubeconfigs refer to these certificates by path.
         let run_dir = root.parent().context("the container's root has no parent directory")?;
         lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
-        for Mount { source, target, read_only } in self.mounts(spec, container)? {
-            lines.push(bind(&source, &target, read_only));
-        }
+        lines.extend(self.mounts(spec, container)?.iter().map(bind));
         if container.pointer("/securityContext/readOnlyRootFilesystem") == Some(&Value::Bool(true)) {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
@@ -191,7 +187,9 @@ impl Kubelet {
             };
             variables.insert(name, value.to_owned());
         }
-        Ok(variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect::<Vec<_>>().join(" "))
+        let assignments: Vec<String> =
+            variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect();
+        Ok(assignments.join(" "))
     }
 
     /// The container's volume mounts, including the service account.
@@ -242,6 +240,14 @@ impl Kubelet {
     }
 }
 
+/// The pod's `/etc/hosts`, with its host aliases.
+fn hosts_file(spec: &Value) -> String {
+    let aliases = spec.get("hostAliases").and_then(Value::as_array).into_iter().flatten();
+    let lines: String =
+        aliases.map(|alias| format!("{} {}\n", text(alias, "ip"), text(alias, "/hostnames/0"))).collect();
+    format!("127.0.0.1 localhost\n::1 localhost\n{lines}")
+}
+
 /// The shared libraries of a dynamically linked program, such as the test build.
 pub(super) fn libraries(program: &Path) -> Vec<String> {
     // `ldd` fails for a static program.
@@ -260,14 +266,15 @@ fn quoted(arg: &str) -> String {
 }
 
 /// The shell commands for one mount in the container.
-fn bind(source: &Path, target: &str, read_only: bool) -> String {
+fn bind(mount: &Mount) -> String {
+    let Mount { source, target, read_only } = mount;
     let target = quoted(&format!(".{target}"));
     let create = if source.is_dir() {
         format!("mkdir -p {target}")
     } else {
         format!("mkdir -p \"$(dirname {target})\"; touch {target}")
     };
-    let remount = if read_only { format!("; mount -o remount,bind,ro {target}") } else { String::new() };
+    let remount = if *read_only { format!("; mount -o remount,bind,ro {target}") } else { String::new() };
     format!("{create}; mount --bind {source:?} {target}{remount}")
 }
 
@@ -277,7 +284,8 @@ fn drop_capabilities(container: &Value) -> String {
         return String::new();
     }
     let added = container.pointer("/securityContext/capabilities/add").and_then(Value::as_array);
-    let names = added.into_iter().flatten().filter_map(Value::as_str).map(|name| format!(",+{}", name.to_lowercase()));
+    let added = added.into_iter().flatten().filter_map(Value::as_str);
+    let names = added.map(|name| format!(",+{}", name.to_lowercase()));
     let set: String = ["-all".to_owned()].into_iter().chain(names).collect();
     format!("{SETPRIV} --bounding-set={set} --inh-caps={set} --no-new-privs")
 }

@@ -31,11 +31,15 @@ pub fn start(node: &Host, program: &Path, environment: Environment) -> Result<Pr
 /// # Errors
 /// If there is no such node.
 pub fn arp_environment(cluster: &Cluster, number: u8) -> Result<Environment> {
-    let timers = [("vip_leaseduration", "5"), ("vip_renewdeadline", "3"), ("vip_retryperiod", "1")];
-    let variables = [("vip_arp", "true"), ("vip_interface", Net::Data.device())];
     let mut environment = for_control_plane(cluster, number)?;
-    environment.extend(variables.into_iter().chain(timers).map(|(name, value)| (name, value.to_owned())));
-    environment.push(("address", lan::vip().to_string()));
+    environment.extend([
+        variable("vip_arp", "true"),
+        variable("vip_interface", Net::Data.device()),
+        variable("vip_leaseduration", 5),
+        variable("vip_renewdeadline", 3),
+        variable("vip_retryperiod", 1),
+        variable("address", lan::vip()),
+    ]);
     Ok(environment)
 }
 
@@ -44,33 +48,41 @@ pub fn arp_environment(cluster: &Cluster, number: u8) -> Result<Environment> {
 /// # Errors
 /// If there is no such node.
 pub fn bgp_environment(cluster: &Cluster, number: u8, router: &Router) -> Result<Environment> {
+    let peers = format!("{}:{}::false", router.kind().address(), router.asn());
     let mut environment = for_control_plane(cluster, number)?;
-    let variables = [("bgp_enable", "true"), ("vip_interface", "lo")];
-    let timers = [("vip_leaseduration", "15"), ("vip_renewdeadline", "10"), ("vip_retryperiod", "2")];
-    environment.extend(variables.into_iter().chain(timers).map(|(name, value)| (name, value.to_owned())));
-    environment.push(("bgp_as", NODE_AS.to_string()));
-    environment.push(("address", VIP.to_string()));
-    environment.push(("bgp_routerid", node_address(number).to_string()));
-    environment.push(("bgp_peers", format!("{}:{}::false", router.kind().address(), router.asn())));
+    environment.extend([
+        variable("bgp_enable", "true"),
+        variable("vip_interface", "lo"),
+        variable("vip_leaseduration", 15),
+        variable("vip_renewdeadline", 10),
+        variable("vip_retryperiod", 2),
+        variable("bgp_as", NODE_AS),
+        variable("address", VIP),
+        variable("bgp_routerid", node_address(number)),
+        variable("bgp_peers", peers),
+    ]);
     Ok(environment)
 }
 
+fn variable(name: &'static str, value: impl ToString) -> (&'static str, String) {
+    (name, value.to_string())
+}
+
 fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
-    let fixed = [
-        ("port", "6443"),
-        ("vip_subnet", "32"),
-        ("cp_enable", "true"),
-        ("cp_namespace", "kube-system"),
-        ("vip_leaderelection", "true"),
-    ];
-    let mut environment: Environment = fixed.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-    environment.push(("vip_nodename", format!("n{number}")));
-    let kubeconfig = cluster.kubeconfig(number)?;
     // kube-vip ignores other kubeconfig paths.
+    let kubeconfig = cluster.kubeconfig(number)?;
     let home = cluster.site.node(number)?.file("home");
     fs::create_dir_all(home.join(".kube"))?;
     fs::copy(&kubeconfig, home.join(".kube/config"))?;
-    environment.push(("HOME", home.display().to_string()));
-    environment.push(("k8s_config_file", kubeconfig.display().to_string()));
-    Ok(environment)
+
+    Ok(vec![
+        variable("port", 6443),
+        variable("vip_subnet", 32),
+        variable("cp_enable", "true"),
+        variable("cp_namespace", "kube-system"),
+        variable("vip_leaderelection", "true"),
+        variable("vip_nodename", format!("n{number}")),
+        variable("HOME", home.display()),
+        variable("k8s_config_file", kubeconfig.display()),
+    ])
 }

@@ -27,22 +27,44 @@ const BULK_REQUEST: u8 = b'!';
 /// If the port is in use.
 pub fn server(port: u16) -> Result<()> {
     for stream in TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?.incoming() {
-        let Ok(mut stream) = stream else { continue };
-        thread::Builder::new().stack_size(STACK_SIZE).spawn(move || {
-            let _ = stream.set_nodelay(true);
-            let mut request = [0; REQUEST_SIZE];
-            while stream.read_exact(&mut request).is_ok() {
-                if request.first() == Some(&BULK_REQUEST) {
-                    let zeros = vec![0; BULK_SIZE];
-                    while stream.write_all(&zeros).is_ok() {}
-                }
-                if stream.write_all(&[0; RESPONSE_SIZE]).is_err() {
-                    return;
-                }
-            }
-        })?;
+        let Ok(stream) = stream else { continue };
+        thread::Builder::new().stack_size(STACK_SIZE).spawn(move || serve(stream))?;
     }
     Ok(())
+}
+
+/// Serves one client until it disconnects.
+fn serve(mut stream: TcpStream) {
+    let _ = stream.set_nodelay(true);
+    let mut request = [0; REQUEST_SIZE];
+    while stream.read_exact(&mut request).is_ok() {
+        if request.first() == Some(&BULK_REQUEST) {
+            let zeros = vec![0; BULK_SIZE];
+            while stream.write_all(&zeros).is_ok() {}
+        }
+        if stream.write_all(&[0; RESPONSE_SIZE]).is_err() {
+            return;
+        }
+    }
+}
+
+/// What a client generates and counts.
+#[derive(Debug, Clone, Copy)]
+enum Workload {
+    Connections,
+    Requests,
+    Bytes,
+}
+
+impl Workload {
+    fn parse(name: &str) -> Result<Self> {
+        match name {
+            "connections" => Ok(Self::Connections),
+            "requests" => Ok(Self::Requests),
+            "bytes" => Ok(Self::Bytes),
+            _ => bail!("unknown kind of load {name:?}"),
+        }
+    }
 }
 
 /// Generates load on a local port with `count` clients, and prints the connections, requests or bytes per second.
@@ -50,14 +72,16 @@ pub fn server(port: u16) -> Result<()> {
 /// # Errors
 /// If the server does not respond.
 pub fn client(kind: &str, port: u16, count: usize, duration: Duration) -> Result<()> {
+    let workload = Workload::parse(kind)?;
     let total = AtomicU64::new(0);
     let end = clock::now() + duration;
+
     thread::scope(|scope| -> Result<()> {
         let total = &total;
         let mut clients = Vec::new();
         for number in 0..count {
             let builder = thread::Builder::new().stack_size(STACK_SIZE * 8);
-            clients.push(builder.spawn_scoped(scope, move || generate(kind, target(number, port)?, end, total))?);
+            clients.push(builder.spawn_scoped(scope, move || generate(workload, target(number, port)?, end, total))?);
         }
         for client in clients {
             client.join().ok().context("a client panicked")??;
@@ -70,22 +94,22 @@ pub fn client(kind: &str, port: u16, count: usize, duration: Duration) -> Result
 }
 
 /// Runs one client until `end`, and adds its connections, requests or bytes to `total`.
-fn generate(kind: &str, target: SocketAddr, end: Duration, total: &AtomicU64) -> Result<()> {
-    match kind {
-        "connections" => {
+fn generate(workload: Workload, target: SocketAddr, end: Duration, total: &AtomicU64) -> Result<()> {
+    match workload {
+        Workload::Connections => {
             while clock::now() < end {
                 request(&mut connect(target)?)?;
                 total.fetch_add(1, Ordering::Relaxed);
             }
         }
-        "requests" => {
+        Workload::Requests => {
             let mut stream = connect(target)?;
             while clock::now() < end {
                 request(&mut stream)?;
                 total.fetch_add(1, Ordering::Relaxed);
             }
         }
-        "bytes" => {
+        Workload::Bytes => {
             let mut stream = connect(target)?;
             stream.write_all(&[BULK_REQUEST; REQUEST_SIZE])?;
             let mut buffer = vec![0; BULK_SIZE];
@@ -95,7 +119,6 @@ fn generate(kind: &str, target: SocketAddr, end: Duration, total: &AtomicU64) ->
                 total.fetch_add(u64::try_from(length)?, Ordering::Relaxed);
             }
         }
-        _ => bail!("unknown kind of load {kind:?}"),
     }
     Ok(())
 }

@@ -1,4 +1,6 @@
-//! Runs MetalLB's speaker in layer 2 mode for comparison.
+//! Runs MetalLB's controller and speakers, and builds its API objects.
+
+mod installation;
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,7 +13,23 @@ use crate::lab::{Net, node_address};
 use crate::paths;
 use crate::process::Process;
 
-const NAMESPACE: &str = "metallb-system";
+pub use installation::{Crds, Installation};
+
+/// The namespace of MetalLB's objects.
+pub const NAMESPACE: &str = "metallb-system";
+
+/// One of MetalLB's configuration objects.
+#[must_use]
+pub fn object(kind: &str, name: &str, spec: Value) -> Value {
+    let version = if kind == "BGPPeer" { "metallb.io/v1beta2" } else { "metallb.io/v1beta1" };
+    json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec})
+}
+
+/// The API path of a resource such as `ipaddresspools`. Not for BGPPeers, which have another version.
+#[must_use]
+pub fn collection(resource: &str) -> String {
+    format!("/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/{resource}")
+}
 
 /// Creates the objects that MetalLB needs to announce one Service with this address.
 ///
@@ -60,9 +78,15 @@ fn pod(number: u8) -> String {
 /// If the program is missing.
 pub fn start(cluster: &Cluster, number: u8, address: IpAddr) -> Result<Process> {
     let node = cluster.site.node(number)?;
-    let kubeconfig = cluster.admin_kubeconfig(number)?;
     node.sysctl(&["net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2"])?;
     node.ip(&format!("address replace {address}/32 dev lo"))?;
+    spawn_speaker(cluster, number)
+}
+
+/// Starts a speaker with the native BGP backend. Its Pod must exist.
+fn spawn_speaker(cluster: &Cluster, number: u8) -> Result<Process> {
+    let node = cluster.site.node(number)?;
+    let kubeconfig = cluster.admin_kubeconfig(number)?;
     node.spawn("metallb", &paths::cached("metallb-speaker")?, |command| {
         command.arg("--port=0").env("KUBECONFIG", kubeconfig).env("METALLB_NAMESPACE", NAMESPACE);
         command.env("METALLB_NODE_NAME", node.name()).env("METALLB_POD_NAME", format!("speaker-{}", node.name()));

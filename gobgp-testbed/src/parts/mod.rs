@@ -38,6 +38,7 @@ pub mod pods;
 pub mod probe;
 pub mod prometheus;
 pub mod readme;
+mod records;
 pub mod responders;
 pub mod rib;
 pub mod router;

@@ -103,7 +103,8 @@ pub fn vipcast_logs(host: &Host) -> Vec<Log> {
     find.arg(host.file(DIRECTORY).join("var/log"));
     find.args(["-type", "f", "(", "-path", "*/kube-vip/*.log", "-o", "-name", "vipcast.log", ")"]);
     // The directory exists only after the node has written a log.
-    capture(&mut find).unwrap_or_default().lines().map(|path| Log::at(path.into())).collect()
+    let paths = capture(&mut find).unwrap_or_default();
+    paths.lines().map(|path| Log::at(path.into())).collect()
 }
 
 /// Builds the images in a temporary directory below `dir` and imports them on every node.
@@ -200,7 +201,6 @@ fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
 
 /// Converts a root directory into an image archive in `podman save` format, named after the directory.
 fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
-    let tar = |from: &Path, to: &Path| capture(Command::new("tar").arg("-C").arg(from).arg("-cf").arg(to).arg("."));
     let image = root.with_extension("image");
     let archive = root.with_extension("tar");
     fs::create_dir_all(&image)?;
@@ -224,4 +224,10 @@ fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
     fs::remove_dir_all(image)?;
     fs::remove_dir_all(root)?;
     Ok(archive)
+}
+
+fn tar(directory: &Path, archive: &Path) -> Result<()> {
+    let mut command = Command::new("tar");
+    command.arg("-C").arg(directory).arg("-cf").arg(archive).arg(".");
+    capture(&mut command).map(drop)
 }

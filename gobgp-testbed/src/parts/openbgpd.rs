@@ -13,6 +13,7 @@ use super::communities;
 use super::router::{Conf, Family, Origin, Path, Session};
 use super::router_commands::{PREFIX4, PREFIX6};
 use crate::host::{Host, capture};
+use crate::json::Lookup as _;
 use crate::paths::debian;
 use crate::process::Process;
 
@@ -50,6 +51,7 @@ fn config(conf: &Conf, socket: &str) -> String {
     if let Some(text) = &conf.text {
         return format!("socket \"{socket}\"\n{text}");
     }
+
     let mut text = format!(
         "AS {asn}\nrouter-id {id}\nsocket \"{socket}\"\nlisten on 0.0.0.0 port {port}\nlisten on :: port {port}\n\
          fib-update no\nnexthop qualify via default\nholdtime {hold}\n{evaluate}",
@@ -72,6 +74,7 @@ fn config(conf: &Conf, socket: &str) -> String {
             let safi = if neighbor.carries(family) { "unicast" } else { "none" };
             let _ = writeln!(text, " announce {name} {safi}");
         }
+
         if let Some(hops) = conf.ebgp_multihop(neighbor) {
             let _ = writeln!(text, " multihop {hops}");
         }
@@ -102,21 +105,21 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     let output = query(host, &["show", "rib", "detail"])?;
     let entries = output.get("rib").and_then(Value::as_array).into_iter().flatten();
-    entries.filter(|entry| entry.get("prefix").and_then(Value::as_str) == Some(prefix)).map(path).collect()
+    entries.filter(|entry| entry.text_at("/prefix") == prefix).map(path).collect()
 }
 
 fn path(entry: &Value) -> Result<Path> {
-    let text = |field: &str| entry.get(field).and_then(Value::as_str).unwrap_or_default();
-    let number = |field: &str| entry.get(field).and_then(Value::as_u64).and_then(|n| u32::try_from(n).ok());
+    let next_hop = entry.text_at("/exit_nexthop");
+    let asns = entry.text_at("/aspath").split_whitespace();
     Ok(Path {
-        prefix: text("prefix").to_owned(),
-        next_hop: text("exit_nexthop").parse().with_context(|| format!("a path without next hop: {entry}"))?,
-        as_path: text("aspath").split_whitespace().filter_map(|asn| asn.parse().ok()).collect(),
-        origin: Origin::from_name(text("origin"))?,
-        med: number("metric"),
-        local_pref: number("localpref"),
+        prefix: entry.text_at("/prefix").to_owned(),
+        next_hop: next_hop.parse().with_context(|| format!("a path without next hop: {entry}"))?,
+        as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
+        origin: Origin::from_name(entry.text_at("/origin"))?,
+        med: entry.u32_at("/metric"),
+        local_pref: entry.u32_at("/localpref"),
         communities: communities::from_openbgpd(entry)?,
-        best: entry.get("best").and_then(Value::as_bool).unwrap_or(false),
+        best: entry.is_true_at("/best"),
     })
 }
 

@@ -18,7 +18,8 @@ pub type Outages = BTreeMap<String, Option<Duration>>;
 /// # Errors
 /// If the table is missing or has an invalid row.
 pub fn parse(text: &str) -> Result<Outages> {
-    let rows = text.lines().skip_while(|line| !line.starts_with(HEADING)).skip(1).take_while(|line| !line.is_empty());
+    let from_heading = text.lines().skip_while(|line| !line.starts_with(HEADING));
+    let rows = from_heading.skip(1).take_while(|line| !line.is_empty());
     let rows: Outages = rows.map(parse_row).collect::<Result<_>>()?;
     anyhow::ensure!(!rows.is_empty(), "no table in {text:?}");
     Ok(rows)

@@ -38,6 +38,16 @@ pub struct Pod {
     node: u8,
 }
 
+impl Pod {
+    const fn ipv4(&self) -> IpAddr {
+        self.addresses[0]
+    }
+
+    const fn ipv6(&self) -> IpAddr {
+        self.addresses[1]
+    }
+}
+
 fn subnets(node: u8) -> [String; 2] {
     [format!("10.244.{node}.0/24"), format!("fd00:244:{node}::/64")]
 }
@@ -113,7 +123,8 @@ impl PodNetwork {
             ("CNI_PATH", CNI_PLUGINS),
             ("CNI_CONTAINERID", host.name()),
         ]);
-        capture(command.env("CNI_NETNS", format!("/run/netns/{}", host.namespace())).stdin(File::open(file)?))?;
+        command.env("CNI_NETNS", format!("/run/netns/{}", host.namespace()));
+        capture(command.stdin(File::open(file)?))?;
         Ok(Pod { host, addresses: [v4(last).into(), v6(last).into()], node })
     }
 }
@@ -142,14 +153,11 @@ impl Drop for PodNetwork {
 pub fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], is_ready: bool) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
     let endpoints: Vec<_> = nodes.iter().map(|node| (node.as_str(), is_ready, is_ready)).collect();
+
     // The address of a slice without pods only selects its family.
-    for (family, (slice, unspecified)) in [("v4", "0.0.0.0"), ("v6", "::")].into_iter().enumerate() {
-        let address = |index: usize| {
-            pods.get(index)
-                .and_then(|pod| pod.addresses.get(family))
-                .map_or_else(|| unspecified.to_owned(), ToString::to_string)
-        };
-        service.set_backends(slice, port, address, &endpoints)?;
-    }
+    let ipv4 = |index: usize| pods.get(index).map_or(Ipv4Addr::UNSPECIFIED.into(), |pod| pod.ipv4());
+    let ipv6 = |index: usize| pods.get(index).map_or(Ipv6Addr::UNSPECIFIED.into(), |pod| pod.ipv6());
+    service.set_backends("v4", port, |index| ipv4(index).to_string(), &endpoints)?;
+    service.set_backends("v6", port, |index| ipv6(index).to_string(), &endpoints)?;
     Ok(())
 }

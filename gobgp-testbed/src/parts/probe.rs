@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::records::Records;
 use crate::host::Host;
 use crate::lab::node_by_ttl;
 use crate::process::Process;
@@ -19,6 +21,21 @@ use crate::{clock, paths, wait};
 
 /// How late a reply may be on a busy machine without counting as lost.
 const MAX_LATENCY: Duration = Duration::from_millis(200);
+
+// The ICMP message types of RFC 792 and RFC 4443 §4.
+const ECHO_REQUEST_V4: u8 = 8;
+const ECHO_REPLY_V4: u8 = 0;
+const ECHO_REQUEST_V6: u8 = 128;
+const ECHO_REPLY_V6: u8 = 129;
+
+// The fields of an echo message. The payload is the send time.
+const CHECKSUM: Range<usize> = 2..4;
+const IDENTIFIER: Range<usize> = 4..6;
+const SEQUENCE: Range<usize> = 6..8;
+const SEND_TIME: Range<usize> = 8..16;
+
+/// The offset of the TTL in an IPv4 header.
+const TTL_OFFSET: usize = 8;
 
 /// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +52,7 @@ pub struct Reply {
 #[derive(Debug)]
 pub struct Probe {
     process: Process,
+    replies: Records<Reply>,
 }
 
 impl Probe {
@@ -49,7 +67,8 @@ impl Probe {
         })?;
         // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
         let _ = process.set_realtime();
-        Ok(Self { process })
+        let replies = Records::of(&process, parse);
+        Ok(Self { process, replies })
     }
 
     /// Enables real-time scheduling; see [`Process::set_realtime`].
@@ -66,7 +85,7 @@ impl Probe {
     /// If the helper has exited.
     pub fn replies(&self) -> Result<Vec<Reply>> {
         self.process.alive()?;
-        Ok(complete_lines(&self.process.log().since(self.process.start_offset())).filter_map(parse).collect())
+        Ok(self.replies.all())
     }
 
     /// The longest gap between replies in an interval, whose ends count as replies.
@@ -213,20 +232,26 @@ fn send_requests(socket: &Socket, target: IpAddr, id: u16, interval: Duration) {
 /// An ICMP echo request (RFC 792, RFC 4443 §4.1) whose payload is the send time. For IPv6 the kernel adds the
 /// checksum.
 fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
-    let kind = if target.is_ipv4() { 8 } else { 128 };
+    let kind = if target.is_ipv4() { ECHO_REQUEST_V4 } else { ECHO_REQUEST_V6 };
     let mut packet = vec![kind, 0, 0, 0];
     packet.extend(id.to_be_bytes());
     packet.extend(sequence.to_be_bytes());
     packet.extend(sent.to_be_bytes());
     if target.is_ipv4() {
-        let words =
-            packet.chunks_exact(2).map(|pair| pair.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)));
-        let sum: u32 = words.sum();
-        let folded = (sum & 0xffff) + (sum >> 16);
-        let [_, _, high, low] = (!(folded + (folded >> 16))).to_be_bytes();
-        packet.splice(2..4, [high, low]);
+        let checksum = internet_checksum(&packet);
+        packet.splice(CHECKSUM, checksum);
     }
     packet
+}
+
+/// The checksum of RFC 1071, for an even number of octets.
+fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
+    let (words, _) = bytes.as_chunks::<2>();
+    let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    // Adding the carry can carry once more.
+    let folded = (sum & 0xffff) + (sum >> 16);
+    let [.., high, low] = (!(folded + (folded >> 16))).to_be_bytes();
+    [high, low]
 }
 
 /// The fields of an echo reply that the helper prints.
@@ -241,20 +266,23 @@ struct Echo {
 
 /// Parses a reply to one of our requests. IPv4 packets include the IP header.
 fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<Echo> {
-    let (echo_reply, ttl, message) = match target {
-        IpAddr::V4(_) => {
-            let header = usize::from(packet.first()? & 0x0f) * 4;
-            (0, *packet.get(8)?, packet.get(header..)?)
-        }
-        IpAddr::V6(_) => (129, 0, packet),
-    };
-    if *message.first()? != echo_reply || message.get(4..6)? != id.to_be_bytes() {
+    if target.is_ipv6() {
+        return parse_echo(packet, ECHO_REPLY_V6, id);
+    }
+    let header_len = usize::from(packet.first()? & 0x0f) * 4;
+    let echo = parse_echo(packet.get(header_len..)?, ECHO_REPLY_V4, id)?;
+    Some(Echo { ttl: *packet.get(TTL_OFFSET)?, ..echo })
+}
+
+/// Parses an ICMP message of this type and identifier. The TTL is not part of it, and stays 0.
+fn parse_echo(message: &[u8], kind: u8, id: u16) -> Option<Echo> {
+    if *message.first()? != kind || message.get(IDENTIFIER)? != id.to_be_bytes() {
         return None;
     }
 
-    let sequence = u16::from_be_bytes(message.get(6..8)?.try_into().ok()?);
-    let sent = u64::from_be_bytes(message.get(8..16)?.try_into().ok()?);
-    Some(Echo { sent, ttl, sequence })
+    let sequence = u16::from_be_bytes(message.get(SEQUENCE)?.try_into().ok()?);
+    let sent = u64::from_be_bytes(message.get(SEND_TIME)?.try_into().ok()?);
+    Some(Echo { sent, ttl: 0, sequence })
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Runs Prometheus, scraping all nodes every second.
+//! Runs Prometheus, scraping all nodes every second, or evaluates the alert rules on a single scrape.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::host::{Host, capture};
 use crate::process::Process;
@@ -16,6 +16,50 @@ pub const RULES: &str = include_str!("../../../docs/alerts.yaml");
 /// Their test cases, for `promtool test rules`.
 const CASES: &str = include_str!("alerts.yaml");
 const PORT: u16 = 9090;
+/// Longer than the `for` duration of every rule.
+const FAULT_MINUTES: usize = 12;
+
+/// Waits until the nodes' metrics would raise `alert` for exactly these values of `label`, if they stayed as they are.
+/// The rules are the shipped ones, with their real durations.
+///
+/// # Errors
+/// If the wait times out.
+pub fn wait_alert(nodes: &[Host], alert: &str, label: &str, values: &[&str], within: Duration) -> Result<()> {
+    let host = nodes.first().context("no node to scrape")?;
+    let rules = host.file("shipped-alerts.yaml");
+    let cases = host.file("scraped-case.json");
+    std::fs::write(&rules, RULES)?;
+
+    let sample = |value| json!({"labels": format!("{{{label}=\"{value}\"}}"), "value": 1});
+    let expectation = json!({
+        "expr": format!("group by ({label}) (ALERTS{{alertname=\"{alert}\", alertstate=\"firing\"}})"),
+        "eval_time": format!("{FAULT_MINUTES}m"),
+        "exp_samples": values.iter().map(sample).collect::<Vec<_>>(),
+    });
+    wait::until(&format!("{alert} to fire for {values:?}"), within, || {
+        let series = nodes.iter().map(scrape).collect::<Result<Vec<_>>>()?.concat();
+        let case = json!({"interval": "1m", "input_series": series, "promql_expr_test": [expectation]});
+        std::fs::write(&cases, json!({"rule_files": [rules], "tests": [case]}).to_string())?;
+        capture(host.command("promtool").args(["test", "rules"]).arg(&cases)).map(drop)
+    })
+}
+
+/// A node's metrics as constant series for promtool, with the instance `NAME:2112`.
+fn scrape(node: &Host) -> Result<Vec<Value>> {
+    let page = node.exec("curl", &["-sSf", "--max-time", "10", "http://127.0.0.1:2112/metrics"])?;
+    let target = format!("job=\"vipcast\",instance=\"{}:2112\"", node.name());
+    let mut all = Vec::new();
+    for line in page.lines().filter(|line| !line.starts_with('#')).chain(["up 1"]) {
+        let (series, value) = line.rsplit_once(' ').with_context(|| format!("{line:?} is not a sample"))?;
+        let series = match series.split_once('{') {
+            Some((name, labels)) => format!("{name}{{{target},{labels}"),
+            None => format!("{series}{{{target}}}"),
+        };
+        let values = [value; FAULT_MINUTES + 1].join(" ");
+        all.push(json!({"series": series, "values": values}));
+    }
+    Ok(all)
+}
 
 /// A running Prometheus server.
 #[derive(Debug)]

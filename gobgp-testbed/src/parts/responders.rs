@@ -72,11 +72,13 @@ fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<
         observer.request(addresses)?;
         sleep(INTERVAL);
         let packets = observer.received()?;
-        let sample = |&address| {
+
+        let mut samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
+        for &address in addresses {
             let replies = packets.iter().filter(|packet| packet.kind == Kind::Reply(address));
-            Sample { at, address, nodes: replies.map(|packet| packet.node).collect() }
-        };
-        samples.lock().unwrap_or_else(PoisonError::into_inner).extend(addresses.iter().map(sample));
+            let nodes = replies.map(|packet| packet.node).collect();
+            samples.push(Sample { at, address, nodes });
+        }
     }
     Ok(())
 }
@@ -86,7 +88,8 @@ fn record(observer: &Observer, addresses: &[Ipv4Addr], samples: &Weak<Mutex<Vec<
 pub fn longest(samples: &[Sample], address: Ipv4Addr, condition: impl Fn(&Sample) -> bool) -> Duration {
     let matching: Vec<&Sample> = samples.iter().filter(|sample| sample.address == address).collect();
     let runs = matching.split(|sample| !condition(sample));
-    runs.filter_map(|run| Some(run.last()?.at.saturating_sub(run.first()?.at))).max().unwrap_or_default()
+    let durations = runs.filter_map(|run| Some(run.last()?.at.saturating_sub(run.first()?.at)));
+    durations.max().unwrap_or_default()
 }
 
 #[cfg(test)]

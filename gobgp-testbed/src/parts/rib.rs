@@ -116,10 +116,12 @@ fn parse_change(path: &Value, at: Duration) -> Option<Change> {
     /// `NEXT_HOP`'s attribute code.
     const NEXT_HOP: u64 = 3;
     let prefix = path.pointer("/nlri/prefix")?.as_str()?.to_owned();
+
     let attributes = path.get("attrs").and_then(Value::as_array).into_iter().flatten();
     let next_hop = attributes
         .filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(NEXT_HOP))
         .find_map(|attribute| attribute.get("nexthop")?.as_str()?.parse().ok());
+
     let gone = path.get("withdrawal").and_then(Value::as_bool).unwrap_or(false);
     Some(Change { at, prefix, next_hop, gone })
 }

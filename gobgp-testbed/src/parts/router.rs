@@ -110,6 +110,11 @@ impl Family {
     /// IPv4 and IPv6.
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 
+    /// The family of a prefix in CIDR notation.
+    pub(crate) fn of_prefix(prefix: &str) -> Self {
+        if prefix.contains(':') { Self::V6 } else { Self::V4 }
+    }
+
     /// The keyword that precedes "unicast" in most configurations.
     pub(crate) fn keyword(self) -> &'static str {
         match self {
@@ -255,7 +260,8 @@ impl Router {
     /// If the router is not running.
     pub fn log(&self) -> Result<Log> {
         let processes = self.processes.borrow();
-        Ok(processes.last().with_context(|| format!("{} is not running", self.kind))?.log().clone())
+        let daemon = processes.last().with_context(|| format!("{} is not running", self.kind))?;
+        Ok(daemon.log().clone())
     }
 
     /// Stops the router gracefully with SIGTERM, so that its peers receive a Cease.

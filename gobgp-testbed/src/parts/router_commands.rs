@@ -15,6 +15,19 @@ pub const PREFIX6: &str = "2001:db8:1::/48";
 /// The `MULTI_EXIT_DISC` of both.
 pub const MED: u32 = 7;
 
+/// What a router does with [`PREFIX4`] and [`PREFIX6`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RouteAction {
+    Advertise,
+    Withdraw,
+}
+
+/// The communities of both prefixes.
+struct Communities {
+    standard: String,
+    large: String,
+}
+
 impl Router {
     /// Sends an `ExaBGP` API command, such as `announce route 192.0.2.0/24 next-hop self`.
     ///
@@ -30,7 +43,7 @@ impl Router {
     /// # Errors
     /// If the command fails.
     pub fn announce(&self) -> Result<()> {
-        self.set_advertised(true)
+        self.apply_route_action(RouteAction::Advertise)
     }
 
     /// Undoes [`Router::announce`].
@@ -38,55 +51,95 @@ impl Router {
     /// # Errors
     /// If the command fails.
     pub fn withdraw(&self) -> Result<()> {
-        self.set_advertised(false)
+        self.apply_route_action(RouteAction::Withdraw)
     }
 
-    fn set_advertised(&self, is_advertised: bool) -> Result<()> {
+    fn apply_route_action(&self, action: RouteAction) -> Result<()> {
+        match self.kind() {
+            Kind::Gobgpd => self.apply_to_gobgpd(action),
+            Kind::Bird => self.apply_to_bird(action),
+            Kind::Frr => self.apply_to_frr(action),
+            Kind::Openbgpd => self.apply_to_openbgpd(action),
+            Kind::Exabgp => self.apply_to_exabgp(action),
+        }
+    }
+
+    fn advertised_communities(&self) -> Communities {
         // A standard community has room for 16 bits.
         let asn = self.asn() & 0xffff;
-        let standard = format!("{asn}:1");
-        let large = format!("{asn}:1:2");
-        let med = MED.to_string();
-        let verb = |advertise, withdraw| if is_advertised { advertise } else { withdraw };
+        Communities { standard: format!("{asn}:1"), large: format!("{asn}:1:2") }
+    }
 
-        match self.kind() {
-            Kind::Gobgpd => {
-                for (family, prefix) in [("ipv4", PREFIX4), ("ipv6", PREFIX6)] {
-                    let mut args = vec!["global", "rib", "-a", family, verb("add", "del"), prefix];
-                    if is_advertised {
-                        args.extend(["origin", "igp", "med", &med, "community", &standard, "large-community", &large]);
-                    }
-                    self.host().exec(cached("gobgp")?, &args)?;
-                }
+    fn apply_to_gobgpd(&self, action: RouteAction) -> Result<()> {
+        let Communities { standard, large } = self.advertised_communities();
+        let med = MED.to_string();
+        let verb = match action {
+            RouteAction::Advertise => "add",
+            RouteAction::Withdraw => "del",
+        };
+
+        for (family, prefix) in [("ipv4", PREFIX4), ("ipv6", PREFIX6)] {
+            let mut args = vec!["global", "rib", "-a", family, verb, prefix];
+            if action == RouteAction::Advertise {
+                args.extend(["origin", "igp", "med", &med, "community", &standard, "large-community", &large]);
             }
-            Kind::Bird => {
-                for protocol in ["documentation4", "documentation6"] {
-                    let output = bird::query(self.host(), &[verb("enable", "disable"), protocol])?;
-                    ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
-                }
-            }
-            Kind::Frr => self.frr_networks(verb("", "no "), &standard, &large)?,
-            Kind::Openbgpd => {
-                for prefix in [PREFIX4, PREFIX6] {
-                    let mut args = vec!["network", verb("add", "delete"), prefix];
-                    if is_advertised {
-                        args.extend(["metric", &med, "community", &standard, "large-community", &large]);
-                    }
-                    openbgpd::bgpctl(self.host(), &args)?;
-                }
-            }
-            Kind::Exabgp => {
-                for (prefix, next_hop) in [(PREFIX4, self.kind().address()), (PREFIX6, self.kind().address6())] {
-                    let route = format!("{} route {prefix} next-hop {next_hop}", verb("announce", "withdraw"));
-                    self.send_command(&format!("{route} med {MED} community [{standard}] large-community [{large}]"))?;
-                }
-            }
+            self.host().exec(cached("gobgp")?, &args)?;
         }
         Ok(())
     }
 
-    /// Adds FRR's `network` statements, or removes them if `negation` is `"no "`.
-    fn frr_networks(&self, negation: &str, standard: &str, large: &str) -> Result<()> {
+    fn apply_to_bird(&self, action: RouteAction) -> Result<()> {
+        let verb = match action {
+            RouteAction::Advertise => "enable",
+            RouteAction::Withdraw => "disable",
+        };
+
+        for protocol in ["documentation4", "documentation6"] {
+            let output = bird::query(self.host(), &[verb, protocol])?;
+            ensure!(output.contains(&format!("{protocol}: ")), "unexpected birdc output: {output:?}");
+        }
+        Ok(())
+    }
+
+    fn apply_to_openbgpd(&self, action: RouteAction) -> Result<()> {
+        let Communities { standard, large } = self.advertised_communities();
+        let med = MED.to_string();
+        let verb = match action {
+            RouteAction::Advertise => "add",
+            RouteAction::Withdraw => "delete",
+        };
+
+        for prefix in [PREFIX4, PREFIX6] {
+            let mut args = vec!["network", verb, prefix];
+            if action == RouteAction::Advertise {
+                args.extend(["metric", &med, "community", &standard, "large-community", &large]);
+            }
+            openbgpd::bgpctl(self.host(), &args)?;
+        }
+        Ok(())
+    }
+
+    fn apply_to_exabgp(&self, action: RouteAction) -> Result<()> {
+        let Communities { standard, large } = self.advertised_communities();
+        let verb = match action {
+            RouteAction::Advertise => "announce",
+            RouteAction::Withdraw => "withdraw",
+        };
+
+        for (prefix, next_hop) in [(PREFIX4, self.kind().address()), (PREFIX6, self.kind().address6())] {
+            let route = format!("{verb} route {prefix} next-hop {next_hop}");
+            self.send_command(&format!("{route} med {MED} community [{standard}] large-community [{large}]"))?;
+        }
+        Ok(())
+    }
+
+    fn apply_to_frr(&self, action: RouteAction) -> Result<()> {
+        let Communities { standard, large } = self.advertised_communities();
+        let negation = match action {
+            RouteAction::Advertise => "",
+            RouteAction::Withdraw => "no ",
+        };
+
         let commands = [
             "configure terminal",
             "route-map documentation permit 10",

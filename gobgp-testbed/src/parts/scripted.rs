@@ -18,6 +18,8 @@ use wire::Message;
 
 /// Timeout for a response that a working speaker sends immediately.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a connection and its OPEN. A vipcast with hundreds of peers needs seconds of CPU time to start them.
+pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A listening socket that accepts vipcast's connections.
 #[derive(Debug)]
@@ -241,7 +243,7 @@ impl Session {
     /// # Errors
     /// If the next message is not an OPEN.
     pub fn read_open(&mut self) -> Result<Message> {
-        let open = self.message(TIMEOUT)?;
+        let open = self.message(START_TIMEOUT)?;
         ensure!(open.kind == wire::OPEN, "expected an OPEN, got {open}");
         Ok(open)
     }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::api::Api;
+use crate::json::Lookup as _;
 use crate::wait;
 
 /// The API path of the scenarios' Services.
@@ -28,6 +29,18 @@ pub struct Service {
 
 /// An endpoint: its node name and its `ready` and `serving` conditions.
 pub type Endpoint<'a> = (&'a str, bool, bool);
+
+/// A ready endpoint on this node.
+#[must_use]
+pub const fn ready_on(node: &str) -> Endpoint<'_> {
+    (node, true, true)
+}
+
+/// An endpoint on this node that still serves, but is no longer ready.
+#[must_use]
+pub const fn terminating_on(node: &str) -> Endpoint<'_> {
+    (node, false, true)
+}
 
 impl Service {
     /// Creates a Service for port 80 with these annotations. The fields of `spec` override the defaults.
@@ -162,8 +175,8 @@ impl Service {
         wait::until(&format!("the status of {} to have {addresses:?}", self.name), within, || {
             let object = self.object()?;
             let ingress = object.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
-            let actual: Vec<IpAddr> =
-                ingress.into_iter().flatten().filter_map(|entry| entry.get("ip")?.as_str()?.parse().ok()).collect();
+            let entries = ingress.into_iter().flatten();
+            let actual: Vec<IpAddr> = entries.filter_map(|entry| entry.text_at("/ip").parse().ok()).collect();
             let expected: Vec<IpAddr> = addresses.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
             ensure!(actual == expected, "the status has {actual:?}");
             Ok(())

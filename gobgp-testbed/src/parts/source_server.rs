@@ -97,7 +97,8 @@ fn serve_udp(socket: &UdpSocket, shared: &Shared) {
     while !shared.is_stopped.load(Ordering::Relaxed) {
         if let Ok((length, peer)) = socket.recv_from(&mut buffer) {
             // The reply is as long as the request. The client notices if it is lost.
-            let _ = socket.send_to(format!("{:length$}", shared.record(peer)).as_bytes(), peer);
+            let reply = format!("{:length$}", shared.record(peer));
+            let _ = socket.send_to(reply.as_bytes(), peer);
         }
     }
 }
@@ -156,7 +157,9 @@ pub fn transfer(from: &Host, server: IpAddr, mebibytes: u32) -> Result<()> {
 
 /// A UDP flow, which keeps its conntrack entry.
 #[derive(Debug)]
-pub struct Flow(UdpSocket);
+pub struct Flow {
+    socket: UdpSocket,
+}
 
 impl Flow {
     /// Opens a connected socket without sending anything.
@@ -167,7 +170,7 @@ impl Flow {
         let socket = from.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
         socket.connect((server, PORT))?;
         socket.set_read_timeout(Some(TIMEOUT / 3))?;
-        Ok(Self(socket))
+        Ok(Self { socket })
     }
 
     /// Exchanges datagrams of this length, and returns the source address that the server saw.
@@ -175,9 +178,11 @@ impl Flow {
     /// # Errors
     /// If there is no reply.
     pub fn source(&self, length: usize) -> Result<IpAddr> {
+        self.socket.send(&vec![0; length])?;
+
         let mut buffer = [0; 4096];
-        self.0.send(&vec![0; length])?;
-        let received = self.0.recv(&mut buffer)?;
-        Ok(std::str::from_utf8(buffer.get(..received).unwrap_or_default())?.trim().parse()?)
+        let received = self.socket.recv(&mut buffer)?;
+        let reply = std::str::from_utf8(buffer.get(..received).unwrap_or_default())?;
+        Ok(reply.trim().parse()?)
     }
 }

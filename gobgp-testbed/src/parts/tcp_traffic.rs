@@ -4,7 +4,7 @@
 //! selects whether it closes (`o`), idles (`s`), streams (`t`) or echoes (`e`).
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use socket2::{Domain, Socket, Type};
 
 use super::probe::longest_gap;
+use super::records::Records;
 use crate::host::Host;
 use crate::process::Process;
 use crate::{clock, paths, wait};
@@ -22,6 +23,9 @@ pub const PORT: u16 = 7000;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between a streaming server's writes.
 const STREAM_INTERVAL: Duration = Duration::from_millis(20);
+/// Keeps a client whose connections are refused from spinning.
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// Starts a server that identifies itself as `name`. Like an API server, it listens on all of the host's addresses.
 ///
@@ -48,6 +52,9 @@ pub struct TcpAttempt {
 #[derive(Debug)]
 pub struct TcpProbe {
     process: Process,
+    /// When each connection started, including those that have not finished.
+    starts: Records<Duration>,
+    attempts: Records<TcpAttempt>,
 }
 
 impl TcpProbe {
@@ -56,11 +63,13 @@ impl TcpProbe {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, interval: Duration) -> Result<Self> {
-        let name = if target.is_ipv4() { "tcp-probe4" } else { "tcp-probe6" };
-        let process = host.spawn(name, &paths::current_exe()?, |command| {
+        // Separate logs allow probes of several targets at once.
+        let process = host.spawn(&format!("tcp-probe-{target}"), &paths::current_exe()?, |command| {
             command.args(["tcp-probe", &target.to_string(), &interval.as_micros().to_string()]);
         })?;
-        Ok(Self { process })
+        let starts = Records::of(&process, |line| parse_time(line.strip_prefix("started ")?));
+        let attempts = Records::of(&process, parse_attempt);
+        Ok(Self { process, starts, attempts })
     }
 
     /// Enables real-time scheduling; see [`Process::set_realtime`].
@@ -77,7 +86,7 @@ impl TcpProbe {
     /// If the helper has exited.
     pub fn attempts(&self) -> Result<Vec<TcpAttempt>> {
         self.process.alive()?;
-        Ok(self.process.output().lines().filter_map(parse_attempt).collect())
+        Ok(self.attempts.all())
     }
 
     /// Waits for all connections that started in this interval to finish, and returns their results.
@@ -114,9 +123,7 @@ impl TcpProbe {
     }
 
     fn count_started(&self, from: Duration, to: Duration) -> usize {
-        let output = self.process.output();
-        let started = output.lines().filter_map(|line| parse_time(line.strip_prefix("started ")?));
-        started.filter(|started| (from..=to).contains(started)).count()
+        self.starts.all().into_iter().filter(|started| (from..=to).contains(started)).count()
     }
 
     /// Waits until a connection reaches the server `name`.
@@ -237,8 +244,8 @@ pub fn server(name: &str) -> Result<()> {
     let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
     socket.set_only_v6(false)?;
     socket.set_reuse_address(true)?;
-    socket.bind(&SocketAddr::from(([0u16; 8], PORT)).into())?;
-    socket.listen(1024)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)).into())?;
+    socket.listen(LISTEN_BACKLOG)?;
 
     for stream in TcpListener::from(socket).incoming() {
         let stream = stream?;
@@ -275,20 +282,23 @@ fn handle_connection(mut stream: TcpStream, name: &str) -> Result<()> {
 pub fn run_probe(target: IpAddr, interval: Duration) -> Result<()> {
     let mut next = clock::now();
     loop {
-        thread::spawn(move || {
-            let started = clock::now();
-            print_line(&format!("started {}", started.as_nanos()));
-            let attempt = connect(target, b"o");
-            let connected = attempt.connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
-            let server = match attempt.result {
-                Ok((_, name)) => name,
-                Err(error) => format!("!{error}"),
-            };
-            print_line(&format!("finished {} {connected} {server}", started.as_nanos()));
-        });
+        thread::spawn(move || probe_once(target));
         next += interval;
         sleep(next.saturating_sub(clock::now()));
     }
+}
+
+/// Opens one connection, and prints its start and its result.
+fn probe_once(target: IpAddr) {
+    let started = clock::now();
+    print_line(&format!("started {}", started.as_nanos()));
+    let attempt = connect(target, b"o");
+    let connected = attempt.connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
+    let server = match attempt.result {
+        Ok((_, name)) => name,
+        Err(error) => format!("!{error}"),
+    };
+    print_line(&format!("finished {} {connected} {server}", started.as_nanos()));
 }
 
 /// The main function of the long-lived client process.
@@ -300,20 +310,25 @@ pub fn run_persistent_client(target: IpAddr, pattern: &str) -> Result<()> {
         match connect(target, pattern.as_bytes()).result {
             Ok((mut stream, name)) => {
                 print_line(&format!("connected {} {name}", clock::now().as_nanos()));
-                let mut buffer = [0; 64];
-                let reason = loop {
-                    match stream.read(&mut buffer) {
-                        Ok(0) => break "closed".to_owned(),
-                        Ok(_) => {}
-                        Err(error) => break describe_error(&error),
-                    }
-                };
+                let reason = read_until_closed(&mut stream);
                 print_line(&format!("lost {} {reason}", clock::now().as_nanos()));
             }
             Err(error) => {
                 print_line(&format!("lost {} {error}", clock::now().as_nanos()));
-                sleep(Duration::from_millis(10));
+                sleep(RECONNECT_DELAY);
             }
+        }
+    }
+}
+
+/// Discards all data, and returns why the connection ended.
+fn read_until_closed(stream: &mut TcpStream) -> String {
+    let mut buffer = [0; 64];
+    loop {
+        match stream.read(&mut buffer) {
+            Ok(0) => return "closed".to_owned(),
+            Ok(_) => {}
+            Err(error) => return describe_error(&error),
         }
     }
 }

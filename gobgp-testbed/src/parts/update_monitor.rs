@@ -13,6 +13,9 @@ use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
 
+/// The type code of the `MULTI_EXIT_DISC` attribute.
+const MED_TYPE: u64 = 4;
+
 /// An advertisement or a withdrawal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Update {
@@ -59,9 +62,12 @@ impl UpdateMonitor {
         let text = self.process.log().since_last_start();
         // The last line may be incomplete.
         let complete = text.rsplit_once('\n').map_or("", |(complete, _)| complete);
-        let updates: Vec<Vec<Update>> =
-            complete.lines().map(|line| parse(line, &self.prefix)).collect::<Result<_>>()?;
-        Ok(updates.concat())
+
+        let mut updates = Vec::new();
+        for line in complete.lines() {
+            updates.extend(parse(line, &self.prefix)?);
+        }
+        Ok(updates)
     }
 
     /// Asserts that no two peers ever advertised at the same time, and that each new peer's MED was the lowest so far.
@@ -109,7 +115,7 @@ fn parse_update(path: &Value) -> Result<Update> {
     }
 
     let attributes = path.get("attrs").and_then(Value::as_array).into_iter().flatten();
-    let mut meds = attributes.filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(4));
+    let mut meds = attributes.filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(MED_TYPE));
     let med = meds.next().and_then(|med| med.get("metric")).and_then(Value::as_u64).unwrap_or(0);
     Ok(Update { peer, med: Some(u32::try_from(med)?) })
 }

@@ -77,6 +77,18 @@ impl Spec {
         self.peer_text(format!("{address}:{asn}:{password}:{multihop}"))
     }
 
+    /// Adds a directly connected peer without a password.
+    #[must_use]
+    pub fn plain_peer(self, address: IpAddr, asn: u32) -> Self {
+        self.peer(address, asn, "", false)
+    }
+
+    /// Adds a directly connected peer with a TCP-MD5 password. An empty password turns TCP-MD5 off.
+    #[must_use]
+    pub fn md5_peer(self, address: IpAddr, asn: u32, password: &str) -> Self {
+        self.peer(address, asn, password, false)
+    }
+
     /// Adds a peer to `--bgppeers`, in any syntax.
     #[must_use]
     pub fn peer_text(mut self, text: String) -> Self {
@@ -205,7 +217,7 @@ mod tests {
             .flag("localAS", 65000)
             .switch("arp")
             .without("arp")
-            .peer(IpAddr::from([10, 77, 0, 1]), 65001, "", false)
+            .plain_peer(IpAddr::from([10, 77, 0, 1]), 65001)
             .peer("fd77::2".parse().unwrap(), 65002, "secret", true);
         let expected = [
             "manager",

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::site::PREFIX;
@@ -35,7 +36,7 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
         ensure!(scopes.contains(&(format!("{VIP}/32"), "host".to_owned())), "n1 has {scopes:?}");
         Ok(())
     })?;
-    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false))?;
+    wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP)))?;
 
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
@@ -71,10 +72,11 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
 fn scopes(host: &Host, device: &str) -> Result<Vec<(String, String)>> {
     let output: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
     let infos = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
-    let string_field = |info: &Value, key: &str| info.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let entry = |info: &Value| {
-        let length = info.get("prefixlen").and_then(Value::as_u64).unwrap_or_default();
-        (format!("{}/{length}", string_field(info, "local")), string_field(info, "scope"))
-    };
-    Ok(infos.iter().map(entry).collect())
+    let mut scopes = Vec::new();
+    for info in infos {
+        let address = info.text_at("/local");
+        let length = info.u32_at("/prefixlen").unwrap_or_default();
+        scopes.push((format!("{address}/{length}"), info.text_at("/scope").to_owned()));
+    }
+    Ok(scopes)
 }

@@ -161,7 +161,7 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
         },
     )?;
     vipcast.wait_log(&event("shutdown_before_start"), Duration::ZERO)?;
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // Startup continues as soon as the annotations are complete.
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -181,7 +181,7 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
 
     let warning = event("config_warning").level("WARN").field("option", "--localAS (bgp_as)");
-    vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), Duration::ZERO)?;
+    vipcast.wait_log(&warning.mentions(64999).mentions(NODE_AS).mentions(DOMAIN), TIMEOUT)?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64])
 }
 
@@ -298,8 +298,8 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
 
     let session = bird.session(node_address6(1))?;
     ensure!(session.established, "{session:?}");
-    vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), Duration::ZERO)?;
-    vipcast.wait_log(&event("starting").field("router_id", Net::Data.v4(11)), Duration::ZERO).map(drop)
+    vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), TIMEOUT)?;
+    vipcast.wait_log(&event("starting").field("router_id", Net::Data.v4(11)), TIMEOUT).map(drop)
 }
 
 fn api_late(cluster: &mut Cluster) -> Result<()> {

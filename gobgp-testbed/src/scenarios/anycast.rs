@@ -5,12 +5,13 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
 use super::expect::{Watch, timed, wait_equal};
 use crate::cluster::Cluster;
+use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
@@ -21,7 +22,7 @@ fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
     let json: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {VIP}"))?)?;
     let route = json.get(0).with_context(|| format!("no route to {VIP} in the kernel"))?;
     let hops = route.get("nexthops").and_then(Value::as_array).cloned().unwrap_or_else(|| vec![route.clone()]);
-    hops.iter().map(|hop| Ok(hop.get("gateway").and_then(Value::as_str).context("no gateway")?.parse()?)).collect()
+    hops.iter().map(|hop| hop.text_at("/gateway").parse().context("no gateway")).collect()
 }
 
 /// Waits for equal-cost paths through exactly `nodes`. A forwarding router must also install all of them.
@@ -49,6 +50,15 @@ fn expect_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
     })
 }
 
+/// Runs [`expect_responders`] through each router that forwards traffic.
+fn expect_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.forwards()) {
+        cluster.site.lab.client_via(kind.number())?;
+        expect_responders(cluster, nodes)?;
+    }
+    Ok(())
+}
+
 fn start(cluster: &mut Cluster, number: u8, routers: &[&Router]) -> Result<Rc<Process>> {
     let spec = cluster.site.spec(number, routers);
     cluster.site.vipcast(number, &spec)
@@ -66,7 +76,7 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
 
     // Kubernetes is unreachable from the start.
     for node in &cluster.site.lab.nodes {
-        cluster.site.lab.carrier(node, Net::Management, false)?;
+        cluster.site.lab.drop_carrier(node, Net::Management)?;
     }
 
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
@@ -78,17 +88,15 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     for router in &routers {
         expect_nodes(router, &[1, 2, 3])?;
     }
-    let forwarding = || Kind::ALL.into_iter().filter(|kind| kind.forwards());
-    for kind in forwarding() {
-        cluster.site.lab.client_via(kind.number())?;
-        expect_responders(cluster, &[1, 2, 3])?;
-    }
+    expect_responders_via_each(cluster, &[1, 2, 3])?;
 
     // One node shuts down. The sessions of the other two must not be affected.
-    let [one, two, three] = vipcasts.as_slice() else { anyhow::bail!("three vipcasts are needed") };
-    let others = [two, three];
-    let watches: Vec<Watch<'_>> =
-        others.iter().flat_map(|vipcast| Kind::ALL.map(|kind| Watch::new(vipcast, kind.address()))).collect();
+    let [one, two, three] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
+    let mut watches = Vec::new();
+    for vipcast in [two, three] {
+        watches.extend(Kind::ALL.map(|kind| Watch::new(vipcast, kind.address())));
+    }
+
     timed(
         "SIGTERM of one of three to two paths in all four routers",
         || one.term(),
@@ -96,11 +104,8 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     )?;
     let status = one.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
-    for kind in forwarding() {
-        cluster.site.lab.client_via(kind.number())?;
-        expect_responders(cluster, &[2, 3])?;
-    }
+    expect_responders_via_each(cluster, &[2, 3])?;
     watches.iter().try_for_each(Watch::expect_unchanged)
 }

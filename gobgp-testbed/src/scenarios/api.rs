@@ -13,7 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
 pub(super) use lease::{deleted, emptied, restored, restored_to_nothing, restored_to_released, taken_by_admin};
 pub(super) use local_server::{own_frozen, own_killed};
@@ -82,19 +81,6 @@ struct Fixture {
     since: Duration,
 }
 
-/// Waits until the EndpointSlice lists all three API servers.
-///
-/// A new server takes up to ten seconds to register. A vipcast that starts earlier refreshes only after five minutes.
-pub(super) fn all_servers_listed(cluster: &Cluster) -> Result<()> {
-    const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-    wait::until("three API servers in the EndpointSlice", TIMEOUT * 2, || {
-        let (code, slice) = cluster.api(1)?.request("GET", SLICE, None)?;
-        let listed = slice.get("endpoints").and_then(Value::as_array).map_or(0, Vec::len);
-        ensure!(code == 200 && listed == 3, "status {code}, {listed} endpoints");
-        Ok(())
-    })
-}
-
 /// Sets up a cluster led by `leader`. Health checks are off, so only the lease decides who owns the VIP.
 fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
     fixture_of(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
@@ -102,7 +88,7 @@ fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
 
 /// Sets up a cluster led by `leader`, applying `configure` to each vipcast's configuration.
 fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) -> Result<Fixture> {
-    all_servers_listed(cluster)?;
+    cluster.wait_all_servers_listed()?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let monitor = UpdateMonitor::start(&gobgpd, PREFIX)?;
@@ -121,14 +107,13 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) ->
 
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
     let since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
+
+    let mut knows_all_servers = event("api_endpoints");
+    for endpoint in ["10.78.0.11", "10.78.0.12", "10.78.0.13"] {
+        knows_all_servers = knows_all_servers.field_has("endpoints", endpoint);
+    }
     for vipcast in &vipcasts {
-        vipcast.wait_log(
-            &event("api_endpoints")
-                .field_has("endpoints", "10.78.0.11")
-                .field_has("endpoints", "10.78.0.12")
-                .field_has("endpoints", "10.78.0.13"),
-            TIMEOUT,
-        )?;
+        vipcast.wait_log(&knows_all_servers, TIMEOUT)?;
     }
 
     let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
@@ -177,18 +162,8 @@ impl Fixture {
     /// Waits until both routers have only this node's route, and returns its MED.
     fn expect_only(&self, node: u8) -> Result<u32> {
         // BIRD gives external routes this LOCAL_PREF; gobgpd shows none.
-        let meds = [(&self.gobgpd, None), (&self.bird, Some(100))].map(|(router, local_pref)| {
-            let next_hop = node_address(node);
-            router.wait_best(PREFIX, next_hop, TIMEOUT)?;
-            let paths = router.paths(PREFIX)?;
-            let med = paths.first().and_then(|path| path.med);
-            let expected = Path { local_pref, ..external(next_hop, med) };
-            ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-            med.context("the leader's route has no MED")
-        });
-        let [gobgpd, bird] = meds;
-        let gobgpd = gobgpd?;
-        let bird = bird?;
+        let gobgpd = expect_only_route(&self.gobgpd, node, None)?;
+        let bird = expect_only_route(&self.bird, node, Some(100))?;
         ensure!(gobgpd == bird, "gobgpd has MED {gobgpd}, BIRD {bird}");
         Ok(gobgpd)
     }
@@ -197,6 +172,18 @@ impl Fixture {
         let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
         self.vipcasts.get(index).with_context(|| format!("there is no node {number}"))
     }
+}
+
+/// Waits until a router's best path leads to `node`, checks that it has no other, and returns the MED.
+fn expect_only_route(router: &Router, node: u8, local_pref: Option<u32>) -> Result<u32> {
+    let next_hop = node_address(node);
+    router.wait_best(PREFIX, next_hop, TIMEOUT)?;
+
+    let paths = router.paths(PREFIX)?;
+    let med = paths.first().and_then(|path| path.med);
+    let expected = Path { local_pref, ..external(next_hop, med) };
+    ensure!(paths == [expected], "{} has {paths:?}", router.kind());
+    med.context("the leader's route has no MED")
 }
 
 fn print_timing(what: &str, time: Duration) {

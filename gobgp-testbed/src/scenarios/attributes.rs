@@ -32,7 +32,7 @@ fn start(site: &mut Site, asn: impl Fn(Kind) -> u32, peers: &[String], vips: &[S
         .flag("bgpPeerOptions", peers.join(","))
         .flag("vipOptions", vips.join(","));
     for kind in Kind::ALL {
-        spec = spec.peer(kind.address(), asn(kind), "", false);
+        spec = spec.plain_peer(kind.address(), asn(kind));
     }
     site.vipcast(1, &spec).map(drop)
 }
@@ -40,7 +40,7 @@ fn start(site: &mut Site, asn: impl Fn(Kind) -> u32, peers: &[String], vips: &[S
 /// Returns `path` with the VIP's communities and those configured for the peer in `asn`.
 fn with_communities(path: Path, vip_communities: &[&str], asn: u32) -> Path {
     let peer_communities = [format!("{asn}:1"), format!("{asn}:1:2"), format!("rt:{asn}:3")];
-    let communities = vip_communities.iter().map(|&word| word.to_owned()).chain(peer_communities).collect();
+    let communities = vip_communities.iter().map(|&community| community.to_owned()).chain(peer_communities).collect();
     Path { communities, ..path }
 }
 
@@ -49,13 +49,13 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
     const IPV4_COMMUNITIES: &str =
         "no-export no-peer 65000:40 65002:1 4200000001:40:1 rt:4200000001:40 rt:10.0.0.1:40 soo:65000:40";
     let routers = routers(site, Kind::asn)?;
-    let peer_options = |kind: Kind| {
+    let peer_options = Kind::ALL.map(|kind| {
         let address = kind.address();
         let asn = kind.asn();
         format!("{address};community={asn}:1 {asn}:1:2 rt:{asn}:3")
-    };
+    });
     let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community=65535:65282")];
-    start(site, Kind::asn, &Kind::ALL.map(peer_options), &vips)?;
+    start(site, Kind::asn, &peer_options, &vips)?;
 
     let ipv4_communities = [
         "65535:65281",
@@ -72,8 +72,10 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
         let route = external(node_address(1), None);
         let expected = with_communities(route.clone(), &ipv4_communities, asn);
         wait_paths(router, PREFIX, &[expected])?;
+
         let plain = Path { prefix: PLAIN_PREFIX.to_owned(), ..route.clone() };
         wait_paths(router, PLAIN_PREFIX, &[with_communities(plain, &[], asn)])?;
+
         let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..route };
         wait_paths(router, PREFIX6, &[with_communities(ipv6_path, &["65535:65282"], asn)])?;
     }
@@ -88,42 +90,49 @@ fn number(kind: Kind) -> u32 {
 /// On eBGP, a VIP's MED and prepends take precedence over the peer's, and LOCAL_PREF is not sent.
 pub(super) fn metrics(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn)?;
-    let peer_options = |kind: Kind| {
+    let peer_options = Kind::ALL.map(|kind| {
         let address = kind.address();
         let number = number(kind);
         format!("{address};med={};prepend={number};local-pref=500", 50 + number)
-    };
+    });
     let vips = [format!("{VIP};med=7;prepend=2"), format!("{VIP6};med=0;prepend=0")];
-    start(site, Kind::asn, &Kind::ALL.map(peer_options), &vips)?;
+    start(site, Kind::asn, &peer_options, &vips)?;
 
     for router in &routers {
         let number = number(router.kind());
-        let as_path = |prepends: u32| (0..=prepends).map(|_| NODE_AS).collect();
-        let route = |prefix: &str, next_hop: IpAddr, med, prepends| {
-            let prefix = prefix.to_owned();
-            [Path { prefix, as_path: as_path(prepends), ..external(next_hop, Some(med)) }]
-        };
-        wait_paths(router, PREFIX, &route(PREFIX, node_address(1), 7, 2))?;
-        wait_paths(router, PLAIN_PREFIX, &route(PLAIN_PREFIX, node_address(1), 50 + number, number))?;
-        wait_paths(router, PREFIX6, &route(PREFIX6, node_address6(1), 0, 0))?;
+        wait_paths(router, PREFIX, &[prepended(PREFIX, node_address(1), 7, 2)])?;
+        wait_paths(router, PLAIN_PREFIX, &[prepended(PLAIN_PREFIX, node_address(1), 50 + number, number)])?;
+        wait_paths(router, PREFIX6, &[prepended(PREFIX6, node_address6(1), 0, 0)])?;
     }
     Ok(())
+}
+
+/// An eBGP path with the node's AS prepended `prepends` times.
+fn prepended(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> Path {
+    let as_path = (0..=prepends).map(|_| NODE_AS).collect();
+    Path { prefix: prefix.to_owned(), as_path, ..external(next_hop, Some(med)) }
 }
 
 /// On iBGP, LOCAL_PREF is sent and prepends are ignored.
 pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
     let routers = routers(site, |_| NODE_AS)?;
-    let peer_options = |kind: Kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + number(kind));
+    let peer_options = Kind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + number(kind)));
     let vips = [format!("{VIP};local-pref=7;med=9")];
-    start(site, |_| NODE_AS, &Kind::ALL.map(peer_options), &vips)?;
+    start(site, |_| NODE_AS, &peer_options, &vips)?;
 
     for router in &routers {
-        let internal = |path: Path, local_pref| [Path { as_path: Vec::new(), local_pref: Some(local_pref), ..path }];
-        wait_paths(router, PREFIX, &internal(external(node_address(1), Some(9)), 7))?;
+        let with_options = external(node_address(1), Some(9));
+        wait_paths(router, PREFIX, &[over_ibgp(with_options, 7)])?;
+
         let plain = Path { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
-        wait_paths(router, PLAIN_PREFIX, &internal(plain, 200 + number(router.kind())))?;
+        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, 200 + number(router.kind()))])?;
     }
     Ok(())
+}
+
+/// Returns `path` as an iBGP peer receives it.
+fn over_ibgp(path: Path, local_pref: u32) -> Path {
+    Path { as_path: Vec::new(), local_pref: Some(local_pref), ..path }
 }
 
 /// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning.

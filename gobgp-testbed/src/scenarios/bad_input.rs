@@ -6,11 +6,14 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use socket2::{Domain, Socket, Type};
 
 pub(super) use advisories::{opens, updates};
 
+use super::conformance::errors::{
+    BAD_LENGTH, HOLD_TIMER_EXPIRED, INVALID_NETWORK, MALFORMED_LIST, SHUTDOWN, UNSPECIFIC,
+};
 use super::conformance::opt_in::listen_address;
 use super::conformance::still_up;
 use super::conformance::update::{route, route6};
@@ -61,13 +64,20 @@ pub(super) const BAD_INPUT: &[Scenario] = &[
     },
 ];
 
+// The layout of BGP messages (RFC 4271 §4, RFC 2918 §3).
+const TYPE_OFFSET: usize = 18;
+const HEADER_LENGTH: usize = 19;
+const MIN_OPEN_LENGTH: usize = 29;
+const MIN_UPDATE_LENGTH: usize = 23;
+const MIN_ROUTE_REFRESH_LENGTH: usize = 23;
+
 /// One valid message of each type, with the session state in which it is allowed.
 fn messages() -> [(SessionState, Vec<u8>); 6] {
     [
         (SessionState::OpenSent, good_open(AS)),
         (SessionState::Established, route(&[])),
         (SessionState::Established, route6()),
-        (SessionState::Established, wire::notification(6, 2, b"\x04gone")),
+        (SessionState::Established, SHUTDOWN.notification(b"\x04gone")),
         (SessionState::Established, KEEPALIVE.to_vec()),
         (SessionState::Established, route_refresh(1, 1)),
     ]
@@ -84,54 +94,84 @@ fn cut_off(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
-/// Each message is truncated, and its header gives the truncated length. A NOTIFICATION never gets a reply, even if
-/// its length is less than the header size.
+/// Each message is truncated, and its header gives the truncated length.
 fn shortened(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for (state, message) in messages() {
-        let kind = message.get(18).copied().unwrap_or_default();
+        let kind = message.get(TYPE_OFFSET).copied().unwrap_or_default();
         for length in 0..message.len() {
-            let bytes = header(length, kind, message.get(19..length).unwrap_or_default());
-            let field = u16::try_from(length)?.to_be_bytes();
-            let refused = |error, data: &[u8]| Case::refused("shortened", state, bytes.clone(), error, data);
-
-            // In an UPDATE, the fixed fields are followed by the attributes and then the IPv4 prefixes.
-            let attributes = message.get(21..23).and_then(|field| field.first_chunk()).copied().map(u16::from_be_bytes);
-            let prefixes = 23 + usize::from(attributes.unwrap_or_default());
-            cases.push(match (kind, length) {
-                (3, _) => Case::new("shortened", state, bytes, Expected::ClosedSilently),
-                (_, 0..19) | (1, ..29) | (2 | 5, ..23) => refused((1, 2), &field),
-                (1, _) => refused((2, 0), &[]),
-                (2, _) if length < prefixes => refused((3, 1), &[]),
-                // An UPDATE with all mandatory attributes and no prefixes is valid.
-                (2, _) if length == prefixes => Case::new("shortened", state, bytes, Expected::StaysUp),
-                _ => refused((3, 10), &[]),
-            });
+            let bytes = header(length, kind, message.get(HEADER_LENGTH..length).unwrap_or_default());
+            cases.push(Case::new("shortened", state, bytes, reaction_to_shortened(&message, kind, length)?));
         }
     }
     run_cases(site, &cases)
 }
 
+/// The expected reaction to the first `length` octets of `message`, whose type is `kind`.
+fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expected> {
+    // A NOTIFICATION never gets a reply, even if its length is less than the header size.
+    if kind == wire::NOTIFICATION {
+        return Ok(Expected::ClosedSilently);
+    }
+
+    let min_length = match kind {
+        wire::OPEN => MIN_OPEN_LENGTH,
+        wire::UPDATE => MIN_UPDATE_LENGTH,
+        wire::ROUTE_REFRESH => MIN_ROUTE_REFRESH_LENGTH,
+        _ => HEADER_LENGTH,
+    };
+    if length < min_length {
+        let field = u16::try_from(length)?.to_be_bytes();
+        return Ok(Expected::Refused { error: BAD_LENGTH, data: field.to_vec() });
+    }
+
+    // In an UPDATE without withdrawals, the fixed fields end with the length of the attributes. The attributes and then
+    // the IPv4 prefixes follow.
+    let attributes_length = message.get(..MIN_UPDATE_LENGTH).and_then(<[u8]>::last_chunk).copied();
+    let prefixes_offset = MIN_UPDATE_LENGTH + usize::from(attributes_length.map_or(0, u16::from_be_bytes));
+    let error = match kind {
+        wire::OPEN => UNSPECIFIC,
+        wire::UPDATE if length < prefixes_offset => MALFORMED_LIST,
+        // An UPDATE with all mandatory attributes and no prefixes is valid.
+        wire::UPDATE if length == prefixes_offset => return Ok(Expected::StaysUp),
+        _ => INVALID_NETWORK,
+    };
+    Ok(Expected::Refused { error, data: Vec::new() })
+}
+
 fn byte_by_byte(site: &mut Site) -> Result<()> {
-    const PAUSE: Duration = Duration::from_millis(2);
     let fixture = ConformanceFixture::new(site, 2)?;
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
     let vipcast = site.vipcast(1, &spec)?;
+
     let mut sessions = Vec::new();
     for listener in &fixture.listeners {
         sessions.push(listener.accept(TIMEOUT)?);
     }
-    let [slow, stalled] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
+    let [slow, stalled] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
 
+    expect_fragmented_session(slow)?;
+    expect_hold_timer_expiry(stalled)?;
+    vipcast.alive()
+}
+
+/// A session whose octets arrive singly comes up and answers a ROUTE-REFRESH.
+fn expect_fragmented_session(slow: &mut Session) -> Result<()> {
+    const PAUSE: Duration = Duration::from_millis(2);
     slow.read_open()?;
     slow.send_bytewise(&[&good_open(AS), KEEPALIVE].concat(), PAUSE)?;
     slow.expect(KEEPALIVE)?;
     let routes = read_routes(slow)?;
+
     slow.send_bytewise(&[route(&[]), route6(), KEEPALIVE.to_vec(), route_refresh(2, 1)].concat(), PAUSE)?;
     let refreshed = read_until_ipv6_eor(slow)?;
     ensure!(Some(&refreshed) == routes.last(), "unexpected reply to the slow ROUTE-REFRESH: {refreshed:02x?}");
     still_up(slow, &routes)?;
+    Ok(())
+}
 
+/// The octets of an incomplete message do not reset the hold timer.
+fn expect_hold_timer_expiry(stalled: &mut Session) -> Result<()> {
     stalled.establish(&open_with(AS, 3, &capabilities(AS.into())))?;
     read_routes(stalled)?;
 
@@ -143,15 +183,16 @@ fn byte_by_byte(site: &mut Site) -> Result<()> {
         match stalled.next(Duration::from_millis(100))? {
             Event::Message(message) if message.bytes != KEEPALIVE => break message,
             Event::Message(_) | Event::Timeout => {}
-            Event::End(end) => anyhow::bail!("the connection ended by {end:?}"),
+            Event::End(end) => bail!("the connection ended by {end:?}"),
         }
         ensure!(clock::since(start) < TIMEOUT * 2, "the session is still up");
     };
 
     print_timing("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
-    ensure!(last_message.bytes == wire::notification(4, 0, &[]), "{last_message}");
-    ensure!(stalled.read_to_end(TIMEOUT)?.1 == End::Closed, "the connection was reset");
-    vipcast.alive()
+    ensure!(last_message.bytes == HOLD_TIMER_EXPIRED.notification(&[]), "{last_message}");
+    let (_, end) = stalled.read_to_end(TIMEOUT)?;
+    ensure!(end == End::Closed, "the connection was reset");
+    Ok(())
 }
 
 /// Returns the body of the last UPDATE before the IPv6 End-of-RIB marker.
@@ -238,9 +279,9 @@ struct ConnectionCounts {
 /// Opens `count` connections and sends malformed data on each.
 fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
     let payloads = [
-        vec![0; 19],
+        vec![0; HEADER_LENGTH],
         wire::message(0, &[]),
-        header(18, 1, &[]),
+        header(18, wire::OPEN, &[]),
         wire::update(&[], &[], &[33]),
         open_with(AS, 1, &[]),
         good_open(1),
@@ -261,7 +302,7 @@ fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
         stream.set_read_timeout(Some(Duration::from_millis(2)))?;
         let mut reply = [0; 64];
         match stream.read(&mut reply) {
-            Ok(19..) if reply.get(18) == Some(&wire::OPEN) => opened += 1,
+            Ok(HEADER_LENGTH..) if reply.get(TYPE_OFFSET) == Some(&wire::OPEN) => opened += 1,
             _ => refused += 1,
         }
     }

@@ -56,14 +56,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.wait_log(&event("balancer_listening"), TIMEOUT)?;
 
-    let wait_responders = |expected: &[u8]| {
-        wait::until("these API servers to answer at the virtual IP", TIMEOUT * 2, || {
-            let responders = responders(cluster)?;
-            ensure!(responders == expected.iter().copied().collect(), "responses came from {responders:?}");
-            Ok(())
-        })
-    };
-    wait_responders(&[1, 3])?;
+    wait_responders(cluster, &[1, 3])?;
 
     // The static backends are not declared as API servers, but the responsive ones identify themselves as such.
     let static_address = SocketAddr::new(VIP.into(), STATIC_PORT);
@@ -72,7 +65,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
-    wait_responders(&[1, 2, 3])?;
+    wait_responders(cluster, &[1, 2, 3])?;
     let started_connect = clock::now();
     cluster.https(VIP.into())?;
     print_timing("connection latency", clock::since(started_connect));
@@ -100,6 +93,14 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
     wait::until("the thawed API server to answer again", TIMEOUT, || {
         ensure!(responders(cluster)?.contains(&2), "not yet");
+        Ok(())
+    })
+}
+
+fn wait_responders(cluster: &Cluster, expected: &[u8]) -> Result<()> {
+    wait::until("these API servers to answer at the virtual IP", TIMEOUT * 2, || {
+        let responders = responders(cluster)?;
+        ensure!(responders == expected.iter().copied().collect(), "responses came from {responders:?}");
         Ok(())
     })
 }

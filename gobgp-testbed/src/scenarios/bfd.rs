@@ -3,23 +3,24 @@
 mod path;
 mod wire;
 
-use std::net::IpAddr;
+use std::fs;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::rc::Rc;
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Watch, print_timing};
-use crate::clock;
+use super::expect::{Undo, Watch, print_timing};
 use crate::events::{Pattern, event};
 use crate::host::Host;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
 
 pub(crate) use path::log_time;
 pub(super) use path::{bounces, cut, spoofed};
@@ -41,6 +42,16 @@ pub(crate) fn peer_text(address: IpAddr, asn: u32, multihop: bool, bfd: Bfd, suf
     format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}{suffix}")
 }
 
+/// A `--bgppeers` entry for a directly connected peer with BFD.
+pub(crate) fn direct_peer(address: IpAddr, asn: u32, bfd: Bfd) -> String {
+    peer_text(address, asn, false, bfd, "")
+}
+
+/// A `--bgppeers` entry for a multihop peer with BFD.
+pub(crate) fn multihop_peer(address: IpAddr, asn: u32, bfd: Bfd) -> String {
+    peer_text(address, asn, true, bfd, "")
+}
+
 /// A BGP session between a router and the node, with BFD at both ends.
 pub(crate) struct Pair {
     pub(crate) router: Rc<Router>,
@@ -60,15 +71,15 @@ impl Pair {
         for kind in kinds {
             let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
             routers.push(site.router(*kind, Conf { neighbors, ..Conf::new(*kind) })?);
-            spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, timers, ""));
+            spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), timers));
         }
         let vipcast = site.vipcast(NODE, &spec)?;
 
-        let pair = |router: Rc<Router>| {
+        let mut pairs = Vec::new();
+        for router in routers {
             let peer = router.kind().address();
-            Self { router, vipcast: Rc::clone(&vipcast), peer, node }
-        };
-        let pairs: Vec<Self> = routers.into_iter().map(pair).collect();
+            pairs.push(Self { router, vipcast: Rc::clone(&vipcast), peer, node });
+        }
         for pair in &pairs {
             pair.wait_up()?;
         }
@@ -113,33 +124,48 @@ fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote
 
     let interval = in_ms("interval", ours.tx.max(theirs.rx));
     let detection = in_ms("detection", u16::from(theirs.multiplier) * ours.rx.max(theirs.tx));
-    let peer = format!("peer={}", std::net::SocketAddr::new(peer, 179));
+    let peer = format!("peer={}", SocketAddr::new(peer, 179));
     vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), TIMEOUT)?;
     println!("    {} reports {session:?}; vipcast logs {interval} {detection}", router.kind());
     Ok(())
 }
 
+/// The timers at both ends of a router's sessions.
+#[derive(Clone, Copy)]
+struct TimerCase {
+    kind: Kind,
+    theirs: Bfd,
+    ours: Bfd,
+}
+
+const FRR_TIMERS: TimerCase = TimerCase {
+    kind: Kind::Frr,
+    theirs: Bfd { tx: 60, rx: 150, multiplier: 5 },
+    ours: Bfd { tx: 100, rx: 50, multiplier: 4 },
+};
+const BIRD_TIMERS: TimerCase = TimerCase {
+    kind: Kind::Bird,
+    theirs: Bfd { tx: 300, rx: 200, multiplier: 3 },
+    ours: Bfd { tx: 10, rx: 1000, multiplier: 255 },
+};
+
 /// Two routers with different timers, each over IPv4 and IPv6. FRR then changes its timers while the session is up.
 pub(super) fn negotiated(site: &mut Site) -> Result<()> {
-    let timers = [
-        (Kind::Frr, Bfd { tx: 60, rx: 150, multiplier: 5 }, Bfd { tx: 100, rx: 50, multiplier: 4 }),
-        (Kind::Bird, Bfd { tx: 300, rx: 200, multiplier: 3 }, Bfd { tx: 10, rx: 1000, multiplier: 255 }),
-    ];
-    let node = [IpAddr::from(Net::Data.v4(10 + NODE)), IpAddr::from(Net::Data.v6(10 + NODE))];
+    let cases = [FRR_TIMERS, BIRD_TIMERS];
+    let node = [node_address(NODE), node_address6(NODE)];
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (kind, theirs, ours) in timers {
+    for TimerCase { kind, theirs, ours } in cases {
         let neighbors = node.map(|node| Neighbor { bfd: Some(theirs), ..Neighbor::new(node) }).to_vec();
         routers.push(site.router(kind, Conf { neighbors, ..Conf::new(kind) })?);
-        for peer in [IpAddr::from(Net::Data.v4(kind.number())), IpAddr::from(Net::Data.v6(kind.number()))] {
-            spec = spec.peer_text(peer_text(peer, kind.asn(), false, ours, ""));
+        for peer in [kind.address(), kind.address6()] {
+            spec = spec.peer_text(direct_peer(peer, kind.asn(), ours));
         }
     }
 
     let vipcast = site.vipcast(NODE, &spec)?;
-    for ((kind, theirs, ours), router) in timers.into_iter().zip(&routers) {
-        let peers = [IpAddr::from(Net::Data.v4(kind.number())), IpAddr::from(Net::Data.v6(kind.number()))];
-        for (local, remote) in node.into_iter().zip(peers) {
+    for (TimerCase { kind, theirs, ours }, router) in cases.into_iter().zip(&routers) {
+        for (local, remote) in node.into_iter().zip([kind.address(), kind.address6()]) {
             let local = Endpoint { address: local, timers: ours };
             let remote = Endpoint { address: remote, timers: theirs };
             expect_negotiated(router, &vipcast, local, remote)?;
@@ -147,8 +173,13 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     }
 
     let frr = routers.first().context("no router")?;
-    let [(kind, _, ours), _] = timers;
-    let watch = Watch::new(&vipcast, kind.address());
+    expect_renegotiated(frr, &vipcast)
+}
+
+/// Both ends adopt FRR's new timers without a session reset.
+fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
+    let TimerCase { kind, ours, .. } = FRR_TIMERS;
+    let watch = Watch::new(vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
     frr.configure_bfdd(&[
@@ -161,7 +192,7 @@ pub(super) fn negotiated(site: &mut Site) -> Result<()> {
     ])?;
     let local = Endpoint { address: node_address(NODE), timers: ours };
     let remote = Endpoint { address: kind.address(), timers: slower };
-    expect_negotiated(frr, &vipcast, local, remote)?;
+    expect_negotiated(frr, vipcast, local, remote)?;
     watch.expect_unchanged()
 }
 
@@ -170,17 +201,16 @@ pub(super) fn multihop(site: &mut Site) -> Result<()> {
     let (_middle, far) = site.lab.far_host()?;
     let second = site.lab.host("far2", &[(Net::Far, 2)])?;
     second.ip(&format!("route add default via {}", Net::Far.v4(9)))?;
+
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
     for (number, host, kind) in [(1, &far, Kind::Frr), (2, &second, Kind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
-        let bfd = Some(FAST);
-        let multihop = Some(3);
-        let source = Some(peer);
-        let neighbors = vec![Neighbor { bfd, multihop, source, ..Neighbor::new(node) }];
+        let neighbors =
+            vec![Neighbor { bfd: Some(FAST), multihop: Some(3), source: Some(peer), ..Neighbor::new(node) }];
         routers.push((site.router_on(host, kind, Conf { neighbors, ..Conf::new(kind) })?, peer));
-        spec = spec.peer_text(peer_text(peer, kind.asn(), true, FAST, ""));
+        spec = spec.peer_text(multihop_peer(peer, kind.asn(), FAST));
     }
 
     let vipcast = site.vipcast(NODE, &spec)?;
@@ -203,12 +233,12 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
     router.wait_bfd(node, "registered", TIMEOUT, |_| true)?;
-    let spec = site.spec(NODE, &[]).peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+    let spec = site.spec(NODE, &[]).peer_text(direct_peer(kind.address(), kind.asn(), FAST));
 
     router.processes().last().context("no bgpd")?.freeze()?;
     let vipcast = site.vipcast(NODE, &spec)?;
     vipcast.wait_log(&event("session_state").field("to", "OpenSent"), TIMEOUT)?;
-    std::thread::sleep(STALL);
+    sleep(STALL);
     router.thaw()?;
 
     let pair = Pair { router, vipcast, peer: kind.address(), node };
@@ -226,11 +256,10 @@ pub(super) fn admin_down(site: &mut Site) -> Result<()> {
 
     let profile = |command| pair.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
     profile("shutdown")?;
-    pair.wait_log(
-        mark,
-        event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer"),
-    )?;
-    crate::wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
+    let admin_down = event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer");
+    pair.wait_log(mark, admin_down)?;
+    wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
+
     profile("no shutdown")?;
     pair.wait_log(mark, event("bfd_state").field("to", "Up"))?;
     pair.wait_up()?;
@@ -257,15 +286,16 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
     let other = Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(3)) };
     let neighbors = vec![Neighbor::new(node), other];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
-    let spec: Spec = site.spec(NODE, &[]).peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ";strict"));
+
+    let strict_peer = format!("{};strict", direct_peer(kind.address(), kind.asn(), FAST));
+    let spec = site.spec(NODE, &[]).peer_text(strict_peer);
     let vipcast = site.vipcast(NODE, &spec)?;
+
     let watch = Watch::from_start(&vipcast, kind.address());
     let reason = watch.wait_failure()?;
-    ensure!(
-        reason.contains("BFD is Down in strict mode: no packets received from the peer"),
-        "the reason is {reason:?}"
-    );
-    crate::wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
+    let expected = "BFD is Down in strict mode: no packets received from the peer";
+    ensure!(reason.contains(expected), "the reason is {reason:?}");
+    wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
 
     let started = clock::now();
     let neighbor = format!("neighbor {node} bfd");
@@ -276,10 +306,10 @@ pub(super) fn strict(site: &mut Site) -> Result<()> {
 
     // A path failure ends the session, which does not return until BFD does.
     let watch = Watch::new(&vipcast, kind.address());
-    let blocked = super::expect::Undo::table(site.node(NODE)?, BLOCKED)?;
+    let blocked = Undo::table(site.node(NODE)?, BLOCKED)?;
     let reason = watch.wait_failure()?;
     ensure!(reason.contains("BFD Down (6/10)"), "the reason is {reason:?}");
-    crate::wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
+    wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;
     drop(blocked);
     router.wait_best(PREFIX, node, TIMEOUT).map(drop)
 }
@@ -295,16 +325,17 @@ struct Resources {
 }
 
 fn resources(vipcast: &Process) -> Result<Resources> {
-    let count =
-        |what: &str| -> Result<usize> { Ok(std::fs::read_dir(format!("/proc/{}/{what}", vipcast.pid()))?.count()) };
-    Ok(Resources { threads: count("task")?, descriptors: count("fd")? })
+    let pid = vipcast.pid();
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.count();
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.count();
+    Ok(Resources { threads, descriptors })
 }
 
 /// Sends one BFD Down packet with no remote discriminator from `from` to `to`.
 fn send_down(host: &Host, from: IpAddr, to: (IpAddr, u16), ttl: u32) -> Result<()> {
     const DOWN: [u8; 24] = [0x20, 0x40, 3, 24, 0, 0, 0, 9, 0, 0, 0, 0, 0, 15, 66, 64, 0, 15, 66, 64, 0, 0, 0, 0];
     host.in_namespace(|| {
-        let socket = std::net::UdpSocket::bind((from, 0))?;
+        let socket = UdpSocket::bind((from, 0))?;
         socket.set_ttl(ttl)?;
         socket.send_to(&DOWN, to)?;
         Ok(())

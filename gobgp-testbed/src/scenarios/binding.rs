@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::expect::{PREFIX6, Watch, print_timing};
-use super::neighbors::both_ways;
+use super::neighbors::start_arp_and_bgp;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address, node_address6};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::rtnl;
 use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
@@ -23,7 +23,7 @@ use crate::{clock, wait};
 /// The scenarios of this module.
 pub(super) const BINDING: &[Scenario] = &[
     Scenario {
-        name: "60-interface-anew",
+        name: "60-interface-recreated",
         description: "the VIP is rebound and advertised after its interface is recreated; sessions stay up",
         run: Run::Site(interface_recreated),
     },
@@ -65,7 +65,7 @@ pub(super) const BINDING: &[Scenario] = &[
         run: Run::Cluster(many),
     },
     Scenario {
-        name: "60-come-and-go",
+        name: "60-add-and-remove",
         description: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
         run: Run::Site(add_and_remove),
     },
@@ -107,7 +107,7 @@ fn interface_recreated(site: &mut Site) -> Result<()> {
     let start = clock::now();
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("interface recreated to advertisement", clock::since(start));
-    node.expect_address(DEVICE, IpAddr::V4(VIP), true)?;
+    node.expect_bound(DEVICE, IpAddr::V4(VIP))?;
 
     delete_device(&node)?;
     let output = vipcast.output();
@@ -193,7 +193,7 @@ const LOCK_DURATION: Duration = Duration::from_secs(3);
 const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
-    let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
+    let (gobgpd, vipcasts, probe) = start_arp_and_bgp(cluster)?;
     let leader = vipcasts.first().context("no vipcast")?;
     let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
@@ -236,35 +236,19 @@ fn many(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
 
-    let wait_route_count = |count: usize| {
-        wait::until(&format!("{count} routes"), TIMEOUT * 6, || {
-            let actual = bird.count()?;
-            ensure!(actual == count, "BIRD has {actual} routes");
-            Ok(())
-        })
-    };
-
-    wait_route_count(vips().len())?;
+    wait::until("all routes", TIMEOUT * 6, || expect_route_count(&bird, vips().len()))?;
     print_timing("all VIPs are announced after", clock::since(start));
 
-    // Removing one address triggers a full resync. The observation covers several renewals.
+    // Removing one address must not cost any route. The observation covers several renewals.
     node.ip("address del 10.90.0.1/32 dev lo")?;
-    wait::holds("all routes to stay", Duration::from_secs(6), || {
-        let actual = bird.count()?;
-        ensure!(actual == vips().len(), "BIRD has {actual} routes");
-        Ok(())
-    })?;
+    wait::holds("all routes to stay", Duration::from_secs(6), || expect_route_count(&bird, vips().len()))?;
 
     // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
-    let output = vipcast.output();
-    ensure!(
-        output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
-        "the session was reset"
-    );
+    expect_one_session(&vipcast.output())?;
 
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    wait_route_count(0)?;
+    wait::until("no routes", TIMEOUT * 6, || expect_route_count(&bird, 0))?;
     print_timing("API partition to all VIPs withdrawn", clock::since(cut));
     wait::until("all to be unbound", TIMEOUT * 2, || {
         let remaining = node.addresses("lo")?.len();
@@ -272,6 +256,19 @@ fn many(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     print_timing("API partition to all VIPs unbound", clock::since(cut));
+    Ok(())
+}
+
+fn expect_route_count(bird: &Router, count: usize) -> Result<()> {
+    let actual = bird.count()?;
+    ensure!(actual == count, "BIRD has {actual} routes");
+    Ok(())
+}
+
+/// Checks that the session was established once and is still up.
+fn expect_one_session(log: &str) -> Result<()> {
+    let times_established = log.matches("to=Established").count();
+    ensure!(times_established == 1 && !log.contains("from=Established"), "the session was reset");
     Ok(())
 }
 
@@ -289,27 +286,17 @@ fn add_and_remove(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    let wait_route_count = |count: usize| {
-        wait::until(&format!("{count} routes"), TIMEOUT, || {
-            let actual = bird.count()?;
-            ensure!(actual == count, "BIRD has {actual} routes");
-            Ok(())
-        })
-    };
-
+    let mut all = first.clone();
+    all.extend(vips().into_iter().take(2000));
     for _ in 0..2 {
-        write_vips(&file, &[first.clone(), vips().into_iter().take(2000).collect()].concat())?;
-        wait_route_count(2001)?;
+        write_vips(&file, &all)?;
+        wait::until("2001 routes", TIMEOUT, || expect_route_count(&bird, 2001))?;
         write_vips(&file, &first)?;
-        wait_route_count(1)?;
+        wait::until("1 route", TIMEOUT, || expect_route_count(&bird, 1))?;
     }
 
     ensure!(bird.best(PREFIX)?.as_ref() == Some(&route), "the first VIP's route changed");
-    let output = vipcast.output();
-    ensure!(
-        output.matches("to=Established").count() == 1 && !output.contains("from=Established"),
-        "the session was reset"
-    );
+    expect_one_session(&vipcast.output())?;
     vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
 }
 
@@ -323,7 +310,7 @@ fn two_leases(cluster: &mut Cluster) -> Result<()> {
     let second = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
     let route = bird.wait_best(&other, node_address(2), TIMEOUT)?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    cluster.site.node(2)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
@@ -352,7 +339,7 @@ fn flushed(site: &mut Site) -> Result<()> {
     // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
     let start = clock::now();
     node.ip(&format!("address del {VIP}/32 dev lo"))?;
-    let is_bound = || node.expect_address("lo", IpAddr::V4(VIP), true);
+    let is_bound = || node.expect_bound("lo", IpAddr::V4(VIP));
     wait::promptly("the VIP to be bound again", Duration::from_secs(1), is_bound)?;
     print_timing("the VIP was removed; bound again after", clock::since(start));
     vipcast.never_logged(&event("route_withdrawn"))
@@ -362,26 +349,25 @@ fn two_vipcasts(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
-    let expect_bound = |address: &str, bound| node.expect_address("lo", address.parse()?, bound);
+    let other_vip = OTHER_VIP.parse()?;
     let first = site.spec(1, &[&gobgpd]);
     let second = site.spec(1, &[&bird]).flag("address", OTHER_VIP);
 
     let _first = first.start(&node)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    let start = |spec: &Spec| spec.start_as("second", &node);
-    let other = start(&second)?;
+    let other = second.start_as("second", &node)?;
     bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(1), TIMEOUT)?;
-    expect_bound("10.88.0.40", true)?;
+    node.expect_bound("lo", VIP.into())?;
 
     // After a kill and a restart with another VIP, the stale VIP is removed and the first instance's VIP stays.
     other.kill();
-    expect_bound(OTHER_VIP, true)?;
+    node.expect_bound("lo", other_vip)?;
     let third = "10.88.0.42";
-    let _other = start(&second.flag("address", third))?;
+    let _other = second.flag("address", third).start_as("second", &node)?;
     bird.wait_best(&format!("{third}/32"), node_address(1), TIMEOUT)?;
-    wait::until("the stale VIP to be removed", TIMEOUT, || expect_bound(OTHER_VIP, false))?;
-    expect_bound("10.88.0.40", true)
+    wait::until("the stale VIP to be removed", TIMEOUT, || node.expect_unbound("lo", other_vip))?;
+    node.expect_bound("lo", VIP.into())
 }
 
 fn other_copy(site: &mut Site) -> Result<()> {
@@ -400,7 +386,7 @@ fn other_copy(site: &mut Site) -> Result<()> {
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    node.expect_address("lo", IpAddr::V4(VIP), false)?;
+    node.expect_unbound("lo", IpAddr::V4(VIP))?;
     std::io::Write::write_all(&mut client, b"still here")?;
     let mut received = [0; 10];
     std::io::Read::read_exact(&mut server, &mut received).context("the connection was reset")?;

@@ -3,6 +3,7 @@
 
 mod custom_paths;
 mod egress;
+mod guides;
 mod machines;
 mod members;
 mod ordinary;
@@ -37,23 +38,23 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         name: "56-before-the-api",
         description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), then \
              advertises",
-        run: Run::Cluster(before_the_api),
+        run: Run::Cluster(starts_before_api),
     },
     Scenario {
         name: "56-rights-come-late",
         description: "newer kubeadm: vipcast retries the denied lease until the role binding exists",
-        run: Run::Cluster(rbac::late),
+        run: Run::Cluster(rbac::granted_late),
     },
     Scenario {
         name: "56-rights-through-the-vip",
         description: "kubeadm 1.29 to 1.33 creates the role binding through the VIP, which is bound locally but not \
              advertised until then",
-        run: Run::Cluster(rbac::through_the_vip),
+        run: Run::Cluster(rbac::granted_through_vip),
     },
     Scenario {
         name: "56-in-the-lan",
         description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
-        run: Run::Cluster(rbac::in_the_lan),
+        run: Run::Cluster(rbac::arp_mode),
     },
     Scenario {
         name: "56-super-admin",
@@ -79,12 +80,14 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-ordinary-cluster",
         description: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny firewall: both VIPs \
-                answer by ARP and by BGP, no Node address changes, and vipcast logs no warning",
+                answer by ARP and by BGP, no Node address changes, and vipcast logs no warning; the guides then move \
+                to Helm, upgrade and uninstall",
         run: Run::Site(ordinary::run),
     },
     Scenario {
         name: "56-packages",
-        description: "the documented helm install, kubectl apply -k and Services DaemonSet work on a kubeadm cluster",
+        description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services DaemonSet on a \
+             kubeadm cluster",
         run: Run::Site(machines::packages),
     },
     Scenario {
@@ -172,7 +175,7 @@ fn keep_first_server_only(cluster: &mut Cluster) -> Result<&mut ApiServer> {
 
 /// Fails if the node has the VIP bound or the router has a route to it.
 fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Result<()> {
-    cluster.site.node(number)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(number)?.expect_unbound("lo", IpAddr::V4(VIP))?;
     let paths = router.paths(PREFIX)?;
     ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
     Ok(())
@@ -186,7 +189,7 @@ fn count_lines(vipcast: &Process, level: &str) -> usize {
 /// The log must not fill up while vipcast waits for something that it cannot influence.
 const MAX_LOG_LINES: usize = 12;
 
-fn before_the_api(cluster: &mut Cluster) -> Result<()> {
+fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let masters = kubeadm.super_admin.clone();

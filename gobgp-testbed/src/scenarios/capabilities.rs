@@ -7,6 +7,7 @@ use super::control::Control;
 use super::expect::{Watch, wait_equal};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
+use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::router::{Conf, Kind};
 use crate::site::Site;
@@ -24,7 +25,7 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     let passive_peer = Kind::Frr.address();
     let uplink = Net::Data.device();
     let spec =
-        site.spec(1, &[&bird]).peer(passive_peer, Kind::Frr.asn(), "", false).peer_text(format!("unnumbered:{uplink}"));
+        site.spec(1, &[&bird]).plain_peer(passive_peer, Kind::Frr.asn()).peer_text(format!("unnumbered:{uplink}"));
     let spec = spec
         .flag("bgpPeerOptions", format!("{passive_peer};connect=passive"))
         .drop_capability("net_raw")
@@ -45,9 +46,8 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(1)?);
     wait::until("the status to report both errors", TIMEOUT, || {
         let status = control.status(started)?;
-        let peers = status.pointer("/peers").and_then(Value::as_array).cloned().unwrap_or_default();
-        let errors: Vec<&str> =
-            peers.iter().filter_map(|peer| peer.get("last_error").and_then(Value::as_str)).collect();
+        let peers = status.items_at("/peers").iter();
+        let errors: Vec<&str> = peers.filter_map(|peer| peer.get("last_error").and_then(Value::as_str)).collect();
         let count_errors = |fragment: &str| errors.iter().filter(|error| error.contains(fragment)).count();
         ensure!(errors.len() == 2 && count_errors(net_raw) == 1 && count_errors(net_bind) == 1, "{errors:#?}");
         Ok(())

@@ -5,6 +5,7 @@ mod other_speaker;
 mod racks;
 
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -14,9 +15,10 @@ use super::preflight::inspect;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{self, Net, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
+use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, lan, wait};
 
@@ -127,8 +129,8 @@ fn ipv6_order(site: &mut Site) -> Result<()> {
     node.ip(&format!("address add {vip}/128 dev data0 nodad preferred_lft 0"))?;
 
     let vipcast = arp_spec(site, vip).start(&node)?;
-    wait::until("the VIP to leave data0", TIMEOUT, || node.expect_address("data0", vip, false))?;
-    node.expect_address("lo", vip, true)?;
+    wait::until("the VIP to leave data0", TIMEOUT, || node.expect_unbound("data0", vip))?;
+    node.expect_bound("lo", vip)?;
 
     let listener = node.in_namespace(|| Ok(TcpListener::bind("[::]:0")?))?;
     let server = SocketAddr::new(vip, listener.local_addr()?.port());
@@ -145,7 +147,7 @@ fn ipv6_order(site: &mut Site) -> Result<()> {
     let groups = node.ip("-6 maddress show dev data0")?;
     ensure!(groups.contains(&format!("ff02::1:ff00:{:x}", Net::Data.v6(VIP).segments()[7])), "{groups}");
     vipcast.terminate(TIMEOUT)?;
-    node.expect_address("lo", vip, false)
+    node.expect_unbound("lo", vip)
 }
 
 fn altnames(site: &mut Site) -> Result<()> {
@@ -153,63 +155,81 @@ fn altnames(site: &mut Site) -> Result<()> {
     for (number, name) in [(1, "enp0s3"), (2, "uplink-with-a-long-altname")] {
         let node = site.node(number)?.clone();
         node.ip(&format!("link property add dev data0 altname {name}"))?;
+
         let spec = site.spec(number, &[&router]).flag("interface", name).flag("sourceIF", name);
         let vipcast = site.vipcast(number, &spec)?;
-        let advertised = router.wait_best(PREFIX, crate::lab::node_address(number), TIMEOUT);
+        let advertised = router.wait_best(PREFIX, node_address(number), TIMEOUT);
         let unnumbered = spec.clone().without_peers().peer_text(format!("unnumbered:{name}"));
-        let inspection = inspect(&node, &unnumbered, false);
+        let inspection = inspect(&node, &unnumbered);
+
         // Remove the altname before any result is checked, so that a failure does not affect later scenarios.
         node.ip(&format!("link property del dev data0 altname {name}"))?;
         advertised?;
-        let (_, findings) = inspection?;
+
+        let findings = inspection?.checks;
         ensure!(findings.contains_key("kernel"), "the configuration was rejected: {findings:#?}");
         ensure!(!findings.values().any(|(_, text)| text.contains("does not exist")), "{findings:#?}");
-        node.expect_address("data0", crate::lab::VIP.into(), true)?;
+        node.expect_bound("data0", lab::VIP.into())?;
         vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
 }
 
+/// The IPv4 and the IPv6 VIP of the pods that share a lease.
+fn shared_vips() -> [IpAddr; 2] {
+    [lan::vip(), IpAddr::V6(Net::Data.v6(VIP))]
+}
+
+/// Starts the pod `name` on a node, with `node_name` as its identity in the election.
+fn start_pod(cluster: &Cluster, name: &str, number: u8, node_name: &str, vip: IpAddr) -> Result<Process> {
+    let spec = cluster.lan_spec(number, "data0")?.flag("address", vip).flag("nodeName", node_name);
+    spec.start_as(name, cluster.site.node(number)?)
+}
+
+fn expect_both_bound(cluster: &Cluster, number: u8) -> Result<()> {
+    let node = cluster.site.node(number)?;
+    shared_vips().into_iter().try_for_each(|vip| node.expect_bound("data0", vip))
+}
+
+fn expect_both_unbound(cluster: &Cluster, number: u8) -> Result<()> {
+    let node = cluster.site.node(number)?;
+    shared_vips().into_iter().try_for_each(|vip| node.expect_unbound("data0", vip))
+}
+
 fn shared_lease(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let v4 = lan::vip();
-    let v6 = IpAddr::V6(Net::Data.v6(VIP));
-    let start = |name: &str, number, node_name: &str, vip| {
-        let spec = cluster.lan_spec(number, "data0")?.flag("address", vip).flag("nodeName", node_name);
-        spec.start_as(name, cluster.site.node(number)?)
-    };
-    let expect_bound = |number, bound| {
-        [v4, v6].iter().try_for_each(|vip| cluster.site.node(number)?.expect_address("data0", *vip, bound))
-    };
-    let wait_status =
-        |number, pointer: &str, value| Control::of(cluster.site.node(number)?).wait(started, pointer, &value);
+    let [v4, v6] = shared_vips();
+    let leader_control = Control::of(cluster.site.node(1)?);
+    let duplicate_control = Control::of(cluster.site.node(3)?);
 
-    let first = start("vipcast", 1, "n1", v4)?;
+    let first = start_pod(cluster, "vipcast", 1, "n1", v4)?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    let second = start("ipv6", 1, "n1", v6)?;
-    wait::until("both VIPs on n1", TIMEOUT, || expect_bound(1, true))?;
+    let second = start_pod(cluster, "ipv6", 1, "n1", v6)?;
+    wait::until("both VIPs on n1", TIMEOUT, || expect_both_bound(cluster, 1))?;
 
-    let followers = [start("vipcast", 2, "n2", v4)?, start("ipv6", 2, "n2", v6)?];
-    let duplicate = start("vipcast", 3, "n1", v4)?;
+    let followers = [start_pod(cluster, "vipcast", 2, "n2", v4)?, start_pod(cluster, "ipv6", 2, "n2", v6)?];
+    let duplicate = start_pod(cluster, "vipcast", 3, "n1", v4)?;
 
     // Longer than the lifetime of an address that is no longer renewed.
-    wait::holds("only n1 to have the VIPs", std::time::Duration::from_secs(5), || {
-        let on_leader = expect_bound(1, true);
-        let on_follower = expect_bound(2, false);
-        let on_duplicate = expect_bound(3, false);
-        on_leader.and(on_follower).and(on_duplicate)
+    wait::holds("only n1 to have the VIPs", Duration::from_secs(5), || {
+        expect_both_bound(cluster, 1)?;
+        expect_both_unbound(cluster, 2)?;
+        expect_both_unbound(cluster, 3)
     })?;
-    wait_status(3, "/leadership/holder", json!("n1 (another host)"))?;
-    wait_status(1, "/leadership/role", json!("holder"))?;
+    duplicate_control.wait(started, "/leadership/holder", &json!("n1 (another host)"))?;
+    leader_control.wait(started, "/leadership/role", &json!("holder"))?;
 
     duplicate.terminate(TIMEOUT)?;
-    wait_status(1, "/leadership/fit_others", json!(["n2"]))?;
+    leader_control.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
     first.terminate(TIMEOUT)?;
-    wait::until("both VIPs to move to n2", TIMEOUT, || expect_bound(2, true).and(expect_bound(1, false)))?;
+    wait::until("both VIPs to move to n2", TIMEOUT, || {
+        expect_both_bound(cluster, 2)?;
+        expect_both_unbound(cluster, 1)
+    })?;
 
     second.terminate(TIMEOUT)?;
     for follower in &followers {
         follower.terminate(TIMEOUT)?;
     }
-    expect_bound(2, false)
+    expect_both_unbound(cluster, 2)
 }

@@ -12,7 +12,7 @@ use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::Spec;
 use crate::site::PREFIX;
-use crate::wait;
+use crate::{paths, wait};
 
 /// An invalid command line and the exact output that it must produce.
 #[derive(Clone)]
@@ -43,17 +43,7 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     )?;
 
     // The kernel may still be assigning addresses to new links.
-    let before = wait::until("a route to each address of the host", TIMEOUT, || {
-        let state = host_state(&node)?;
-        for line in state.lines() {
-            let Some(cidr) = line.split_whitespace().skip_while(|token| !token.starts_with("inet")).nth(1) else {
-                continue;
-            };
-            let address = cidr.split_once('/').map_or(cidr, |(address, _)| address);
-            ensure!(state.contains(&format!("local {address} dev")), "{address} has no local route");
-        }
-        Ok(state)
-    })?;
+    let before = wait::until("a route to each address of the host", TIMEOUT, || settled_host_state(&node))?;
 
     let interface = unknown_interface_error(&node)?;
     let cases =
@@ -91,7 +81,8 @@ const LONG_PASSWORD: &str = "--peerPass (bgp_peerpass): the password has 81 byte
 /// The error lists the interfaces in the kernel's order. Some kernels add their own devices to every namespace.
 fn unknown_interface_error(node: &Host) -> Result<String> {
     let table = node.exec("cat", &["/proc/net/dev"])?;
-    let names: Vec<&str> = table.lines().filter_map(|line| Some(line.split_once(':')?.0.trim())).collect();
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    let names: Vec<&str> = rows.map(|(name, _)| name.trim()).collect();
     Ok(format!(
         "--interface (vip_interface): \"eth9\" is not an interface of this host; available: {}",
         names.join(", ")
@@ -164,19 +155,15 @@ fn combined_errors(valid: &Spec, interface: &str) -> ErrorCase {
 
 /// Arguments that the parser rejects.
 fn unknown_flags() -> Vec<ErrorCase> {
-    let lines = |text: &str| text.lines().map(str::to_owned).collect();
-    vec![ErrorCase {
-        spec: Spec::manager().flag("adress", VIP),
-        output: lines(
-            "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
-                 Usage: vipcast manager --address <IP>\n\nFor more information, try '--help'.",
-        ),
-    }]
+    let text = "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
+        Usage: vipcast manager --address <IP>\n\nFor more information, try '--help'.";
+    let output = text.lines().map(str::to_owned).collect();
+    vec![ErrorCase { spec: Spec::manager().flag("adress", VIP), output }]
 }
 
 /// Runs vipcast and checks that it exits with 1 after printing exactly `expected`.
 fn expect_rejected(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> {
-    let process = spec.start_as("mistake", node)?;
+    let process = spec.start_as("invalid", node)?;
     let status = process.wait_exit(TIMEOUT).with_context(|| format!("{:?}", spec.args()))?;
     let output = process.output();
     ensure!(status.code() == Some(1), "{:?} exited with {status}:\n{output}", spec.args());
@@ -187,12 +174,27 @@ fn expect_rejected(node: &Host, spec: &Spec, expected: &[String]) -> Result<()> 
 
 /// The host's addresses and routes, as printed by `ip`.
 fn host_state(node: &Host) -> Result<String> {
-    Ok([node.ip("-o address show")?, node.ip("route show table all")?, node.ip("-6 route show table all")?].join("\n"))
+    let addresses = node.ip("-o address show")?;
+    let routes4 = node.ip("route show table all")?;
+    let routes6 = node.ip("-6 route show table all")?;
+    Ok([addresses, routes4, routes6].join("\n"))
+}
+
+/// Like [`host_state`], but fails while an address still lacks its local route.
+fn settled_host_state(node: &Host) -> Result<String> {
+    let state = host_state(node)?;
+    for line in state.lines() {
+        let mut tokens = line.split_whitespace().skip_while(|token| !token.starts_with("inet"));
+        let Some(cidr) = tokens.nth(1) else { continue };
+        let address = cidr.split_once('/').map_or(cidr, |(address, _)| address);
+        ensure!(state.contains(&format!("local {address} dev")), "{address} has no local route");
+    }
+    Ok(state)
 }
 
 fn attempted_packets(node: &Host) -> Result<u64> {
-    let output: Value =
-        serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "watch", "attempts"])?)?;
+    let text = node.exec("nft", &["-j", "list", "counter", "inet", "watch", "attempts"])?;
+    let output: Value = serde_json::from_str(&text)?;
     let all = output.get("nftables").and_then(Value::as_array).into_iter().flatten();
     let mut packets = all.filter_map(|object| object.pointer("/counter/packets")?.as_u64());
     packets.next().with_context(|| format!("nft printed {output}"))
@@ -220,7 +222,7 @@ pub(super) fn precedence_and_secrets(cluster: &mut Cluster) -> Result<()> {
         ensure!(best.as_path == [65000], "{} has {best:?}", router.kind());
     }
     cluster.wait_holder("n1", TIMEOUT)?;
-    node.expect_address("lo", IpAddr::V4(VIP), true)?;
+    node.expect_bound("lo", IpAddr::V4(VIP))?;
 
     vipcast.terminate(TIMEOUT)?;
     check_log(&vipcast.output())?;
@@ -258,18 +260,36 @@ fn check_log(output: &str) -> Result<()> {
         .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}")))
         .collect::<Result<_>>()?;
 
-    let (_, documented) =
-        include_str!("../../../docs/monitoring.md").split_once("## Logs").context("no section on logs")?;
-    for line in &lines {
+    expect_documented_fields(&lines)?;
+    expect_conflict_warnings(&lines)?;
+    println!("    figure: {} lines of debug log, all JSON, no password", lines.len());
+    Ok(())
+}
+
+/// Every line has the standard fields, and only fields that `docs/monitoring.md` lists.
+fn expect_documented_fields(lines: &[Value]) -> Result<()> {
+    let manual = include_str!("../../../docs/monitoring.md");
+    let (_, documented) = manual.split_once("## Logs").context("no section on logs")?;
+    for line in lines {
         let fields = ["timestamp", "level", "target", "message"].map(|field| line.get(field).and_then(Value::as_str));
         ensure!(fields.iter().all(Option::is_some), "a field is missing in {line}");
+
         let mut names = line.as_object().into_iter().flat_map(|fields| fields.keys());
         let unknown = names.find(|name| !documented.contains(&format!("`{name}`")));
         ensure!(unknown.is_none(), "docs/monitoring.md does not have {unknown:?}, which is in {line}");
     }
+    Ok(())
+}
 
-    let option = |line: &Value| Some((line.get("option")?.clone(), line.get("message")?.clone()));
-    let warnings: Vec<(Value, Value)> = lines.iter().filter_map(option).collect();
+/// There is exactly one warning for each flag that a variable overrides.
+fn expect_conflict_warnings(lines: &[Value]) -> Result<()> {
+    let mut warnings = Vec::new();
+    for line in lines {
+        if let (Some(option), Some(message)) = (line.get("option"), line.get("message")) {
+            warnings.push((option.clone(), message.clone()));
+        }
+    }
+
     let rule = "which is ignored: a variable takes precedence over a flag, as in kube-vip";
     let expected = [
         (
@@ -281,18 +301,16 @@ fn check_log(output: &str) -> Result<()> {
     ];
     let expected = expected.map(|(option, text)| (Value::from(option), Value::from(text)));
     ensure!(warnings == expected, "the warnings are {warnings:#?}");
-    println!("    figure: {} lines of debug log, all JSON, no password", lines.len());
     Ok(())
 }
 
 /// `--help` prints to standard output, exits with 0, and fits into 100 columns.
 fn check_help(node: &Host) -> Result<()> {
-    let help = wait::until("help", TIMEOUT, || node.exec(crate::paths::vipcast()?, &["manager", "--help"]))?;
+    let help = wait::until("help", TIMEOUT, || node.exec(paths::vipcast()?, &["manager", "--help"]))?;
     let wide: Vec<&str> = help.lines().filter(|line| line.chars().count() > 100).collect();
     ensure!(wide.is_empty(), "too wide: {wide:?}");
-    ensure!(
-        help.contains("variable takes precedence over a flag"),
-        "the help does not explain the precedence:\n{help}"
-    );
+
+    let explains_precedence = help.contains("variable takes precedence over a flag");
+    ensure!(explains_precedence, "the help does not explain the precedence:\n{help}");
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! Most scenarios are tables of [`Case`]s. Each case has its own peer (a port of the scripted speaker), so that no case
 //! waits for another's backoff. All sessions are opened at once, and the cases then run in order.
 
+pub(super) mod errors;
 mod header;
 pub(super) mod open;
 pub(super) mod opt_in;
@@ -14,10 +15,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
+use self::errors::ErrorCode;
 use super::{Run, Scenario};
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
-use crate::parts::scripted::{End, Listener, Session, TIMEOUT, wire};
+use crate::parts::scripted::{End, Listener, START_TIMEOUT, Session, TIMEOUT, wire};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::Site;
@@ -186,12 +188,16 @@ pub(super) const ROWS: &[Scenario] = &[
 pub(super) const NUMBER: u8 = 20;
 /// The scripted speaker's AS.
 pub(super) const AS: u16 = 65020;
+/// vipcast's AS, in the two-octet form of an OPEN.
+const OUR_AS: u16 = 65000;
 /// The scripted speaker's BGP Identifier.
 pub(super) const ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
 /// vipcast's BGP Identifier.
 pub(super) const OUR_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 11);
 /// The hold time that both the scripted speaker and vipcast offer.
 pub(super) const HOLD: u16 = 9;
+/// The type code of a KEEPALIVE. [`wire::KEEPALIVE`] is the whole message.
+const KEEPALIVE_TYPE: u8 = 4;
 /// The port of the first scripted peer. Further peers use consecutive ports.
 pub(super) const FIRST_PORT: u16 = 2000;
 
@@ -209,8 +215,8 @@ pub(super) enum SessionState {
 /// The expected reaction of vipcast.
 #[derive(Debug, Clone)]
 pub(super) enum Expected {
-    /// It sends this NOTIFICATION (code, subcode, data) and closes the connection.
-    Refused(u8, u8, Vec<u8>),
+    /// It sends this NOTIFICATION and closes the connection.
+    Refused { error: ErrorCode, data: Vec<u8> },
     /// It closes the connection without sending anything.
     ClosedSilently,
     /// It accepts the OPEN and sends a KEEPALIVE.
@@ -259,22 +265,21 @@ impl Case {
         Self { name, internal: false, open: good_open(AS), state, send, half_close: false, expected }
     }
 
-    /// A case that vipcast must reject with the NOTIFICATION `error` (code, subcode) and `data`.
+    /// A case that vipcast must reject with the NOTIFICATION `error` and `data`.
     pub(super) fn refused(
         name: &'static str,
         state: SessionState,
         send: Vec<u8>,
-        error: (u8, u8),
+        error: ErrorCode,
         data: &[u8],
     ) -> Self {
-        let (code, subcode) = error;
-        Self::new(name, state, send, Expected::Refused(code, subcode, data.to_vec()))
+        Self::new(name, state, send, Expected::Refused { error, data: data.to_vec() })
     }
 
     /// Puts the peer into vipcast's own AS.
     pub(super) fn internal(mut self) -> Self {
         self.internal = true;
-        self.open = good_open(65000);
+        self.open = good_open(OUR_AS);
         self
     }
 
@@ -291,7 +296,7 @@ impl Case {
     }
 
     fn run(&self, listener: &Listener, vipcast: &Process, port: u16) -> Result<()> {
-        let mut session = listener.accept(TIMEOUT)?;
+        let mut session = listener.accept(START_TIMEOUT)?;
         let mut routes = Vec::new();
         match self.state {
             SessionState::OpenSent => drop(session.read_open()?),
@@ -309,10 +314,10 @@ impl Case {
         }
 
         match &self.expected {
-            Expected::Refused(code, subcode, data) => {
+            Expected::Refused { error, data } => {
                 let (messages, end) = session.read_to_end(TIMEOUT)?;
                 let received: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
-                let notification = wire::notification(*code, *subcode, data);
+                let notification = error.notification(data);
                 ensure!(received == [notification.clone()], "expected {notification:02x?}, received {received:02x?}");
                 ensure!(end == End::Closed, "the connection ended with {end:?}");
             }

@@ -5,7 +5,7 @@ mod duplicate_identity;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::TIMEOUT;
@@ -32,16 +32,15 @@ const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
 /// Three contests in parallel, each on its own Lease. They cover both client-go versions, timings and directions.
 pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let mut contests = Vec::new();
-    let variants =
-        [(1, Version::Current, Timing::FAST), (2, Version::Old, Timing::FAST), (3, Version::Current, Timing::SLOW)];
-    for (node, version, timing) in variants {
-        contests.push(Contest::begin(cluster, &gobgpd, node, version, timing)?);
-    }
+    let mut contests = [
+        Contest::begin(cluster, &gobgpd, 1, Version::Current, Timing::FAST)?,
+        Contest::begin(cluster, &gobgpd, 2, Version::Old, Timing::FAST)?,
+        Contest::begin(cluster, &gobgpd, 3, Version::Current, Timing::SLOW)?,
+    ];
 
     contender_dies(cluster, &mut contests)?;
-    vipcast_leaves(cluster, &mut contests)?;
-    contender_leaves(cluster, &mut contests)?;
+    vipcast_shuts_down(cluster, &mut contests)?;
+    contender_shuts_down(cluster, &mut contests)?;
     vipcast_dies(cluster, &mut contests)?;
     contests.iter_mut().try_for_each(Contest::expect_no_overlap)
 }
@@ -57,7 +56,8 @@ fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
     for contest in &mut *contests {
         contest.kill_contender()?;
     }
-    for (contest, outage) in contests.iter().zip(wait_takeovers(cluster, contests, Contest::node_name)?) {
+    let outages = wait_takeovers(cluster, contests, Contest::node_name)?;
+    for (contest, outage) in contests.iter().zip(outages) {
         let lease = contest.timing.lease();
         contest.print_timing("contender killed -9 -> vipcast takes the lease this long after its last renewal", outage);
         ensure!(outage >= lease, "{} took a {lease:?} lease after only {outage:?}", contest.name());
@@ -68,7 +68,7 @@ fn contender_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
 }
 
 /// The leading vipcast gets SIGTERM. The contender acquires the lease at its next poll.
-fn vipcast_leaves(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
+fn vipcast_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
         let leader = format!("new leader {}", contest.node_name());
         contest.start_contender(cluster)?.wait_event(&leader, TIMEOUT)?;
@@ -79,9 +79,10 @@ fn vipcast_leaves(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
     }
     for contest in &mut *contests {
         let released = contest.wait_vipcast_exit()?;
-        let took = contest.contender()?.wait_event("started leading", TIMEOUT)?.saturating_sub(released);
-        contest
-            .print_timing("vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)", took);
+        let acquired = contest.contender()?.wait_event("started leading", TIMEOUT)?;
+        let took = acquired.saturating_sub(released);
+        let what = "vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)";
+        contest.print_timing(what, took);
         timing!(took < contest.timing.max_poll_interval() + PROMPT_BOUND, "the contender took {took:?}");
         contest.expect_no_route()?;
     }
@@ -89,11 +90,12 @@ fn vipcast_leaves(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()>
 }
 
 /// The leading contender gets SIGTERM and releases the lease. vipcast acquires it immediately.
-fn contender_leaves(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
+fn contender_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
         contest.start_vipcast(cluster)?;
         contest.wait_vipcast_follows()?;
     }
+
     for contest in &mut *contests {
         let terminated = contest.term_contender()?;
         let took = contest.wait_vipcast_leads(terminated)?.saturating_sub(terminated);
@@ -114,7 +116,8 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
     for contest in &mut *contests {
         contest.kill_vipcast()?;
     }
-    for (contest, outage) in contests.iter().zip(wait_takeovers(cluster, contests, |_| IDENTITY.to_owned())?) {
+    let outages = wait_takeovers(cluster, contests, |_| IDENTITY.to_owned())?;
+    for (contest, outage) in contests.iter().zip(outages) {
         let lease = contest.timing.lease();
         let poll_interval = contest.timing.max_poll_interval();
         contest.print_timing("vipcast killed -9 -> contender takes the lease this long after its last renewal", outage);
@@ -159,15 +162,14 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     contest.expect_no_route()?;
 
     contest.kill_contender()?;
-    let mut contests = [contest];
-    let [outage] = wait_takeovers(cluster, &contests, Contest::node_name)?[..] else {
-        anyhow::bail!("expected one takeover")
-    };
-    let [contest] = &mut contests;
+    let outages = wait_takeovers(cluster, std::slice::from_ref(&contest), Contest::node_name)?;
+    let [outage] = outages[..] else { bail!("expected one takeover") };
     contest.print_timing("contender at 15/10/2 killed -9 -> vipcast at 5/3/1 after its last renewal", outage);
     ensure!(outage >= Timing::SLOW.lease(), "the lease was taken after only {outage:?}");
     timing!(outage < Timing::SLOW.lease() + SLACK, "the lease was taken after {outage:?}");
+
     contest.wait_route()?;
+
     let warnings = contest.vipcast()?.logged(&warning).len();
     ensure!(warnings == 1, "the warning was logged {warnings} times");
     contest.expect_no_overlap()
@@ -178,28 +180,33 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
     let nulls = json!({"holderIdentity": "", "leaseDurationSeconds": 15, "acquireTime": null, "renewTime": null,
         "leaseTransitions": 3});
     let absent = json!({"leaseDurationSeconds": 15, "leaseTransitions": 3});
-    for (what, shape) in [("an empty holder, null times", nulls), ("no holder at all", absent)] {
-        cluster.reset()?;
-        let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-        let now = "2026-01-01T00:00:00.000000Z";
-        let held = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
-            "leaseTransitions": 3});
-        put(cluster, held)?;
+    expect_takeover_after_release(cluster, "an empty holder, null times", nulls)?;
+    expect_takeover_after_release(cluster, "no holder at all", absent)
+}
 
-        let spec = cluster.spec(1, &[&gobgpd])?;
-        let vipcast = cluster.site.vipcast(1, &spec)?;
-        vipcast.wait_log(&event("leader_changed").field("holder", "other"), TIMEOUT)?;
-        gobgpd.wait_established(node_address(1), TIMEOUT)?;
+/// Another client holds the Lease and then replaces its spec with `released_spec`.
+fn expect_takeover_after_release(cluster: &mut Cluster, what: &str, released_spec: Value) -> Result<()> {
+    cluster.reset()?;
+    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let now = "2026-01-01T00:00:00.000000Z";
+    let held = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
+        "leaseTransitions": 3});
+    put(cluster, held)?;
 
-        let released = clock::wall();
-        put(cluster, shape)?;
-        let lease = cluster.wait_holder("n1", TIMEOUT)?;
-        let took = lease.time("acquireTime")?.saturating_sub(released);
-        println!("    figure: released by {what} -> vipcast takes it: {:.3} s", took.as_secs_f64());
-        timing!(took < PROMPT_BOUND, "the takeover took {took:?}");
-        ensure!(lease.transitions() == 4, "transitions: {}", lease.transitions());
-        gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    }
+    let spec = cluster.spec(1, &[&gobgpd])?;
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    vipcast.wait_log(&event("leader_changed").field("holder", "other"), TIMEOUT)?;
+    gobgpd.wait_established(node_address(1), TIMEOUT)?;
+
+    let released = clock::wall();
+    put(cluster, released_spec)?;
+    let lease = cluster.wait_holder("n1", TIMEOUT)?;
+    let took = lease.time("acquireTime")?.saturating_sub(released);
+
+    println!("    figure: released by {what} -> vipcast takes it: {:.3} s", took.as_secs_f64());
+    timing!(took < PROMPT_BOUND, "the takeover took {took:?}");
+    ensure!(lease.transitions() == 4, "transitions: {}", lease.transitions());
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use super::monitoring::expect_metrics;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast;
@@ -166,6 +167,9 @@ const VOLATILE_FIELDS: [&str; 10] = [
     "other_nodes",
 ];
 
+/// Fields whose value differs between runs, but whose presence is checked.
+const MASKED_FIELDS: [&str; 5] = ["time", "local", "term", "seconds_left", "vipcast"];
+
 /// Replaces the values that differ between runs with [`MASKED`].
 fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
     match value {
@@ -177,7 +181,7 @@ fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
                 return Ok(());
             }
             fields.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
-            for name in ["time", "local", "term", "seconds_left", "vipcast"] {
+            for name in MASKED_FIELDS {
                 if let Some(field) = fields.get_mut(name).filter(|field| !field.is_null()) {
                     *field = json!(MASKED);
                 }
@@ -252,12 +256,14 @@ pub(super) fn anycast(node: &str) -> Value {
 /// Removes the events from the document and returns each as `kind: text`.
 pub(super) fn take_events(document: &mut Value) -> Result<Vec<String>> {
     let events = document.as_object_mut().and_then(|fields| fields.remove("events")).context("no events")?;
-    let events = events.as_array().context("the events are not a list")?.iter();
-    let text = |event: &Value| {
-        let field = |name: &str| event.get(name).and_then(Value::as_str).map(str::to_owned);
-        Some(format!("{}: {}", field("kind")?, field("text")?))
-    };
-    events.map(|event| text(event).with_context(|| format!("malformed event {event}"))).collect()
+    let mut lines = Vec::new();
+    for event in events.as_array().context("the events are not a list")? {
+        let (Some(Value::String(kind)), Some(Value::String(text))) = (event.get("kind"), event.get("text")) else {
+            anyhow::bail!("malformed event {event}");
+        };
+        lines.push(format!("{kind}: {text}"));
+    }
+    Ok(lines)
 }
 
 /// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
@@ -294,7 +300,7 @@ fn status(site: &mut Site) -> Result<()> {
             "bgpPeerOptions",
             format!("{};description=spine 1,{};families=ipv4", gobgpd.kind().address(), bird.kind().address()),
         )
-        .peer(frr.kind().address(), frr.asn(), "the-right-one", false);
+        .md5_peer(frr.kind().address(), frr.asn(), "the-right-one");
     site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
 
@@ -303,8 +309,9 @@ fn status(site: &mut Site) -> Result<()> {
     expect_routers(&[&gobgpd, &bird, &frr], &[(Kind::Gobgpd, &both), (Kind::Bird, &[PREFIX])])?;
 
     // The session is either between two attempts or in one.
-    let state = document.pointer("/peers/2/state").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let state = document.text_at("/peers/2/state").to_owned();
     ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with FRR is {state}");
+
     let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", bird.kind().address());
     let no_session = json!({
         "state": state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,

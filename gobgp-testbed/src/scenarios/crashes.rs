@@ -9,6 +9,7 @@ use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
+use crate::parts::api::Lease;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -49,6 +50,7 @@ fn fixture(cluster: &mut Cluster, configure: Configure) -> Result<Fixture> {
     let n1 = start(cluster, &bird, 1, configure)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("first start to the route in BIRD", clock::since(started));
+
     for number in [2, 3] {
         start(cluster, &bird, number, configure)?;
         bird.wait_established(node_address(number), TIMEOUT)?;
@@ -61,11 +63,15 @@ fn start(cluster: &mut Cluster, bird: &Router, number: u8, configure: Configure)
     cluster.site.vipcast(number, &spec)
 }
 
+fn current_lease(cluster: &Cluster) -> Result<Lease> {
+    cluster.lease()?.context("no Lease")
+}
+
 /// After one crash the leader resumes as fast as it starts. After a second within a minute, it lets the lease expire.
 fn resume_once(cluster: &mut Cluster) -> Result<()> {
     // With heartbeats, a successor would take the lease before the process is back.
     let fixture = fixture(cluster, Spec::lease_timer_only)?;
-    let before = cluster.lease()?.context("no Lease")?.transitions();
+    let before = current_lease(cluster)?.transitions();
 
     fixture.n1.kill();
     fixture.bird.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -73,13 +79,11 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
     fixture.bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("restart within the lease to the route in BIRD", clock::since(started));
-    let lease = cluster.lease()?.context("no Lease")?;
+
+    let lease = current_lease(cluster)?;
     ensure!(lease.holder() == "n1" && lease.transitions() == before, "the Lease moved: {:#}", lease.0);
-    ensure!(
-        lease.annotation("vipcast.io/resumed").is_some(),
-        "the Lease does not record the resumption: {:#}",
-        lease.0
-    );
+    let is_recorded = lease.annotation("vipcast.io/resumed").is_some();
+    ensure!(is_recorded, "the Lease does not record the resumption: {:#}", lease.0);
 
     n1.kill();
     let killed = clock::now();
@@ -87,7 +91,8 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     print_timing("second crash to the next holder", clock::since(killed));
     fixture.bird.wait_best(PREFIX, node_address(successor), TIMEOUT)?;
-    let lease = cluster.lease()?.context("no Lease")?;
+
+    let lease = current_lease(cluster)?;
     ensure!(lease.transitions() == before + 1, "the Lease moved more than once: {:#}", lease.0);
     n1.alive()
 }
@@ -95,25 +100,29 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
 /// Each process is killed two seconds after its start, whether it leads or not.
 fn crash_loop(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = fixture(cluster, |spec| spec)?;
-    let before = cluster.lease()?.context("no Lease")?.transitions();
+    let before = current_lease(cluster)?.transitions();
+
     let started = clock::now();
     for _ in 0..CRASHES_IN_A_ROW {
         fixture.n1.kill();
         fixture.n1 = start(cluster, &fixture.bird, 1, |spec| spec)?;
-        let deadline = clock::now() + UPTIME;
-        let n1 = Rc::clone(&fixture.n1);
-        wait::until("the process to reach its uptime", UPTIME + TIMEOUT, || {
-            n1.alive()?;
-            ensure!(clock::now() >= deadline, "not yet");
-            Ok(())
-        })?;
+        expect_running_for(&fixture.n1, UPTIME)?;
     }
 
     print_timing("ten crashes", clock::since(started));
     let leader = cluster.wait_leader(TIMEOUT)?;
     fixture.bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    let moves = cluster.lease()?.context("no Lease")?.transitions() - before;
+    let moves = current_lease(cluster)?.transitions() - before;
     println!("    figure: ten crashes of n1: the Lease moved {moves} times, n{leader} leads");
     ensure!(moves <= 1, "the Lease moved {moves} times");
     Ok(())
+}
+
+fn expect_running_for(vipcast: &Process, uptime: Duration) -> Result<()> {
+    let deadline = clock::now() + uptime;
+    wait::until("the process to reach its uptime", uptime + TIMEOUT, || {
+        vipcast.alive()?;
+        ensure!(clock::now() >= deadline, "not yet");
+        Ok(())
+    })
 }

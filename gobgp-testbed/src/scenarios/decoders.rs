@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::Path as File;
+use std::path::Path as FilePath;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -47,7 +47,7 @@ fn exabgp(site: &mut Site) -> Result<()> {
     let peers = [kind.address(), address6(kind.number())];
     let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
     for peer in peers {
-        spec = spec.peer(peer, kind.asn(), PASSWORD, false);
+        spec = spec.md5_peer(peer, kind.asn(), PASSWORD);
     }
     let vipcast = site.vipcast(1, &spec)?;
 
@@ -57,8 +57,7 @@ fn exabgp(site: &mut Site) -> Result<()> {
     wait_paths(&router, PREFIX, &[ipv4_path.clone(), ipv4_path])?;
     wait_paths(&router, PREFIX6, &[ipv6_path.clone(), ipv6_path])?;
 
-    let misconfigured =
-        site.vipcast(2, &site.spec(2, &[]).peer(kind.address(), kind.asn(), "battery-staple", false))?;
+    let misconfigured = site.vipcast(2, &site.spec(2, &[]).md5_peer(kind.address(), kind.asn(), "battery-staple"))?;
     Watch::from_start(&misconfigured, kind.address()).wait_failure()?;
     ensure!(!router.session(node_address(2))?.established, "a session was established with the wrong password");
 
@@ -73,10 +72,10 @@ const MALFORMED: &str =
     "(bgp || bfd) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
 fn wireshark(site: &mut Site) -> Result<()> {
-    let timers = Bfd { tx: 100, rx: 100, multiplier: 3 };
     let kind = Kind::Frr;
     let node = node_address(1);
-    let peer = Kind::Frr.address();
+    let peer = kind.address();
+    let timers = Bfd { tx: 100, rx: 100, multiplier: 3 };
     let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
 
@@ -99,74 +98,88 @@ fn wireshark(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    let malformed =
-        read(capture.file(), &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
+    let file = capture.file();
+    let malformed = read(file, &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
     ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
-    for filter in ["bgp", "bfd"] {
-        expect_fields(capture.file(), filter, node)?;
-    }
-    let count = |filter: &str| Ok::<_, anyhow::Error>(read(capture.file(), filter, &["frame.number"])?.len());
-    println!("    segments with BGP {}, BFD packets {}", count("bgp")?, count("bfd")?);
+    expect_fields(file, &format!("bgp && ip.src == {node}"), BGP_FIELDS)?;
+    expect_fields(file, &format!("bfd && ip.src == {node}"), BFD_FIELDS)?;
+
+    let bgp_segments = read(file, "bgp", &["frame.number"])?.len();
+    let bfd_packets = read(file, "bfd", &["frame.number"])?.len();
+    println!("    segments with BGP {bgp_segments}, BFD packets {bfd_packets}");
     Ok(())
 }
 
-/// Protocol, Wireshark field, and the distinct values of that field in all packets that the node sent.
-const EXPECTED_FIELDS: &[(&str, &str, &[&str])] = &[
-    ("bgp", "ip.ttl", &["1"]),
-    ("bgp", "bgp.type", &["1", "2", "3", "4"]),
-    ("bgp", "bgp.open.version", &["4"]),
-    ("bgp", "bgp.open.myas", &["65000"]),
-    ("bgp", "bgp.open.holdtime", &["9"]),
-    ("bgp", "bgp.open.identifier", &["10.77.0.11"]),
-    ("bgp", "bgp.cap.type", &["1", "2", "65"]),
-    ("bgp", "bgp.cap.mp.afi", &["1", "2"]),
-    ("bgp", "bgp.cap.4as", &["65000"]),
-    ("bgp", "bgp.nlri_prefix", &["10.88.0.40"]),
-    ("bgp", "bgp.update.path_attribute.next_hop", &["10.77.0.11"]),
-    ("bgp", "bgp.mp_reach_nlri_ipv6_prefix", &["fd88::40"]),
-    ("bgp", "bgp.update.path_attribute.mp_reach_nlri.next_hop.ipv6", &["fd77::11"]),
-    ("bgp", "bgp.update.path_attribute.origin", &["0"]),
-    ("bgp", "bgp.update.path_attribute.as_path_segment.length", &["2"]),
-    ("bgp", "bgp.update.path_attribute.as_path_segment.as4", &["65000"]),
-    ("bgp", "bgp.update.path_attribute.multi_exit_disc", &["7"]),
-    ("bgp", "bgp.update.path_attribute.local_pref", &[]),
-    ("bgp", "bgp.update.path_attribute.community_as", &["65000"]),
-    ("bgp", "bgp.update.path_attribute.community_value", &["1"]),
-    ("bgp", "bgp.ext_com.value_as2", &["65000"]),
-    ("bgp", "bgp.ext_com.value_an4", &["2"]),
-    ("bgp", "bgp.large_communities.ga", &["65000"]),
-    ("bgp", "bgp.large_communities.ldp1", &["3"]),
-    ("bgp", "bgp.large_communities.ldp2", &["4"]),
-    ("bgp", "bgp.withdrawn_prefix", &["10.88.0.40"]),
-    ("bgp", "bgp.mp_unreach_nlri_ipv6_prefix", &["fd88::40"]),
-    ("bgp", "bgp.notify.major_error", &["6"]),
-    ("bgp", "bgp.notify.minor_error_cease", &["2"]),
-    ("bgp", "bgp.notify.communication", &["gone fishing"]),
-    ("bfd", "ip.ttl", &["255"]),
-    ("bfd", "bfd.version", &["1"]),
-    // No diagnostic, then Administratively Down.
-    ("bfd", "bfd.diag", &["0x00", "0x07"]),
-    ("bfd", "bfd.detect_time_multiplier", &["3"]),
-    // One second until the session is up (RFC 5880 §6.8.3).
-    ("bfd", "bfd.desired_min_tx_interval", &["1000000", "100000"]),
-    ("bfd", "bfd.required_min_rx_interval", &["100000"]),
+/// A Wireshark field, and its distinct values in all packets that the node sent.
+struct Field {
+    name: &'static str,
+    values: &'static [&'static str],
+}
+
+const fn field(name: &'static str, values: &'static [&'static str]) -> Field {
+    Field { name, values }
+}
+
+const BGP_FIELDS: &[Field] = &[
+    field("ip.ttl", &["1"]),
+    field("bgp.type", &["1", "2", "3", "4"]),
+    field("bgp.open.version", &["4"]),
+    field("bgp.open.myas", &["65000"]),
+    field("bgp.open.holdtime", &["9"]),
+    field("bgp.open.identifier", &["10.77.0.11"]),
+    field("bgp.cap.type", &["1", "2", "65"]),
+    field("bgp.cap.mp.afi", &["1", "2"]),
+    field("bgp.cap.4as", &["65000"]),
+    field("bgp.nlri_prefix", &["10.88.0.40"]),
+    field("bgp.update.path_attribute.next_hop", &["10.77.0.11"]),
+    field("bgp.mp_reach_nlri_ipv6_prefix", &["fd88::40"]),
+    field("bgp.update.path_attribute.mp_reach_nlri.next_hop.ipv6", &["fd77::11"]),
+    field("bgp.update.path_attribute.origin", &["0"]),
+    field("bgp.update.path_attribute.as_path_segment.length", &["2"]),
+    field("bgp.update.path_attribute.as_path_segment.as4", &["65000"]),
+    field("bgp.update.path_attribute.multi_exit_disc", &["7"]),
+    field("bgp.update.path_attribute.local_pref", &[]),
+    field("bgp.update.path_attribute.community_as", &["65000"]),
+    field("bgp.update.path_attribute.community_value", &["1"]),
+    field("bgp.ext_com.value_as2", &["65000"]),
+    field("bgp.ext_com.value_an4", &["2"]),
+    field("bgp.large_communities.ga", &["65000"]),
+    field("bgp.large_communities.ldp1", &["3"]),
+    field("bgp.large_communities.ldp2", &["4"]),
+    field("bgp.withdrawn_prefix", &["10.88.0.40"]),
+    field("bgp.mp_unreach_nlri_ipv6_prefix", &["fd88::40"]),
+    field("bgp.notify.major_error", &["6"]),
+    field("bgp.notify.minor_error_cease", &["2"]),
+    field("bgp.notify.communication", &["gone fishing"]),
 ];
 
-/// Checks the node's packets that match `filter` against [`EXPECTED_FIELDS`].
-fn expect_fields(file: &File, filter: &str, node: IpAddr) -> Result<()> {
-    let rows: Vec<_> = EXPECTED_FIELDS.iter().filter(|(protocol, ..)| *protocol == filter).collect();
-    let fields: Vec<&str> = rows.iter().map(|(_, field, _)| *field).collect();
-    let lines = read(file, &format!("{filter} && ip.src == {node}"), &fields)?;
-    for (column, (_, field, expected)) in rows.into_iter().enumerate() {
+const BFD_FIELDS: &[Field] = &[
+    field("ip.ttl", &["255"]),
+    field("bfd.version", &["1"]),
+    // No diagnostic, then Administratively Down.
+    field("bfd.diag", &["0x00", "0x07"]),
+    field("bfd.detect_time_multiplier", &["3"]),
+    // One second until the session is up (RFC 5880 §6.8.3).
+    field("bfd.desired_min_tx_interval", &["1000000", "100000"]),
+    field("bfd.required_min_rx_interval", &["100000"]),
+];
+
+/// Checks the fields of the packets that match `filter`.
+fn expect_fields(file: &FilePath, filter: &str, fields: &[Field]) -> Result<()> {
+    let names: Vec<&str> = fields.iter().map(|field| field.name).collect();
+    let lines = read(file, filter, &names)?;
+
+    for (column, field) in fields.iter().enumerate() {
         let cells = lines.iter().filter_map(|line| line.split('|').nth(column));
         let values: BTreeSet<&str> = cells.flat_map(|cell| cell.split(',')).filter(|value| !value.is_empty()).collect();
-        ensure!(values == BTreeSet::from_iter(expected.iter().copied()), "{field}: {values:?}, not {expected:?}");
+        let expected: BTreeSet<&str> = field.values.iter().copied().collect();
+        ensure!(values == expected, "{}: {values:?}, not {expected:?}", field.name);
     }
     Ok(())
 }
 
 /// Returns one line for each packet that matches `filter`. `|` separates fields, and commas separate a field's values.
-pub(super) fn read(file: &File, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
+pub(super) fn read(file: &FilePath, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
     let mut tshark = Command::new("tshark");
     tshark.arg("-r").arg(file).args(["-Y", filter, "-T", "fields", "-E", "separator=|"]);
     tshark.args(fields.iter().flat_map(|field| ["-e", field]));

@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::dhcp::{Kind as Program, Server, wait_link_local};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::scenarios::expect::timed;
 use crate::site::Site;
@@ -61,13 +61,10 @@ fn ddns(site: &mut Site) -> Result<()> {
 fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let server = Server::start(program, host, FIRST_POOL)?;
-    let spec = |site: &Site, number| {
-        on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual")
-    };
 
     let mut vipcasts = Vec::new();
     for number in [1, 2] {
-        vipcasts.push(site.vipcast(number, &spec(site, number))?);
+        vipcasts.push(site.vipcast(number, &dual_stack_spec(site, number, &bird))?);
         wait::until(&format!("n{number} to advertise the leased addresses"), TIMEOUT, || {
             let leases = server.leases()?;
             let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else {
@@ -98,31 +95,24 @@ fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> 
     site.reset()
 }
 
+/// A node that leases an address of each family and advertises both to `router`.
+fn dual_stack_spec(site: &Site, number: u8, router: &Router) -> Spec {
+    let spec = on_data_network(site.spec(number, &[router]));
+    spec.flag("address", NAME).switch("ddns").flag("dhcpMode", "dual")
+}
+
 /// All nodes on a LAN start at once. One of them binds the address, and another takes over when it is killed.
 fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
     let server = Server::start(Program::Kea, host, FIRST_POOL)?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
+        let spec = on_data_network(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
         vipcasts.push(site.vipcast(number, &spec.flag("address", NAME).switch("ddns"))?);
     }
 
-    let owner_after = |previous: u8| {
-        wait::until("another node to bind the leased address", TIMEOUT, || {
-            let leases = server.leases()?;
-            let [address] = leases[..] else { anyhow::bail!("unexpected leases: {leases:?}") };
-            for number in (1..=3).filter(|number| *number != previous) {
-                if site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
-                    return Ok(number);
-                }
-            }
-            anyhow::bail!("no other node has {address}")
-        })
-    };
-
-    let first = owner_after(0)?;
+    let first = wait_owner(site, &server, None)?;
     vipcasts.get(usize::from(first) - 1).context("no such node")?.kill();
-    owner_after(first)?;
+    wait_owner(site, &server, Some(first))?;
 
     // Kea offers a different address for each request, even if all come from the same client identifier.
     let pool = (FIRST_POOL.0..=FIRST_POOL.1).map(|number| Net::Data.v4(number).to_string());
@@ -130,6 +120,20 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
     let used: Vec<String> = pool.filter(|address| logs.iter().any(|log| log.contains(address))).collect();
     ensure!(used.len() == 1, "expected one address, but the nodes used {used:?}");
     Ok(())
+}
+
+/// Waits until a node other than `previous` has bound the server's only lease, and returns its number.
+fn wait_owner(site: &Site, server: &Server, previous: Option<u8>) -> Result<u8> {
+    wait::until("another node to bind the leased address", TIMEOUT, || {
+        let leases = server.leases()?;
+        let [address] = leases[..] else { anyhow::bail!("unexpected leases: {leases:?}") };
+        for number in (1..=3).filter(|number| Some(*number) != previous) {
+            if site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
+                return Ok(number);
+            }
+        }
+        anyhow::bail!("no other node has {address}")
+    })
 }
 
 fn conflict_and_restart(site: &mut Site) -> Result<()> {
@@ -140,12 +144,8 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
 
-    let mut start = |number| {
-        wait_link_local(site.node(number)?)?;
-        let spec = on_the_lan(site.spec(number, &[&bird])).flag("address", NAME).switch("ddns");
-        site.vipcast(number, &spec.flag("dhcpMode", "dual"))
-    };
-    let first = start(1)?;
+    wait_link_local(site.node(1)?)?;
+    let first = site.vipcast(1, &dual_stack_spec(site, 1, &bird))?;
     for address in occupied {
         first.wait_log(&event("dhcp_declined").field("address", address), TIMEOUT)?;
     }
@@ -162,7 +162,8 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     wait_unicast_renewal(&host, *leased.first().context("no lease")?)?;
 
     // n1 answers the probes of n2.
-    let second = start(2)?;
+    wait_link_local(site.node(2)?)?;
+    let second = site.vipcast(2, &dual_stack_spec(site, 2, &bird))?;
     wait::until("n2 to bind the same addresses", TIMEOUT, || {
         let bound = site.node(2)?.addresses(Net::Data.device())?;
         ensure!(leased.iter().all(|address| bound.contains(address)), "n2 has {bound:?}");
@@ -192,13 +193,15 @@ fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, 
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
     wait_link_local(&node)?;
     node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
-    let spec = on_the_lan(site.spec(3, &[bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual");
+
+    let spec = on_data_network(site.spec(3, &[bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual");
     let vipcast = site.vipcast(3, &spec)?;
     let bound = wait::until("n3 to bind the registered addresses", TIMEOUT, || {
-        [v4, v6].into_iter().try_for_each(|address| node.expect_address(Net::Data.device(), address, true))
+        [v4, v6].into_iter().try_for_each(|address| node.expect_bound(Net::Data.device(), address))
     });
     node.names("")?;
     bound?;
+
     vipcast.never_logged(&event("dhcp_declined"))?;
     vipcast.terminate(TIMEOUT)
 }
@@ -223,15 +226,15 @@ fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
 }
 
 /// Binds the VIPs on the DHCP server's network.
-pub(super) fn on_the_lan(spec: Spec) -> Spec {
+pub(super) fn on_data_network(spec: Spec) -> Spec {
     spec.without("interface=lo").flag("interface", Net::Data.device())
 }
 
 /// Fails unless the router has a route to `address`. An IPv4 route must also go through `node`.
 fn expect_route(router: &Router, address: IpAddr, node: u8) -> Result<()> {
     let paths = router.paths(&prefix(address))?;
-    let is_advertised =
-        address.is_ipv6() && !paths.is_empty() || paths.iter().any(|path| path.next_hop == node_address(node));
+    let is_via_node = paths.iter().any(|path| path.next_hop == node_address(node));
+    let is_advertised = if address.is_ipv6() { !paths.is_empty() } else { is_via_node };
     ensure!(is_advertised, "{address}: {paths:?}");
     Ok(())
 }
@@ -243,11 +246,11 @@ fn service(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
     let web = Service::at(&api, "web", "0.0.0.0")?;
-    web.set_endpoints("a", &[("n1", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = on_the_lan(super::services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
+        let spec = on_data_network(super::services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::dhcp::on_the_lan;
+use super::dhcp::on_data_network;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
@@ -56,26 +56,27 @@ fn run(site: &mut Site) -> Result<()> {
     vipcast.terminate(TIMEOUT)?;
     drop(bird);
     site.reset()?;
-    in_the_lan(site)
+    arp_mode(site)
 }
 
 /// In ARP mode, neighbors reach both the old and the new address during the change.
-fn in_the_lan(site: &mut Site) -> Result<()> {
+fn arp_mode(site: &mut Site) -> Result<()> {
     // Two probes on one host would write to the same log.
     let neighbor = site.host("neighbour", 70)?;
     let other = site.host("prober", 231)?;
     let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
     let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
-    let [old, new] = [75, 76].map(|number| IpAddr::from(Net::Data.v4(number)));
+    let old = IpAddr::from(Net::Data.v4(75));
+    let new = IpAddr::from(Net::Data.v4(76));
 
-    let probe = |host, address| Probe::start(host, address, Duration::from_millis(10));
-    let first = probe(&neighbor, old)?;
-    let second = probe(&other, new)?;
+    let interval = Duration::from_millis(10);
+    let first = Probe::start(&neighbor, old, interval)?;
+    let second = Probe::start(&other, new, interval)?;
     resolve_to(old)?;
 
     // ARP mode always elects a leader, and two of the three members are a quorum.
     for number in [1, 2] {
-        let spec = on_the_lan(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
+        let spec = on_data_network(site.spec(number, &[])).without("bgp").switch("arp").member_election(number);
         site.vipcast(number, &spec.flag("address", NAME))?;
     }
     let leader = wait::until("a node to bind the VIP", TIMEOUT, || {

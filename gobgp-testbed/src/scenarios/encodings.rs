@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
-use super::bfd::peer_text;
+use super::bfd::{direct_peer, multihop_peer};
 use super::conformance::{AS, NUMBER, open_with};
 use super::decoders::read;
 use super::unnumbered::link_local;
@@ -56,27 +56,28 @@ fn run(site: &mut Site) -> Result<()> {
     establish(&mut session)?;
 
     for (what, filter) in expected_encodings(node_link_local) {
-        wait::until(&format!("{what} in the capture"), TIMEOUT, || {
-            let found = read(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
-            ensure!(!found.is_empty(), "no packet matches {filter}");
-            Ok(())
-        })?;
+        wait_sent(&capture, what, &filter)?;
     }
     wait::until("all VIPs, packed", TIMEOUT, || expect_all_vips(&capture))?;
 
     // A length below the header size provokes NOTIFICATION 1/2.
     session.send(&wire::header(18, 4, &[]))?;
-    wait::until("a Message Header Error in the capture", TIMEOUT, || {
-        let found = read(capture.file(), "sll.pkttype == 4 && bgp.notify.major_error == 1", &["frame.number"])?;
-        ensure!(!found.is_empty(), "none yet");
-        Ok(())
-    })?;
+    wait_sent(&capture, "a Message Header Error", "bgp.notify.major_error == 1")?;
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     let malformed = read(capture.file(), MALFORMED, &["frame.number", "_ws.expert.message"])?;
     ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     Ok(())
+}
+
+/// Waits until the node has sent a packet that matches the display filter.
+fn wait_sent(capture: &Capture, what: &str, filter: &str) -> Result<()> {
+    wait::until(&format!("{what} in the capture"), TIMEOUT, || {
+        let found = read(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
+        ensure!(!found.is_empty(), "no packet matches {filter}");
+        Ok(())
+    })
 }
 
 /// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
@@ -96,11 +97,7 @@ fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
         interface: Some(CABLE.to_owned()),
         ..neighbor(IpAddr::V6(node_link_local))
     };
-    site.router_on(
-        &host,
-        Kind::Bird,
-        Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) },
-    )?;
+    start_bird(site, &host, neighbor)?;
     Ok(node_link_local)
 }
 
@@ -109,12 +106,13 @@ fn multihop_router(site: &mut Site, host: &Host) -> Result<()> {
     let source = Some(IpAddr::V4(Net::Far.v4(1)));
     let neighbor =
         Neighbor { asn: LOCAL_AS, bfd: Some(SLOW_BFD), multihop: Some(3), source, ..Neighbor::new(node_address(1)) };
-    site.router_on(
-        host,
-        Kind::Bird,
-        Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) },
-    )
-    .map(drop)
+    start_bird(site, host, neighbor)
+}
+
+fn start_bird(site: &mut Site, host: &Host, neighbor: Neighbor) -> Result<()> {
+    let conf = Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) };
+    site.router_on(host, Kind::Bird, conf)?;
+    Ok(())
 }
 
 /// Consecutive addresses from 10.9.0.0.
@@ -130,14 +128,15 @@ fn spec(site: &Site) -> Spec {
         format!("{};extended-next-hop", Kind::Frr.address6()),
     ];
     let addresses: Vec<String> = vips().iter().map(ToString::to_string).chain([VIP6.to_string()]).collect();
+
     site.spec(1, &[])
         .flag("localAS", LOCAL_AS)
         .flag("address", addresses.join(","))
         .flag("bgpPeerOptions", options.join(","))
-        .peer(Kind::Gobgpd.address(), LOCAL_AS, "", false)
-        .peer(IpAddr::V4(Net::Data.v4(NUMBER)), AS.into(), "", false)
-        .peer_text(peer_text(Kind::Frr.address6(), Kind::Frr.asn(), false, SLOW_BFD, ""))
-        .peer_text(peer_text(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), true, SLOW_BFD, ""))
+        .plain_peer(Kind::Gobgpd.address(), LOCAL_AS)
+        .plain_peer(IpAddr::V4(Net::Data.v4(NUMBER)), AS.into())
+        .peer_text(direct_peer(Kind::Frr.address6(), Kind::Frr.asn(), SLOW_BFD))
+        .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), SLOW_BFD))
         .peer_text(format!("unnumbered:{CABLE}"))
 }
 
@@ -155,6 +154,8 @@ fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<(&'static str, String)> 
     let scripted = Net::Data.v4(NUMBER);
     let ipv6_peer = Kind::Frr.address6();
     let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == 1");
+    let via_link_local = format!("({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})");
+
     vec![
         ("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == 200")),
         ("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITIES}")),
@@ -166,12 +167,7 @@ fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<(&'static str, String)> 
             "IPv4 routes over IPv6",
             format!("ipv6.dst == {ipv6_peer} && {ipv4_nlri} && {next_hop} == {}", node_address6(1)),
         ),
-        (
-            "a link-local next hop",
-            format!(
-                "ipv6.src == {node_link_local} && {ipv4_nlri} && ({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})"
-            ),
-        ),
+        ("a link-local next hop", format!("ipv6.src == {node_link_local} && {ipv4_nlri} && {via_link_local}")),
         ("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == 3784 && bfd.sta == 3")),
         ("multihop BFD", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
         ("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),

@@ -138,7 +138,8 @@ impl<'a> Watch<'a> {
     pub(super) fn changes(&self) -> Vec<String> {
         let mut lines = self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer));
         lines.retain(|line| {
-            field(line, "timestamp").and_then(|time| clock::parse(&time).ok()).is_none_or(|time| time >= self.since)
+            let time = field(line, "timestamp").and_then(|time| clock::parse(&time).ok());
+            time.is_none_or(|time| time >= self.since)
         });
         lines
     }

@@ -3,6 +3,7 @@
 mod holders;
 mod reach;
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -11,6 +12,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::router::Kind;
+use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -62,18 +64,14 @@ const CONVERGENCE: Duration = Duration::from_secs(2);
 /// Shows the effect of the fence on routers without an election. Configured metrics stand in for those of lease terms.
 fn paths(site: &mut Site, kind: Kind) -> Result<()> {
     let fabric = Fabric::build(site, kind, LONG_HOLD, None)?;
-    let announce = |site: &mut Site, node: u8, metrics: &str| {
-        let spec = fabric.peered(site.spec(node, &[]), node).flag("bgpHoldTimer", LONG_HOLD);
-        site.vipcast(node, &spec.flag("vipOptions", format!("*;{metrics}")))
-    };
 
-    announce(site, 1, "med=20;prepend=12")?;
+    announce(site, &fabric, 1, "med=20;prepend=12")?;
     fabric.wait_all_toward(1, TIMEOUT)?;
     let node = site.node(1)?.clone();
     site.lab.cut(&node, Net::Data, Cut::Both)?;
 
     // With an AS path of equal length and a lower MED, only the new node's own leaf switches.
-    let second = announce(site, 2, "med=10;prepend=12")?;
+    let second = announce(site, &fabric, 2, "med=10;prepend=12")?;
     fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
     wait::holds("the spine on the dead path", CONVERGENCE, || {
         fabric.expect_leaf_route(1, true)?;
@@ -87,7 +85,7 @@ fn paths(site: &mut Site, kind: Kind) -> Result<()> {
 
     // With a shorter AS path, all routers switch.
     let started = clock::now();
-    announce(site, 2, "med=10;prepend=9")?;
+    announce(site, &fabric, 2, "med=10;prepend=9")?;
     let toward = fabric.wait_all_toward(2, TIMEOUT)?;
     println!("    figure: from start to the last router: {} ms", clock::since(started).as_millis());
 
@@ -96,4 +94,10 @@ fn paths(site: &mut Site, kind: Kind) -> Result<()> {
     let lengths = toward.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");
     Ok(())
+}
+
+/// Starts a node that advertises the VIP with these metrics.
+fn announce(site: &mut Site, fabric: &Fabric, node: u8, metrics: &str) -> Result<Rc<Process>> {
+    let spec = fabric.peered(site.spec(node, &[]), node).flag("bgpHoldTimer", LONG_HOLD);
+    site.vipcast(node, &spec.flag("vipOptions", format!("*;{metrics}")))
 }

@@ -26,7 +26,7 @@ pub(super) const ALL: &[Scenario] = &[
         run: Run::Site(kube_vip_formats),
     },
     Scenario {
-        name: "51-files-of-our-form",
+        name: "51-files-native",
         description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
         run: Run::Site(native_format),
     },
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Scenario] = &[
         run: Run::Cluster(by_rack),
     },
     Scenario {
-        name: "51-files-mistakes",
+        name: "51-files-errors",
         description: "all errors in a file are reported together with line, column and key; no password is printed and \
              nothing starts",
         run: Run::Site(config_errors),
@@ -55,14 +55,15 @@ const OTHER_VIP: &str = "10.88.0.41";
 
 /// Starts gobgpd and BIRD, which expect this password from the nodes.
 fn routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
-    let conf = |kind| {
+    let mut routers = Vec::new();
+    for kind in [Kind::Gobgpd, Kind::Bird] {
         let mut conf = Conf::new(kind);
         for neighbor in &mut conf.neighbors {
             neighbor.password = Some(password.to_owned());
         }
-        conf
-    };
-    [Kind::Gobgpd, Kind::Bird].into_iter().map(|kind| site.router(kind, conf(kind))).collect()
+        routers.push(site.router(kind, conf)?);
+    }
+    Ok(routers)
 }
 
 /// Writes a file on a node.
@@ -225,27 +226,43 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
     outcome
 }
 
-/// Invalid files as name, content and expected errors. In the output, each error follows the file's path.
-fn invalid_files() -> Vec<(&'static str, String, Vec<&'static str>)> {
+struct InvalidFile {
+    name: &'static str,
+    text: String,
+    /// In the output, each error follows the file's path.
+    errors: Vec<&'static str>,
+}
+
+fn invalid_files() -> Vec<InvalidFile> {
     vec![
-        ("a.yaml", "vips: [10.88.0.40\n".to_owned(), vec![":1:7: is not YAML: unclosed bracket '['"]),
-        ("b.json", "{\n  \"vip\": \"10.88.0.40\",\n}".to_owned(), vec![":3:1: is not JSON: key must be a string"]),
-        (
-            "c.yaml",
-            format!("enableBGP: true\nenableBGP: false\npassword: {SIMPLE_PASSWORD}\npassword: {SIMPLE_PASSWORD}\n"),
-            vec![
+        InvalidFile {
+            name: "a.yaml",
+            text: "vips: [10.88.0.40\n".to_owned(),
+            errors: vec![":1:7: is not YAML: unclosed bracket '['"],
+        },
+        InvalidFile {
+            name: "b.json",
+            text: "{\n  \"vip\": \"10.88.0.40\",\n}".to_owned(),
+            errors: vec![":3:1: is not JSON: key must be a string"],
+        },
+        InvalidFile {
+            name: "c.yaml",
+            text: format!(
+                "enableBGP: true\nenableBGP: false\npassword: {SIMPLE_PASSWORD}\npassword: {SIMPLE_PASSWORD}\n"
+            ),
+            errors: vec![
                 ":2:1: the key enableBGP appears twice, first in line 1",
                 ":4:1: the key password appears twice, first in line 3",
             ],
-        ),
-        (
-            "d.yaml",
-            format!(
+        },
+        InvalidFile {
+            name: "d.yaml",
+            text: format!(
                 "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [10.88.0.400]\nbgp:\n  localAs: 1\n  routerID: \
                  0.0.0.0\n  peers:\n  - {{address: 10.77.0.1, as: 0, passwrod: {SIMPLE_PASSWORD}}}\n  - {{address: \
                  10.77.0.2:65002:{SIMPLE_PASSWORD}, as: 65002}}\nelection: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}\n"
             ),
-            vec![
+            errors: vec![
                 ":5:3 bgp.localAs: unknown key; did you mean localAS?",
                 ":8:30 bgp.peers[0].as: \"0\" is not valid; expected a number, 1 to 4294967295",
                 ":8:33 bgp.peers[0].passwrod: unknown key; did you mean password?",
@@ -256,17 +273,17 @@ fn invalid_files() -> Vec<(&'static str, String, Vec<&'static str>)> {
                  election.leaseDurationSeconds: the leader would announce after its lease expires",
                 ":6:13 bgp.routerID: \"0.0.0.0\" is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0",
             ],
-        ),
+        },
     ]
 }
 
 fn config_errors(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    for (name, text, expected) in invalid_files() {
+    for InvalidFile { name, text, errors } in invalid_files() {
         let path = write(&node, name, &text)?;
         let shown = path.display().to_string();
         let mut lines: Vec<String> =
-            expected.iter().map(|line| format!("vipcast: {shown}{}", line.replace("FILE", &shown))).collect();
+            errors.iter().map(|line| format!("vipcast: {shown}{}", line.replace("FILE", &shown))).collect();
         let count = if lines.len() == 1 { "1 error".to_owned() } else { format!("{} errors", lines.len()) };
         lines.push(format!("vipcast: {count} in the configuration, nothing was changed; see vipcast help manager"));
         expect_rejected(&node, &Spec::manager().flag("config-file", shown), &lines)?;

@@ -1,11 +1,15 @@
-//! Scenario 50: kube-vip's flags and variables on a running node. `tests/words.rs` covers the cases that need no node.
+//! Scenario 50: kube-vip's flags and variables on a running node. `tests/command_line.rs` covers the cases that need no
+//! node.
 
 mod differential;
+
+use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 
 use super::expect::external;
 use super::{Run, Scenario, TIMEOUT};
+use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::socket;
@@ -30,6 +34,8 @@ pub(super) const FLAGS: &[Scenario] = &[
         run: Run::Site(healthz),
     },
 ];
+
+const HEALTH_PORT: u16 = 8086;
 
 /// The environment of a kube-vip 0.3 manifest with BGP and obsolete Raft settings.
 const OLD_ENVIRONMENT: &[(&str, &str)] = &[
@@ -69,7 +75,7 @@ fn old_start(site: &mut Site) -> Result<()> {
 
     let best = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     ensure!(best == external(node_address(1), best.med), "the route is {best:?}");
-    node.expect_address("lo", VIP.into(), true)?;
+    node.expect_bound("lo", VIP.into())?;
     process.terminate(TIMEOUT)?;
 
     let output = process.output();
@@ -87,34 +93,43 @@ fn old_start(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// Returns the body and the status code of the response from the health port.
+fn query(node: &Host, address: &str, path: &str) -> Result<String> {
+    let url = format!("http://{address}:{HEALTH_PORT}{path}");
+    node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
+}
+
+fn open_idle_connections(count: usize) -> Result<Vec<TcpStream>> {
+    let mut connections = Vec::new();
+    for _ in 0..count {
+        connections.push(TcpStream::connect(("127.0.0.1", HEALTH_PORT))?);
+    }
+    Ok(connections)
+}
+
 /// Checks `/healthz` as a kubelet's probe would.
 fn healthz(site: &mut Site) -> Result<()> {
-    const PORT: u16 = 8086;
     let node = site.node(1)?.clone();
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", PORT))?;
+    let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", HEALTH_PORT))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    let query = |address: &str, path: &str| {
-        let url = format!("http://{address}:{PORT}{path}");
-        node.exec("curl", &["-sS", "--max-time", "1", "-w", " %{http_code}", &url])
-    };
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
-        let output = query(address, "/healthz")?;
+        let output = query(&node, address, "/healthz")?;
         ensure!(output == "OK\n 200", "{address}: {output:?}");
     }
-    let output = query("127.0.0.1", "/metrics")?;
+    let output = query(&node, "127.0.0.1", "/metrics")?;
     ensure!(output.ends_with(" 404"), "{output:?}");
 
     vipcast.freeze()?;
-    ensure!(query("127.0.0.1", "/healthz").is_err(), "a frozen process answered");
+    ensure!(query(&node, "127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;
 
     // Idle connections block neither the probe nor the shutdown.
-    let connect = |_| Ok(std::net::TcpStream::connect(("127.0.0.1", PORT))?);
-    let idle: Vec<_> = node.in_namespace(|| (0..100).map(connect).collect::<Result<_>>())?;
-    let output = query("127.0.0.1", "/healthz")?;
+    let idle = node.in_namespace(|| open_idle_connections(100))?;
+    let output = query(&node, "127.0.0.1", "/healthz")?;
     ensure!(output == "OK\n 200", "with 100 idle connections: {output:?}");
+
     vipcast.terminate(TIMEOUT)?;
     drop(idle);
     bird.wait_gone(PREFIX, None, TIMEOUT)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::pair::{LO, Moved, Pair, VIP_ADDRESS};
+use super::pair::{LO, Pair, Takeover, VIP_ADDRESS};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -49,21 +49,21 @@ const TOLERANCE: Duration = Duration::from_millis(500);
 fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, 60)?;
     let frozen = clock::now();
-    pair.one.freeze()?;
-    let moved = pair.wait_moved(cluster)?;
-    pair.expect_tables(&[pair.before(false), moved.route()])?;
+    pair.n1.freeze()?;
+    let takeover = pair.wait_takeover(cluster)?;
+    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
     for router in &pair.routers {
         router.wait_established(node_address(1), Duration::ZERO)?;
     }
-    thaw(cluster, &pair, &moved, frozen)
+    thaw(cluster, &pair, &takeover, frozen)
 }
 
 /// The routers' hold timers expire before the process resumes.
 fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, 6)?;
     let frozen = clock::now();
-    pair.one.freeze()?;
-    let moved = pair.wait_moved(cluster)?;
+    pair.n1.freeze()?;
+    let takeover = pair.wait_takeover(cluster)?;
     for router in &pair.routers {
         wait::until(&format!("{} to close its session with n1", router.kind()), Duration::from_secs(30), || {
             let session = router.session(node_address(1))?;
@@ -71,23 +71,23 @@ fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         })?;
     }
-    pair.expect_tables(&[moved.route()])?;
-    thaw(cluster, &pair, &moved, frozen)
+    pair.expect_tables(&[takeover.route()])?;
+    thaw(cluster, &pair, &takeover, frozen)
 }
 
-fn thaw(cluster: &Cluster, pair: &Pair, moved: &Moved, frozen: Duration) -> Result<()> {
+fn thaw(cluster: &Cluster, pair: &Pair, takeover: &Takeover, frozen: Duration) -> Result<()> {
     // The frozen node still has the address bound, and would reply to any traffic that reached it.
-    cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
+    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
     println!("    figure: frozen for {:.1?}", clock::since(frozen));
-    pair.one.thaw()?;
-    pair.expect_settled(cluster, moved)?;
+    pair.n1.thaw()?;
+    pair.expect_settled(cluster, takeover)?;
 
     let replies = pair.probe.replies()?;
     let last = replies.iter().rfind(|reply| reply.node == Some(1)).context("n1 never answered")?;
     println!(
         "    figure: freeze to n1's last reply {:.1?}, to n2's first reply {:.1?}; longest outage {:.1?}",
         last.received.saturating_sub(frozen),
-        moved.first_answer.saturating_sub(frozen),
+        takeover.first_answer.saturating_sub(frozen),
         pair.probe.longest_gap(frozen, clock::now())?
     );
     Ok(())
@@ -99,15 +99,10 @@ fn supervised(site: &mut Site) -> Result<()> {
     let path = site.node(1)?.file("notify.sock");
     let socket = UnixDatagram::bind(&path)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    let receive = || -> Result<String> {
-        let mut message = [0; 64];
-        let length = socket.recv(&mut message).context("systemd received no notification")?;
-        Ok(String::from_utf8_lossy(message.get(..length).unwrap_or_default()).trim_end().to_owned())
-    };
 
     let spec = site.spec(1, &[&gobgpd]).env("NOTIFY_SOCKET", path.display()).env("WATCHDOG_USEC", 300_000);
     let vipcast = site.vipcast(1, &spec)?;
-    let initial = [receive()?, receive()?, receive()?];
+    let initial = [receive(&socket)?, receive(&socket)?, receive(&socket)?];
     ensure!(initial == ["READY=1", "WATCHDOG=1", "WATCHDOG=1"], "{initial:?}");
     vipcast.wait_log(&event("route_advertised"), TIMEOUT)?;
 
@@ -116,33 +111,42 @@ fn supervised(site: &mut Site) -> Result<()> {
     socket.set_read_timeout(Some(Duration::from_millis(600)))?;
 
     // Notifications sent before the hang may still be queued.
-    wait::until("notifications to systemd to stop", TIMEOUT, || match receive() {
+    wait::until("notifications to systemd to stop", TIMEOUT, || match receive(&socket) {
         Ok(notification) => anyhow::bail!("{notification}"),
         Err(_) => vipcast.alive(),
     })?;
 
     vipcast.kill();
     let vipcast = site.vipcast(1, &spec)?;
-    let expect_message = |expected: &str| {
-        wait::until(&format!("systemd to receive {expected}"), TIMEOUT, || {
-            let notification = receive()?;
-            ensure!(notification == expected, "{notification}");
-            Ok(())
-        })
-    };
-    expect_message("READY=1")?;
+    wait_notification(&socket, "READY=1")?;
     vipcast.term()?;
-    expect_message("STOPPING=1")?;
+    wait_notification(&socket, "STOPPING=1")?;
     vipcast.wait_exit(TIMEOUT).map(drop)
+}
+
+/// The next notification on systemd's socket.
+fn receive(socket: &UnixDatagram) -> Result<String> {
+    let mut buffer = [0; 64];
+    let length = socket.recv(&mut buffer).context("systemd received no notification")?;
+    let message = String::from_utf8_lossy(buffer.get(..length).unwrap_or_default());
+    Ok(message.trim_end().to_owned())
+}
+
+fn wait_notification(socket: &UnixDatagram, expected: &str) -> Result<()> {
+    wait::until(&format!("systemd to receive {expected}"), TIMEOUT, || {
+        let notification = receive(socket)?;
+        ensure!(notification == expected, "{notification}");
+        Ok(())
+    })
 }
 
 /// Every runtime thread blocks. The watchdog's own thread must remove the routes without them.
 fn hung(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::with_lease_timer(cluster, &ROUTERS, 60)?;
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     let hung_at = clock::now();
-    pair.one.signal(Signal::USR2)?;
-    let line = pair.one.wait_log_since(mark, &event("fault_hang"), TIMEOUT);
+    pair.n1.signal(Signal::USR2)?;
+    let line = pair.n1.wait_log_since(mark, &event("fault_hang"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
 
     let deadline = Pair::grant_deadline(cluster)?;
@@ -151,10 +155,10 @@ fn hung(cluster: &mut Cluster) -> Result<()> {
         offset.expect("a route was withdrawn", Duration::from_secs(1), BOUND + TOLERANCE)?;
     }
 
-    let moved = pair.wait_moved(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(hung_at, moved.first_answer)?);
-    pair.expect_tables(&[moved.route()])?;
-    pair.one.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
-    pair.expect_no_return(&moved)?;
-    pair.one.alive()
+    let takeover = pair.wait_takeover(cluster)?;
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(hung_at, takeover.first_answer)?);
+    pair.expect_tables(&[takeover.route()])?;
+    pair.n1.never_logged_since(mark, &event("session_state")).context("the runtime was not hung")?;
+    pair.expect_no_return(&takeover)?;
+    pair.n1.alive()
 }

@@ -17,7 +17,7 @@ use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::{clock, wait};
@@ -35,6 +35,16 @@ const ROUTERS_AS: u32 = 65001;
 const DELETED: &str = "10.88.0.41";
 /// How long vipcast stays down, or without the API. Routers remove unprotected routes well within this time.
 const PAUSE: Duration = Duration::from_secs(1);
+/// A restart time in seconds that does not expire during the scenario.
+const LONG_RESTART_TIME: u16 = 120;
+/// A restart time in seconds that expires while the scenario waits.
+const SHORT_RESTART_TIME: u16 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Routes {
+    Present,
+    Absent,
+}
 
 struct Fixture<'a> {
     cluster: &'a mut Cluster,
@@ -46,16 +56,17 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &families)?;
-    web.set_endpoints("four", &[("n1", true, true)])?;
-    web.set_endpoints6("six", &[("n1", true, true)])?;
+    web.set_endpoints("four", &[ready_on("n1")])?;
+    web.set_endpoints6("six", &[ready_on("n1")])?;
     let obsolete = Service::at(&api, "old", DELETED)?;
-    obsolete.set_endpoints("a", &[("n1", true, true)])?;
+    obsolete.set_endpoints("a", &[ready_on("n1")])?;
 
     let mut fixture = Fixture::new(cluster)?;
     let served = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
     let deleted = [DELETED.parse()?];
-    let mut vipcast = fixture.start(120)?;
-    fixture.wait_routes(&[&served[..], &deleted].concat(), true)?;
+    let all = [&served[..], &deleted].concat();
+    let mut vipcast = fixture.start(LONG_RESTART_TIME)?;
+    fixture.wait_routes(&all, Routes::Present)?;
 
     // One client forwards through each router.
     let site = &fixture.cluster.site;
@@ -72,12 +83,12 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 
     vipcast.kill();
     fixture.hold_routes("after SIGKILL", &served)?;
-    vipcast = fixture.start(120)?;
+    vipcast = fixture.start(LONG_RESTART_TIME)?;
     vipcast.terminate(TIMEOUT)?;
     obsolete.delete()?;
-    fixture.hold_routes("after SIGTERM", &[&served[..], &deleted].concat())?;
-    vipcast = fixture.start_without_api(&[&served[..], &deleted].concat())?;
-    fixture.wait_routes(&deleted, false)?;
+    fixture.hold_routes("after SIGTERM", &all)?;
+    vipcast = fixture.start_without_api(&all)?;
+    fixture.wait_routes(&deleted, Routes::Absent)?;
     for probe in &probes {
         let lost = probe.lost(from)?;
         ensure!(lost == 0, "{lost} pings were lost");
@@ -86,17 +97,17 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 
     // A drain withdraws the routes despite Graceful Restart.
     Control::of(fixture.cluster.site.node(1)?).drain()?;
-    fixture.wait_routes(&served, false)?;
+    fixture.wait_routes(&served, Routes::Absent)?;
     vipcast.terminate(TIMEOUT)?;
     for vip in &served {
-        fixture.cluster.site.node(1)?.expect_address("lo", *vip, false)?;
+        fixture.cluster.site.node(1)?.expect_unbound("lo", *vip)?;
     }
 
     // A node that does not return loses its routes after the restart time.
-    vipcast = fixture.start(1)?;
-    fixture.wait_routes(&served, true)?;
+    vipcast = fixture.start(SHORT_RESTART_TIME)?;
+    fixture.wait_routes(&served, Routes::Present)?;
     vipcast.terminate(TIMEOUT)?;
-    fixture.wait_routes(&served, false)?;
+    fixture.wait_routes(&served, Routes::Absent)?;
     web.delete()
 }
 
@@ -105,14 +116,12 @@ impl<'a> Fixture<'a> {
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
         let page = repository_file("docs/routers.md")?;
         let mut spec = services::spec(cluster, 1, &[])?.switch("bgpAttachIPToInterface");
-        let mut start = |kind: Kind, title: &str| {
-            let section = page.split("\n## ").find(|section| section.starts_with(title));
-            let text = section.and_then(|section| section.split("```").nth(1)).context("no configuration")?;
-            spec = spec.clone().peer(kind.address(), ROUTERS_AS, "", false);
-            cluster.site.router(kind, Conf { text: Some(text.to_owned()), ..Conf::new(kind) })
-        };
-        let routers = [start(Kind::Bird, "BIRD 2")?, start(Kind::Frr, "FRR")?];
-        Ok(Self { cluster, routers, spec })
+        for kind in [Kind::Bird, Kind::Frr] {
+            spec = spec.plain_peer(kind.address(), ROUTERS_AS);
+        }
+        let bird = cluster.site.router(Kind::Bird, documented_conf(&page, Kind::Bird, "BIRD 2")?)?;
+        let frr = cluster.site.router(Kind::Frr, documented_conf(&page, Kind::Frr, "FRR")?)?;
+        Ok(Self { cluster, routers: [bird, frr], spec })
     }
 
     /// Starts vipcast and waits until both routers have its End-of-RIB.
@@ -127,7 +136,7 @@ impl<'a> Fixture<'a> {
         let reject = format!("tcp dport {} reject with tcp reset", apiserver::PORT);
         let chain = format!("chain output {{ type filter hook output priority 0; {reject}; }}");
         let _outage = Undo::table(self.cluster.site.node(1)?, &chain)?;
-        let vipcast = self.spawn(120)?;
+        let vipcast = self.spawn(LONG_RESTART_TIME)?;
         for router in &self.routers {
             vipcast
                 .wait_log(&event("session_state").field("peer", peer(router)).field("to", "Established"), TIMEOUT)?;
@@ -150,25 +159,37 @@ impl<'a> Fixture<'a> {
     }
 
     /// Checks both routers' kernel routes.
-    fn check_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
+    fn check_routes(&self, vips: &[IpAddr], expected: Routes) -> Result<()> {
         for router in &self.routers {
             for vip in vips {
                 let family = if vip.is_ipv4() { 4 } else { 6 };
                 let routes = router.host().ip(&format!("-{family} route show {vip}"))?;
-                ensure!(routes.is_empty() != expected, "{} has {routes:?} for {vip}", router.kind());
+                let actual = if routes.is_empty() { Routes::Absent } else { Routes::Present };
+                ensure!(actual == expected, "{} has {routes:?} for {vip}", router.kind());
             }
         }
         Ok(())
     }
 
-    fn wait_routes(&self, vips: &[IpAddr], expected: bool) -> Result<()> {
-        let what = format!("{} routes to {vips:?} via {}", if expected { "the" } else { "no" }, node_address(1));
+    fn wait_routes(&self, vips: &[IpAddr], expected: Routes) -> Result<()> {
+        let article = match expected {
+            Routes::Present => "the",
+            Routes::Absent => "no",
+        };
+        let what = format!("{article} routes to {vips:?} via {}", node_address(1));
         wait::until(&what, TIMEOUT, || self.check_routes(vips, expected))
     }
 
     fn hold_routes(&self, when: &str, vips: &[IpAddr]) -> Result<()> {
-        wait::holds(&format!("the routes {when}"), PAUSE, || self.check_routes(vips, true))
+        wait::holds(&format!("the routes {when}"), PAUSE, || self.check_routes(vips, Routes::Present))
     }
+}
+
+/// The first code block in the section with this title.
+fn documented_conf(page: &str, kind: Kind, title: &str) -> Result<Conf> {
+    let section = page.split("\n## ").find(|section| section.starts_with(title));
+    let text = section.and_then(|section| section.split("```").nth(1)).context("no configuration")?;
+    Ok(Conf { text: Some(text.to_owned()), ..Conf::new(kind) })
 }
 
 fn peer(router: &Router) -> String {

@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::slice;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::expect::{GRACEFUL_SHUTDOWN, Watch, external, fence, print_timing, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
@@ -22,9 +23,9 @@ use crate::{clock, wait};
 /// The scenarios of this module.
 pub(super) const SHUTDOWN: &[Scenario] = &[
     Scenario {
-        name: "38-texts",
+        name: "38-shutdown-messages",
         description: "vipcast logs the peer description, and each router logs a shutdown message of up to 255 octets",
-        run: Run::Site(texts),
+        run: Run::Site(shutdown_messages),
     },
     Scenario {
         name: "38-drain-ebgp",
@@ -59,7 +60,7 @@ fn spec(site: &Site, number: u8, asn: impl Fn(Kind) -> u32, options: impl Fn(Kin
     let items = Kind::ALL.map(|kind| format!("{};{}", kind.address(), options(kind)));
     let mut spec = site.spec(number, &[]).flag("bgpPeerOptions", items.join(","));
     for kind in Kind::ALL {
-        spec = spec.peer(kind.address(), asn(kind), "", false);
+        spec = spec.plain_peer(kind.address(), asn(kind));
     }
     spec
 }
@@ -83,17 +84,11 @@ fn cease_log_line(kind: Kind, text: &str) -> String {
 
 /// vipcast logs each peer's description, and each router logs the shutdown message: the default, a short one or the
 /// longest possible.
-fn texts(site: &mut Site) -> Result<()> {
+fn shutdown_messages(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn, &[1])?;
-    let longest = "back-at-noon.".repeat(20)[..255].to_owned();
-    let text = |kind: Kind| match kind {
-        Kind::Gobgpd => "vipcast is shutting down on this node".to_owned(),
-        Kind::Openbgpd => "rack 7 moves: ask the night shift".to_owned(),
-        Kind::Bird | Kind::Frr | Kind::Exabgp => longest.clone(),
-    };
     let options = |kind: Kind| match kind {
         Kind::Gobgpd => format!("description=spine {kind}"),
-        other => format!("description=spine {kind};shutdown-text={}", text(other)),
+        other => format!("description=spine {kind};shutdown-text={}", shutdown_text(other)),
     };
 
     let vipcast = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
@@ -101,12 +96,13 @@ fn texts(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, &[external(node_address(1), None)])?;
     }
 
-    let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
+    let marks = log_marks(&routers)?;
     vipcast.term()?;
     wait_exit(&vipcast)?;
     for (router, mark) in routers.iter().zip(marks) {
         let kind = router.kind();
-        router.log()?.wait_line(mark, &[&cease_log_line(kind, &text(kind))], TIMEOUT)?;
+        router.log()?.wait_line(mark, &[&cease_log_line(kind, &shutdown_text(kind))], TIMEOUT)?;
+
         let peer = format!("{}:179", kind.address());
         let name = format!("spine {kind}");
         let up = event("session_state").field("from", "OpenConfirm").field("to", "Established");
@@ -116,6 +112,19 @@ fn texts(site: &mut Site) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn shutdown_text(kind: Kind) -> String {
+    match kind {
+        Kind::Gobgpd => "vipcast is shutting down on this node".to_owned(),
+        Kind::Openbgpd => "rack 7 moves: ask the night shift".to_owned(),
+        Kind::Bird | Kind::Frr | Kind::Exabgp => "back-at-noon.".chars().cycle().take(255).collect(),
+    }
+}
+
+/// The current end of each router's log.
+fn log_marks(routers: &[Rc<Router>]) -> Result<Vec<u64>> {
+    routers.iter().map(|router| Ok(router.log()?.mark())).collect()
 }
 
 /// Returns `path` with the graceful-shutdown community.
@@ -135,33 +144,20 @@ fn drain(site: &mut Site) -> Result<()> {
     let n1 = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
     let first = external(node_address(1), None);
     let second = external(node_address(2), None);
-    for router in &routers {
-        wait_paths(router, PREFIX, std::slice::from_ref(&first))?;
-    }
+    wait_all(&routers, slice::from_ref(&first))?;
     site.vipcast(2, &spec(site, 2, Kind::asn, |_| "shutdown-text=bye".to_owned()))?;
-    for router in &routers {
-        let backup = Path { best: false, ..second.clone() };
-        wait_paths(router, PREFIX, &[first.clone(), backup])?;
-    }
+    let backup = Path { best: false, ..second.clone() };
+    wait_all(&routers, &[first.clone(), backup])?;
 
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    let marks: Vec<u64> = routers.iter().map(|router| Ok(router.log()?.mark())).collect::<Result<_>>()?;
+    let marks = log_marks(&routers)?;
 
     let terminated = clock::now();
     n1.term()?;
     for router in &routers {
-        let expected = match router.kind() {
-            Kind::Openbgpd => vec![second.clone()],
-            // gobgpd has no graceful-shutdown policy, so it may prefer either route.
-            Kind::Gobgpd => {
-                wait_marked(router, &first)?;
-                continue;
-            }
-            _ => vec![Path { best: false, ..with_graceful_shutdown(first.clone()) }, second.clone()],
-        };
-        wait_paths(router, PREFIX, &expected)?;
+        wait_draining(router, &first, &second)?;
     }
     let elapsed = clock::since(terminated);
     timing!(elapsed < DRAIN, "the routers were checked only after {elapsed:?}");
@@ -178,14 +174,32 @@ fn drain(site: &mut Site) -> Result<()> {
     print_timing("SIGTERM to exit, with a 2000 ms drain delay", lifetime);
 
     for (router, mark) in routers.iter().zip(marks) {
-        wait_paths(router, PREFIX, std::slice::from_ref(&second))?;
+        wait_paths(router, PREFIX, slice::from_ref(&second))?;
         router.log()?.wait_line(mark, &[&cease_log_line(router.kind(), "bye")], TIMEOUT)?;
     }
 
     let outage = probe.longest_gap(terminated, clock::now())?;
     print_timing("longest outage", outage);
     timing!(outage < DRAIN / 4, "the outage lasted {outage:?}");
-    site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)
+    site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))
+}
+
+/// Waits until every router has exactly these paths.
+fn wait_all(routers: &[Rc<Router>], paths: &[Path]) -> Result<()> {
+    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, paths))
+}
+
+/// Waits until a router has reacted to the shutdown of the node that advertises `leaving`.
+fn wait_draining(router: &Router, leaving: &Path, remaining: &Path) -> Result<()> {
+    match router.kind() {
+        Kind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(remaining)),
+        // gobgpd has no graceful-shutdown policy, so it may prefer either route.
+        Kind::Gobgpd => wait_marked(router, leaving),
+        Kind::Bird | Kind::Frr | Kind::Exabgp => {
+            let demoted = Path { best: false, ..with_graceful_shutdown(leaving.clone()) };
+            wait_paths(router, PREFIX, &[demoted, remaining.clone()])
+        }
+    }
 }
 
 /// Waits until `route` carries the graceful-shutdown community, whether it is the best path or not.
@@ -203,27 +217,22 @@ fn drain_ibgp(site: &mut Site) -> Result<()> {
     let asn = |_| NODE_AS;
     let routers = routers(site, asn, &[1, 2])?;
     let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN.as_millis())))?;
-    let internal =
-        |node, best| Path { as_path: Vec::new(), local_pref: Some(100), best, ..external(node_address(node), None) };
+    let first = Path { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
+    let second = Path { next_hop: node_address(2), ..first.clone() };
 
-    for router in &routers {
-        wait_paths(router, PREFIX, &[internal(1, true)])?;
-    }
+    wait_all(&routers, slice::from_ref(&first))?;
     site.vipcast(2, &spec(site, 2, asn, |kind| format!("description={kind}")))?;
-    for router in &routers {
-        wait_paths(router, PREFIX, &[internal(1, true), internal(2, false)])?;
-    }
+    let backup = Path { best: false, ..second.clone() };
+    wait_all(&routers, &[first.clone(), backup])?;
 
     let terminated = clock::now();
     n1.term()?;
-    for router in &routers {
-        let demoted = Path { local_pref: Some(0), ..with_graceful_shutdown(internal(1, false)) };
-        wait_paths(router, PREFIX, &[demoted, internal(2, true)])?;
-    }
+    let demoted = Path { local_pref: Some(0), best: false, ..with_graceful_shutdown(first) };
+    wait_all(&routers, &[demoted, second.clone()])?;
     timing!(clock::since(terminated) < DRAIN, "the routers were checked only after {:?}", clock::since(terminated));
 
     wait_exit(&n1)?;
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &[internal(2, true)]))
+    wait_all(&routers, slice::from_ref(&second))
 }
 
 /// With an election, a follower exits immediately. The leader keeps renewing while it drains. If it cannot renew, the
@@ -241,10 +250,11 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
         nodes.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder("n1", TIMEOUT)?;
     }
-    let [holder, follower] = nodes.as_slice() else { anyhow::bail!("two nodes are needed") };
+
+    let [holder, follower] = nodes.as_slice() else { bail!("two nodes are needed") };
     let route = external(node_address(1), Some(fence(cluster)?.med));
     for router in [&gobgpd, &bird] {
-        wait_paths(router, PREFIX, std::slice::from_ref(&route))?;
+        wait_paths(router, PREFIX, slice::from_ref(&route))?;
         router.wait_established(node_address(2), TIMEOUT)?;
     }
 

@@ -34,7 +34,7 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         name: "42-unfit",
         description: "the leader's API server dies: it renews through another until a healthy node takes over, with no outage \
              (BIRD and FRR)",
-        run: Run::Cluster(causes::own_server_dead),
+        run: Run::Cluster(causes::local_api_failure),
     },
     Scenario {
         name: "42-dead-candidate",
@@ -42,14 +42,14 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         run: Run::Cluster(faults::dead_candidate),
     },
     Scenario {
-        name: "42-half-heard",
+        name: "42-partly-connected",
         description: "the candidate with sessions to both routers is preferred over one with a single session",
         run: Run::Cluster(faults::partly_connected_candidate),
     },
     Scenario {
-        name: "42-two-offers",
+        name: "42-late-candidate",
         description: "a frozen first candidate that resumes too late does not acquire the lease",
-        run: Run::Cluster(faults::two_offers),
+        run: Run::Cluster(faults::late_candidate),
     },
     Scenario {
         name: "42-successor-dies",
@@ -57,8 +57,8 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         run: Run::Cluster(faults::successor_dies),
     },
     Scenario {
-        name: "42-old-offer",
+        name: "42-stale-offer",
         description: "a stale handover offer preserved by client-go is ignored",
-        run: Run::Cluster(faults::old_offer),
+        run: Run::Cluster(faults::stale_offer),
     },
 ];

@@ -13,23 +13,23 @@ use super::{Run, Scenario};
 /// The scenarios of this module.
 pub(super) const HEALTH: &[Scenario] = &[
     Scenario {
-        name: "40-answers",
+        name: "40-responses",
         description: "no election: a 500, a redirect or a timeout removes route and address; a 200 restores them",
         run: Run::Site(anycast::responses),
     },
     Scenario {
-        name: "40-uplink-anew",
+        name: "40-uplink-recreated",
         description: "no election: the session survives recreating the uplink, and the node is reachable again",
         run: Run::Site(anycast::uplink_recreated),
     },
     Scenario {
-        name: "40-all-unfit",
+        name: "40-all-unhealthy",
         description: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
              node's",
         run: Run::Site(anycast::all_unhealthy),
     },
     Scenario {
-        name: "40-own-api",
+        name: "40-local-api",
         description: "no election: the local API server is killed, frozen and restored; checks reuse one connection",
         run: Run::Cluster(anycast::own_api),
     },
@@ -49,7 +49,7 @@ pub(super) const HEALTH: &[Scenario] = &[
         run: Run::Cluster(hardened::run),
     },
     Scenario {
-        name: "40-unfit-claims-last",
+        name: "40-unhealthy-claims-last",
         description: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
         run: Run::Cluster(claim::unhealthy_last),
     },
@@ -64,7 +64,7 @@ pub(super) const HEALTH: &[Scenario] = &[
         run: Run::Cluster(start::to_route),
     },
     Scenario {
-        name: "40-unfit-leader",
+        name: "40-unhealthy-leader",
         description: "the leader's API server dies: handover without loss, and no failback on recovery",
         run: Run::Cluster(moves::own_api),
     },
@@ -74,7 +74,7 @@ pub(super) const HEALTH: &[Scenario] = &[
         run: Run::Cluster(moves::uplink),
     },
     Scenario {
-        name: "40-none-fit",
+        name: "40-none-healthy",
         description: "all nodes unhealthy: the leader keeps the lease until one node recovers",
         run: Run::Cluster(moves::none_healthy),
     },

@@ -16,6 +16,7 @@ use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
 use crate::parts::metal::{self, Effect, Metal, TOKEN};
 use crate::parts::probe::Probe;
+use crate::parts::prometheus::wait_alert;
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
 use crate::{clock, lan, wait};
@@ -106,6 +107,7 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
         ensure!(text.contains("\nvipcast_hooks_failing 1\n"), "vipcast_hooks_failing is not 1");
         Ok(text)
     })?;
+    wait_alert(&site.lab.nodes, "VipcastHookFailing", "instance", &["n1:2112"], TIMEOUT)?;
     let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
     ensure!(outputs.iter().skip(1).all(|text| text.contains("HTTP 503")), "{outputs:#?}");
 

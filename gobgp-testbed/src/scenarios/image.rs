@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
+use crate::lab::{Net, VIP, node_address};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -19,7 +19,7 @@ use crate::site::PREFIX;
 /// Scenarios that run vipcast as the container image does.
 pub(super) const IMAGE: &[Scenario] = &[
     Scenario {
-        name: "59-image-life",
+        name: "59-image-lifecycle",
         description: "empty root, insecure kubeconfig, HTTP check: vipcast leads, hands over and exits cleanly",
         run: Run::Cluster(lifecycle),
     },
@@ -40,24 +40,29 @@ const ENDPOINT: &str = "cp.example";
 const KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 const HEALTH_CHECK_FLAG: &str = "controlPlaneHealthCheckAddress";
 
+/// How the mounted kubeconfig treats the API server's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ServerTrust {
+    ClusterCa,
+    SkipVerification,
+}
+
+fn start_with_health_check(cluster: &Cluster, number: u8, router: &Router) -> Result<(Healthz, Process)> {
+    let check = Healthz::start(cluster.site.node(number)?, Response::Healthy)?;
+
+    // Use a host name that only the hosts file resolves.
+    let url = Healthz::url().replace("127.0.0.1", "localhost");
+    let spec = cluster.spec(number, &[router])?.flag(HEALTH_CHECK_FLAG, url);
+    let vipcast = start(cluster, number, spec, ServerTrust::SkipVerification)?;
+    Ok((check, vipcast))
+}
+
 fn lifecycle(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let node = |cluster: &Cluster, number: u8| -> Result<(Healthz, Process)> {
-        let check = Healthz::start(cluster.site.node(number)?, Response::Healthy)?;
-
-        // Use a host name that only the hosts file resolves.
-        let url = Healthz::url().replace("127.0.0.1", "localhost");
-        let spec = cluster.spec(number, &[&bird])?.flag(HEALTH_CHECK_FLAG, url);
-        let vipcast = start(cluster, number, spec, |text, ca| {
-            text.replace(&format!("certificate-authority: {ca}"), "insecure-skip-tls-verify: true")
-        })?;
-        Ok((check, vipcast))
-    };
-
-    let (_first_check, first) = node(cluster, 1)?;
+    let (_first_check, first) = start_with_health_check(cluster, 1, &bird)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let (_second_check, second) = node(cluster, 2)?;
+    let (_second_check, second) = start_with_health_check(cluster, 2, &bird)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
 
     first.terminate(TIMEOUT)?;
@@ -70,9 +75,10 @@ fn lifecycle(cluster: &mut Cluster) -> Result<()> {
 
 fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let local_url = format!("https://{}:6443/readyz", crate::lab::Net::Management.v4(11));
-    let vipcast =
-        start(cluster, 1, cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url), |text, _| text.to_owned())?;
+    let local_url = format!("https://{}:6443/readyz", Net::Management.v4(11));
+    let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url);
+    let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
+
     let line = vipcast.wait_log(&event("health_check_invalid"), TIMEOUT)?;
     ensure!(line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"), "{line}");
     Ok(())
@@ -87,17 +93,22 @@ fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, url);
     let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
     let spec = spec.flag("controlPlaneHealthCheckServerName", "kubernetes");
-    let vipcast = start(cluster, 1, spec, |text, _| text.to_owned())?;
+    let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
+
     vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), TIMEOUT)?;
     vipcast.never_logged(&event("healthy"))
 }
 
-/// Starts a static pod with the arguments of `spec`. `change` receives the kubeconfig and the CA path, and returns the
-/// kubeconfig to mount.
-fn start(cluster: &Cluster, number: u8, spec: Spec, change: fn(&str, &str) -> String) -> Result<Process> {
+/// Starts a static pod with the arguments of `spec`.
+fn start(cluster: &Cluster, number: u8, spec: Spec, trust: ServerTrust) -> Result<Process> {
+    let mut kubeconfig = fs::read_to_string(cluster.kubeconfig(number)?)?;
+    if trust == ServerTrust::SkipVerification {
+        let ca_line = format!("certificate-authority: {}", cluster.pki.ca.display());
+        kubeconfig = kubeconfig.replace(&ca_line, "insecure-skip-tls-verify: true");
+    }
+
     let kubelet = Kubelet::new(cluster.site.node(number)?)?;
-    let text = fs::read_to_string(cluster.kubeconfig(number)?)?;
-    kubelet.write(KUBECONFIG, &change(&text, &cluster.pki.ca.display().to_string()))?;
+    kubelet.write(KUBECONFIG, &kubeconfig)?;
     kubelet.start(&pod(&spec.flag("k8sConfigPath", KUBECONFIG)))
 }
 

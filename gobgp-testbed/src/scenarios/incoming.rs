@@ -6,7 +6,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::expect::{Undo, Watch, expect_not_logged, timed, wait_equal};
-use super::md5_diagnosis::counters;
+use super::md5_diagnosis::{Counters, counters};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
@@ -69,7 +69,7 @@ fn with_password(kind: Kind, password: Option<&str>) -> Conf {
 /// Configures node 1 with the given routers as peers.
 fn spec(site: &Site, kinds: &[Kind], password: &str, peer_options: &str) -> Spec {
     let spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
-    kinds.iter().fold(spec, |spec, kind| spec.peer(kind.address(), kind.asn(), password, false))
+    kinds.iter().fold(spec, |spec, kind| spec.md5_peer(kind.address(), kind.asn(), password))
 }
 
 fn node_port(port: u16) -> SocketAddr {
@@ -155,7 +155,7 @@ fn passwords(site: &mut Site) -> Result<()> {
     }
 
     wait::until("the kernel to drop SYNs with a wrong or missing signature", TIMEOUT, || {
-        let [failure, not_found, _] = counters(&node)?;
+        let Counters { failure, not_found, .. } = counters(&node)?;
         ensure!(failure > 0 && not_found > 0, "{failure} wrong signatures, {not_found} missing");
         Ok(())
     })?;
@@ -268,13 +268,14 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
     let node = site.node(1)?.clone();
 
     // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
-    let chain = |hook: &str| {
+    let chains = ["input", "output"].map(|hook| {
         format!(
             "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
-             tcp sport 179 tcp flags & psh == psh drop; }}"
+                         tcp sport 179 tcp flags & psh == psh drop; }}"
         )
-    };
-    let drop_payload = Undo::table(&node, &format!("{}; {}", chain("input"), chain("output")))?;
+    });
+    let drop_payload = Undo::table(&node, &chains.join("; "))?;
+
     let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
     let sessions: Vec<Watch<'_>> =
         routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
@@ -305,19 +306,24 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
 /// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
 /// established when the OPEN arrived.
 fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
-    let last = |side| changes.iter().rfind(|line| Side::of(line) == Some(side)).map(String::as_str).unwrap_or_default();
-    let up: Vec<Side> =
-        [Side::Outgoing, Side::Incoming].into_iter().filter(|side| last(*side).contains("to=Established")).collect();
+    let mut up = vec![Side::Outgoing, Side::Incoming];
+    up.retain(|side| {
+        let last_change = changes.iter().rfind(|line| Side::of(line) == Some(*side));
+        last_change.is_some_and(|line| line.contains("to=Established"))
+    });
     let &[kept] = up.as_slice() else { bail!("expected one established connection, got {up:?}: {changes:#?}") };
     if kept == preferred {
         return Ok(Resolution::ByIdentifier);
     }
 
-    let position =
-        |side, fragment: &str| changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment));
-    let was_up = position(kept, "to=Established") < position(preferred, "from=OpenSent");
+    let was_up = position(changes, kept, "to=Established") < position(changes, preferred, "from=OpenSent");
     ensure!(was_up, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
     Ok(Resolution::ByEstablishedSession)
+}
+
+/// The index of the connection's first state change that contains `fragment`.
+fn position(changes: &[String], side: Side, fragment: &str) -> Option<usize> {
+    changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment))
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.

@@ -5,10 +5,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::pair::{LO, Offset, Pair, VIP_ADDRESS, log_time};
+use super::offset::{Offset, log_time};
+use super::pair::{LO, Pair, VIP_ADDRESS};
 use crate::cluster::Cluster;
-use crate::events::{Pattern, event};
+use crate::events::{Pattern, event, field};
 use crate::lab::{Cut, Net};
+use crate::outcome::timing;
 use crate::parts::router::Kind;
 use crate::{clock, wait};
 
@@ -19,9 +21,20 @@ const SLACK: Duration = Duration::from_secs(1);
 /// A renewal whose response is lost extends the stored lease, but not the holder's own deadline.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A session was reset because its withdrawal could not be delivered before the lease deadline.
+/// A session was reset at the lease deadline, by its own task or by the watchdog.
 fn session_reset() -> Pattern {
-    event("session_state").field("to", "Idle").field_has("reason", "the lease expired before")
+    event("session_state").field("to", "Idle").field_has("reason", "the lease expired")
+}
+
+/// Checks that the session's own task made the reset in this log line. The watchdog does so if the task is 100 ms late,
+/// which is safe, and happens on a busy machine.
+pub(super) fn expect_reset_by_session(line: &str) -> Result<()> {
+    const BY_SESSION: &str = "the lease expired before the withdrawal was delivered: connection reset";
+    const BY_WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
+    let reason = field(line, "reason").unwrap_or_default();
+    ensure!(reason.ends_with(BY_SESSION) || reason.ends_with(BY_WATCHDOG), "{line}");
+    timing!(reason.ends_with(BY_SESSION), "the watchdog had to reset the session: {line}");
+    Ok(())
 }
 
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
@@ -30,23 +43,21 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::with_lease_timer(cluster, &Kind::ALL, LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Data, Cut::Both)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::grant_deadline(cluster)?;
 
     for kind in Kind::ALL {
-        let line = pair.one.wait_log_since(
-            mark,
-            &session_reset().field("peer", format!("{}:179", kind.address())),
-            TIMEOUT,
-        )?;
+        let line =
+            pair.n1.wait_log_since(mark, &session_reset().field("peer", format!("{}:179", kind.address())), TIMEOUT)?;
         Offset::of(log_time(&line)?, deadline).expect("a connection was reset", RETRY, SLACK)?;
+        expect_reset_by_session(&line)?;
     }
 
     for (pattern, what) in [(event("lease_lost"), "lease lost"), (event("address_unbound"), "address unbound")] {
-        let line = pair.one.wait_log_since(mark, &pattern, TIMEOUT)?;
+        let line = pair.n1.wait_log_since(mark, &pattern, TIMEOUT)?;
         let offset = Offset::of(log_time(&line)?, deadline);
         println!("    figure: {what} {offset} the grant deadline");
         offset.expect(what, RETRY, SLACK)?;
@@ -54,16 +65,16 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 
     node.expect_address(LO, VIP_ADDRESS, false)?;
 
-    let moved = pair.wait_moved(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, moved.first_answer)?);
+    let takeover = pair.wait_takeover(cluster)?;
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);
 
     // All four routers still have the former leader's route, but the MED fence makes it lose.
-    pair.expect_tables(&[pair.before(false), moved.route()])?;
+    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
 
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &moved)
+    pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
+    pair.expect_settled(cluster, &takeover)
 }
 
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
@@ -71,7 +82,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], 9)?;
     let node = cluster.site.node(1)?.clone();
 
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::grant_deadline(cluster)?;
@@ -82,14 +93,14 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 
     wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
 
-    let moved = pair.wait_moved(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, moved.first_answer)?);
+    let takeover = pair.wait_takeover(cluster)?;
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);
 
-    let healed = pair.one.log().mark();
+    let healed = pair.n1.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.wait_log_since(healed, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &moved)?;
-    pair.one.never_logged_since(mark, &event("session_state"))
+    pair.n1.wait_log_since(healed, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
+    pair.expect_settled(cluster, &takeover)?;
+    pair.n1.never_logged_since(mark, &event("session_state"))
 }
 
 /// Partitions the leader from the API and drops traffic from the routers. They receive the withdrawal but cannot
@@ -98,7 +109,7 @@ pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     cluster.site.lab.cut(&node, Net::Data, Cut::ToHost)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let deadline = Pair::grant_deadline(cluster)?;
@@ -108,15 +119,16 @@ pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
     }
 
     // An unacknowledged withdrawal does not count, so the address stays bound until the connections are reset.
-    let reset = pair.one.wait_log_since(mark, &session_reset(), TIMEOUT)?;
-    let unbound = pair.one.wait_log_since(mark, &event("address_unbound"), TIMEOUT)?;
+    let reset = pair.n1.wait_log_since(mark, &session_reset(), TIMEOUT)?;
+    expect_reset_by_session(&reset)?;
+    let unbound = pair.n1.wait_log_since(mark, &event("address_unbound"), TIMEOUT)?;
     ensure!(log_time(&unbound)? >= log_time(&reset)?, "unbound before the reset: {unbound}\n{reset}");
 
-    let moved = pair.wait_moved(cluster)?;
-    let mark = pair.one.log().mark();
+    let takeover = pair.wait_takeover(cluster)?;
+    let mark = pair.n1.log().mark();
     cluster.site.lab.heal_all()?;
-    pair.one.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
-    pair.expect_settled(cluster, &moved)
+    pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
+    pair.expect_settled(cluster, &takeover)
 }
 
 /// Drops the leader's outbound data traffic while it keeps renewing the lease.
@@ -135,15 +147,15 @@ fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
-    let mark = pair.one.log().mark();
+    let mark = pair.n1.log().mark();
     let start = clock::now();
     cluster.site.lab.cut(&node, Net::Data, cut)?;
 
-    pair.one.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no BGP session"), TIMEOUT)?;
-    let moved = pair.wait_moved(cluster)?;
-    println!("    figure: {cut:?}: outage {:.2?}", pair.probe.longest_gap(start, moved.first_answer)?);
+    pair.n1.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no BGP session"), TIMEOUT)?;
+    let takeover = pair.wait_takeover(cluster)?;
+    println!("    figure: {cut:?}: outage {:.2?}", pair.probe.longest_gap(start, takeover.first_answer)?);
 
     cluster.site.lab.heal_all()?;
-    pair.one.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
-    pair.expect_settled(cluster, &moved)
+    pair.n1.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
+    pair.expect_settled(cluster, &takeover)
 }

@@ -10,6 +10,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lan::{self, Failure, Impact, Lan, Speaker};
 use crate::outcome::timing;
+use crate::parts::probe::Probe;
 use crate::{clock, paths, wait};
 
 /// Failover scenarios on a LAN.
@@ -90,20 +91,16 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
-    let expect_serving = |since: Duration| {
-        let remaining = ADDRESS_EXPIRY.saturating_sub(clock::since(since));
-        wait::holds("the holder to answer", remaining, || probe.wait_reply(holder, clock::now(), TIMEOUT).map(drop))
-    };
 
     lan.speaker(holder)?.freeze()?;
     sleep(Duration::from_secs(2));
     lan.speaker(holder)?.thaw()?;
-    expect_serving(from)?;
+    expect_serving(&probe, holder, from)?;
 
     let killed = clock::now();
     lan.speaker(holder)?.kill();
     lan.start_speaker(holder)?;
-    expect_serving(killed)?;
+    expect_serving(&probe, holder, killed)?;
 
     let next = lan.settle(Duration::ZERO)?;
     let outage = probe.longest_gap(from, clock::now())?;
@@ -117,4 +114,10 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     ensure!(dual_owned.is_zero(), "dual ownership for {dual_owned:?}");
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
     Ok(())
+}
+
+/// Checks that `holder` answers until an address that was last renewed at `since` would have expired.
+fn expect_serving(probe: &Probe, holder: u8, since: Duration) -> Result<()> {
+    let remaining = ADDRESS_EXPIRY.saturating_sub(clock::since(since));
+    wait::holds("the holder to answer", remaining, || probe.wait_reply(holder, clock::now(), TIMEOUT).map(drop))
 }

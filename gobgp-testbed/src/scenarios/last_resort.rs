@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::json::Lookup as _;
 use crate::lab::{Net, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
@@ -44,14 +45,10 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     }
 
     wait::until("the EndpointSlice to list only the surviving API server", TIMEOUT * 3, || {
-        let (_, slice) = cluster.api(1)?.request(
-            "GET",
-            "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
-            None,
-        )?;
-        let addresses = |endpoint: &Value| endpoint.get("addresses").cloned();
-        let endpoints: Vec<_> =
-            slice.get("endpoints").and_then(Value::as_array).into_iter().flatten().filter_map(addresses).collect();
+        let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+        let (_, slice) = cluster.api(1)?.request("GET", path, None)?;
+        let endpoints = slice.items_at("/endpoints").iter();
+        let endpoints: Vec<Value> = endpoints.filter_map(|endpoint| endpoint.get("addresses").cloned()).collect();
         ensure!(endpoints == [json!([Net::Management.v4(11).to_string()])], "{endpoints:?}");
         Ok(())
     })?;
@@ -63,7 +60,9 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
         "table ip service {{ chain out {{ type nat hook output priority -100; \
          ip daddr {SERVICE_ADDRESS} tcp dport 443 dnat to {local_server}; }}; }}"
     ))?;
+
     let check = Healthz::start(&node, Response::Healthy)?;
+
     let file = cluster.kubeconfig(1)?;
     let service = fs::read_to_string(&file)?.replace(&local_server, &format!("{SERVICE_ADDRESS}:443"));
     let file = file.with_extension("service.conf");

@@ -69,9 +69,9 @@ pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
     let med = expect_only(&fixture.gobgpd, 1, None)?;
     ensure!(expect_only(&fixture.bird, 1, BIRD_PREF)? == med, "BIRD and gobgpd got different MEDs");
 
-    cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
-    cluster.site.node(2)?.expect_address(LO, VIP_ADDRESS, false)?;
-    cluster.site.node(3)?.expect_address(LO, VIP_ADDRESS, false)?;
+    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
+    cluster.site.node(2)?.expect_unbound(LO, VIP_ADDRESS)?;
+    cluster.site.node(3)?.expect_unbound(LO, VIP_ADDRESS)?;
 
     let responder = wait::until("the client's HTTPS request through the VIP", TIMEOUT, || cluster.https(VIP_ADDRESS))?;
     ensure!(responder == 1, "the request was answered by n{responder}");
@@ -83,7 +83,7 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
     let gobgpd = fixture.gobgpd.log()?;
     let mark = gobgpd.mark();
     vipcast.terminate(TIMEOUT)?;
-    cluster.site.node(node)?.expect_address(LO, VIP_ADDRESS, false)?;
+    cluster.site.node(node)?.expect_unbound(LO, VIP_ADDRESS)?;
 
     let peer = node_address(node);
     fixture.gobgpd.wait_gone(PREFIX, Some(peer), TIMEOUT)?;
@@ -108,7 +108,7 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first: u32) -> Result
     let second = expect_only(&fixture.gobgpd, 2, None)?;
     expect_only(&fixture.bird, 2, BIRD_PREF)?;
     ensure!(second < first, "the later term's MED {second} is not below {first}");
-    cluster.site.node(2)?.expect_address(LO, VIP_ADDRESS, true)?;
+    cluster.site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
 
     // No candidate remains, so the Lease stays released.
     shut_down(cluster, fixture, two, 2)?;
@@ -144,7 +144,7 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let one = fixture.vipcasts.first().context("no vipcast")?;
     one.kill();
     wait_session_closed(&fixture.gobgpd)?;
-    cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
+    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
 
     let next = wait::until("another node to hold the Lease", TIMEOUT, || {
         let leader = cluster.wait_leader(Duration::ZERO)?;
@@ -156,11 +156,9 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     ensure!(second < first, "the later term's MED {second} is not below {first}");
 
     // The killed leader's address stays bound until vipcast restarts there as a follower.
-    cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, true)?;
+    cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
     cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?)?;
-    wait::until("the old address to be cleaned", TIMEOUT, || {
-        cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, false)
-    })?;
+    wait::until("the old address to be cleaned", TIMEOUT, || cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS))?;
     fixture.gobgpd.wait_established(node_address(1), TIMEOUT)?;
     expect_only(&fixture.gobgpd, next, None)?;
     Ok(())

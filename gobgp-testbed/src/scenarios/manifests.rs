@@ -1,5 +1,6 @@
 //! Scenario 55: runs generated and kube-vip manifests, and validates them against a real API server.
 
+mod chart;
 mod generated;
 mod past_versions;
 mod rbac;
@@ -27,7 +28,8 @@ pub(super) const MANIFESTS: &[Scenario] = &[
     },
     Scenario {
         name: "55-packages",
-        description: "the kustomize base and Helm chart lint, render and pass a strict server-side dry run",
+        description: "the kustomize base and Helm chart agree and pass a strict server-side dry run; the chart follows its values \
+             and can be a subchart",
         run: Run::Cluster(validation::packages),
     },
     Scenario {
@@ -91,7 +93,7 @@ fn name(object: &Value) -> &str {
 }
 
 /// Returns credentials for a service account in kube-system, creating it if necessary.
-fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Account> {
+pub(super) fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Account> {
     let api = cluster.api(1)?;
     make_account(&api, name)?;
     let request =

@@ -56,9 +56,9 @@ fn conf(kind: Kind) -> Conf {
 fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> Spec {
     let mut spec = site.spec(number, &[]);
     for kind in Kind::ALL {
-        spec = spec.peer(kind.address(), kind.asn(), v4, false);
+        spec = spec.md5_peer(kind.address(), kind.asn(), v4);
         if let Some(password) = v6 {
-            spec = spec.peer(kind.address6(), kind.asn(), password, false);
+            spec = spec.md5_peer(kind.address6(), kind.asn(), password);
         }
     }
 
@@ -116,8 +116,8 @@ fn expect_reason(case: &str, kind: Kind, session: &Watch<'_>, expected: &str) ->
 /// Node 1 must be established over IPv4, node 2 over IPv6, and node 3 not at all.
 fn expect_only_matching_sessions(router: &Router) -> Result<()> {
     wait_equal(router, &[1, 2])?;
-    let mut up: Vec<IpAddr> =
-        router.sessions()?.into_iter().filter(|session| session.established).map(|session| session.peer).collect();
+    let established = router.sessions()?.into_iter().filter(|session| session.established);
+    let mut up: Vec<IpAddr> = established.map(|session| session.peer).collect();
     up.sort();
     ensure!(up == [node_address(1), node_address6(2)], "{} has sessions with {up:?}", router.kind());
     Ok(())
@@ -136,7 +136,7 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     let mut spec = site.spec(1, &[]);
     for kind in kinds {
         site.router_host(kind)?;
-        spec = spec.peer(kind.address(), kind.asn(), PASSWORD, false);
+        spec = spec.md5_peer(kind.address(), kind.asn(), PASSWORD);
     }
 
     let vipcast = site.vipcast(1, &spec)?;
@@ -144,22 +144,7 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
         expect_reason("with a closed port", kind, &Watch::from_start(&vipcast, kind.address()), PORT_CLOSED)?;
     }
 
-    let session = Watch::new(&vipcast, kinds[0].address());
-    let firewall = Undo::table(
-        &site.router_host(kinds[0])?,
-        "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }",
-    )?;
-    wait::until("the log to report unsigned resets", TIMEOUT, || {
-        let logged = session
-            .changes()
-            .into_iter()
-            .find_map(|line| Some(field(&line, "reason")?.split_once("; MD5: ")?.1.to_owned()));
-        let logged = logged.context("nothing was logged")?;
-        let suffix = logged.trim_start_matches(|c: char| c.is_ascii_digit());
-        ensure!(suffix.len() < logged.len() && suffix == UNSIGNED_RESETS, "got {logged:?}");
-        Ok(())
-    })?;
-    drop(firewall);
+    expect_unsigned_resets_reported(site, &vipcast, Kind::Gobgpd)?;
 
     // Once the routers start, the sessions come up with the password.
     let neighbors = vec![Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(1)) }];
@@ -169,4 +154,26 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
     }
 
     expect_passwords_not_logged(&[&vipcast])
+}
+
+/// While a firewall on the router's host resets connections, the log gives the number of unsigned segments.
+fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: Kind) -> Result<()> {
+    let session = Watch::new(vipcast, kind.address());
+    let reject = "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }";
+    let host = site.router_host(kind)?;
+    let _firewall = Undo::table(&host, reject)?;
+
+    wait::until("the log to report unsigned resets", TIMEOUT, || {
+        let logged = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;
+        let suffix = logged.trim_start_matches(|c: char| c.is_ascii_digit());
+        ensure!(suffix.len() < logged.len() && suffix == UNSIGNED_RESETS, "got {logged:?}");
+        Ok(())
+    })
+}
+
+/// The MD5 diagnosis in the reason of a log line.
+fn diagnosis(line: &str) -> Option<String> {
+    let reason = field(line, "reason")?;
+    let (_, diagnosis) = reason.split_once("; MD5: ")?;
+    Some(diagnosis.to_owned())
 }

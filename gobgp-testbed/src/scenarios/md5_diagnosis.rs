@@ -1,5 +1,6 @@
 //! Scenario 33: checks the diagnoses of `bgp::md5` against the kernel's counters, with BIRD and FRR.
 
+use std::fmt;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
@@ -18,6 +19,42 @@ const ROUTERS: [Kind; 2] = [Kind::Bird, Kind::Frr];
 const UNUSED_HOST: u8 = 250;
 /// Host number of the first case. Later cases use consecutive numbers.
 const FIRST_HOST: u8 = 101;
+/// `Site::spec` takes a node number, and node N has the router ID of host N + 10.
+const NODE_HOST_OFFSET: u8 = 10;
+const BGP_PORT: u16 = 179;
+
+/// One value for each of the kernel's TCP MD5 counters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Counters<T> {
+    /// `TCPMD5Failure`: the signature was wrong.
+    pub(super) failure: T,
+    /// `TCPMD5NotFound`: a required signature was missing.
+    pub(super) not_found: T,
+    /// `TCPMD5Unexpected`: a segment was signed although no password is set.
+    unexpected: T,
+}
+
+impl Counters<u64> {
+    fn since(self, before: Self) -> Self {
+        Self {
+            failure: self.failure - before.failure,
+            not_found: self.not_found - before.not_found,
+            unexpected: self.unexpected - before.unexpected,
+        }
+    }
+
+    fn nonzero(self) -> Counters<bool> {
+        Counters { failure: self.failure > 0, not_found: self.not_found > 0, unexpected: self.unexpected > 0 }
+    }
+}
+
+impl fmt::Display for Counters<u64> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "[{}, {}, {}]", self.failure, self.not_found, self.unexpected)
+    }
+}
+
+const NO_INCREASE: Counters<bool> = Counters { failure: false, not_found: false, unexpected: false };
 
 /// One misconfiguration. Each runs on its own host because the kernel's counters are per network namespace.
 struct Case {
@@ -30,8 +67,8 @@ struct Case {
     firewall: Option<&'static str>,
     /// The expected diagnosis. `#` stands for a number and `@` for the other router.
     message: &'static str,
-    /// Whether TCPMD5Failure, TCPMD5NotFound and TCPMD5Unexpected must increase on the node.
-    counters_increase: [bool; 3],
+    /// Which counters must increase on the node.
+    counters_increase: Counters<bool>,
 }
 
 #[derive(Clone, Copy)]
@@ -48,7 +85,7 @@ const BASE_CASE: Case = Case {
     wrong_target: None,
     firewall: None,
     message: "",
-    counters_increase: [false; 3],
+    counters_increase: NO_INCREASE,
 };
 
 const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
@@ -87,7 +124,7 @@ const CASES: &[Case] = &[
         firewall: Some("reject with tcp reset"),
         message: "connection timed out after # s; MD5: # segments without a signature came from this peer or @; an \
              unsigned SYN was refused: the port is closed, or a firewall rejects the connection",
-        counters_increase: [false, true, false],
+        counters_increase: Counters { not_found: true, ..NO_INCREASE },
         ..BASE_CASE
     },
     Case {
@@ -114,44 +151,47 @@ const CASES: &[Case] = &[
 struct Trial<'a> {
     case: &'a Case,
     vipcast: Process,
-    before: [u64; 3],
+    before: Counters<u64>,
     host: Host,
 }
 
 pub(super) fn md5(site: &mut Site) -> Result<()> {
-    let cases = || (FIRST_HOST..).zip(CASES);
-    let address = |number| IpAddr::V4(Net::Data.v4(number));
-    let neighbor = |(number, case): (u8, &Case)| Neighbor {
-        password: case.router_password.map(str::to_owned),
-        ..Neighbor::new(address(number))
-    };
-    let firewall_rules: Vec<String> = cases()
-        .filter_map(|(number, case)| Some(format!("ip saddr {} tcp dport 179 {};", address(number), case.firewall?)))
-        .collect();
+    let mut neighbors = Vec::new();
+    let mut firewall_rules = Vec::new();
+    for (number, case) in (FIRST_HOST..).zip(CASES) {
+        let address = IpAddr::V4(Net::Data.v4(number));
+        let password = case.router_password.map(str::to_owned);
+        neighbors.push(Neighbor { password, ..Neighbor::new(address) });
+        if let Some(verdict) = case.firewall {
+            firewall_rules.push(format!("ip saddr {address} tcp dport {BGP_PORT} {verdict};"));
+        }
+    }
 
     let mut undo = Vec::new();
     for kind in ROUTERS {
-        site.router(kind, Conf { neighbors: cases().map(neighbor).collect(), ..Conf::new(kind) })?;
+        site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
         let chain = format!("chain input {{ type filter hook input priority 0; {} }}", firewall_rules.join(" "));
         undo.push(Undo::table(&site.router_host(kind)?, &chain)?);
     }
 
-    let trials: Vec<Trial<'_>> =
-        cases().map(|(number, case)| start_trial(site, number, case)).collect::<Result<_>>()?;
+    let mut trials = Vec::new();
+    for (number, case) in (FIRST_HOST..).zip(CASES) {
+        trials.push(start_trial(site, number, case)?);
+    }
     trials.iter().try_for_each(check_trial)
 }
 
 fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
-    let mut spec = site.spec(number - 10, &[]);
+    let mut spec = site.spec(number - NODE_HOST_OFFSET, &[]);
     for kind in ROUTERS {
         spec = match case.wrong_target {
-            None => spec.peer(kind.address(), kind.asn(), case.local_password, false),
+            None => spec.md5_peer(kind.address(), kind.asn(), case.local_password),
             Some(WrongTarget::Port(port)) => {
                 spec.peer_text(format!("{}:{}:{}:false:{port}", kind.address(), kind.asn(), case.local_password))
             }
             Some(WrongTarget::Host(unused)) if kind == ROUTERS[0] => {
-                spec.peer(IpAddr::V4(Net::Data.v4(unused)), kind.asn(), case.local_password, false)
+                spec.md5_peer(IpAddr::V4(Net::Data.v4(unused)), kind.asn(), case.local_password)
             }
             Some(WrongTarget::Host(_)) => spec,
         };
@@ -164,49 +204,68 @@ fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>>
 
 fn check_trial(trial: &Trial<'_>) -> Result<()> {
     let Trial { case, vipcast, before, host } = trial;
-    let port = if let Some(WrongTarget::Port(port)) = case.wrong_target { port } else { 179 };
-    for (index, kind) in (0..).zip(ROUTERS) {
-        let (peer, other) = match case.wrong_target {
-            Some(WrongTarget::Host(_)) if index > 0 => continue,
-            Some(WrongTarget::Host(unused)) => (IpAddr::V4(Net::Data.v4(unused)), None),
-            Some(WrongTarget::Port(_)) | None => (kind.address(), ROUTERS.into_iter().find(|other| *other != kind)),
-        };
-        let output = Watch::from_start(vipcast, peer).on_port(port).wait_failure()?;
-        let other = other.map(|other| format!("{}:{port}", other.address()));
-        let output = without_numbers(&other.map_or(output.clone(), |other| output.replace(&other, "@")));
-        ensure!(output == case.message, "{}, {kind}: {output:?} instead of {:?}", case.name, case.message);
+    match case.wrong_target {
+        // The unused host replaces the first router, and is the only peer.
+        Some(WrongTarget::Host(unused)) => {
+            let diagnosis = wait_diagnosis(vipcast, IpAddr::V4(Net::Data.v4(unused)), BGP_PORT)?;
+            expect_message(case, ROUTERS[0], &diagnosis)?;
+        }
+        Some(WrongTarget::Port(port)) => check_routers(trial, port)?,
+        None => check_routers(trial, BGP_PORT)?,
     }
 
-    let now = counters(host)?;
-    let increases: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
-    println!("    {:26} [Failure, NotFound, Unexpected] {increases:?} {}", case.name, case.message);
-    ensure!(
-        increases.iter().map(|n| *n > 0).eq(case.counters_increase),
-        "{}: the counters increased by {increases:?}",
-        case.name
-    );
+    let increases = counters(host)?.since(*before);
+    println!("    {:26} [Failure, NotFound, Unexpected] {increases} {}", case.name, case.message);
+    ensure!(increases.nonzero() == case.counters_increase, "{}: the counters increased by {increases}", case.name);
+    Ok(())
+}
+
+/// Checks the diagnosis for each router. It may name the other one, because the counters are not per peer.
+fn check_routers(trial: &Trial<'_>, port: u16) -> Result<()> {
+    let [first, second] = ROUTERS;
+    for (kind, other) in [(first, second), (second, first)] {
+        let diagnosis = wait_diagnosis(&trial.vipcast, kind.address(), port)?;
+        let other_peer = format!("{}:{port}", other.address());
+        expect_message(trial.case, kind, &diagnosis.replace(&other_peer, "@"))?;
+    }
+    Ok(())
+}
+
+fn wait_diagnosis(vipcast: &Process, peer: IpAddr, port: u16) -> Result<String> {
+    Watch::from_start(vipcast, peer).on_port(port).wait_failure()
+}
+
+fn expect_message(case: &Case, kind: Kind, diagnosis: &str) -> Result<()> {
+    let message = without_numbers(diagnosis);
+    ensure!(message == case.message, "{}, {kind}: {message:?} instead of {:?}", case.name, case.message);
     Ok(())
 }
 
 /// Replaces standalone numbers with `#`.
 fn without_numbers(text: &str) -> String {
-    let mask = |word: &str| {
+    let words = text.split(' ').map(|word| {
         let digits = word.trim_end_matches(')');
-        let is_number = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         if is_number { word.replace(digits, "#") } else { word.to_owned() }
-    };
-    text.split(' ').map(mask).collect::<Vec<_>>().join(" ")
+    });
+    words.collect::<Vec<_>>().join(" ")
 }
 
-/// TCPMD5Failure, TCPMD5NotFound and TCPMD5Unexpected of a host.
-pub(super) fn counters(host: &Host) -> Result<[u64; 3]> {
+/// Reads the TCP MD5 counters of a host.
+pub(super) fn counters(host: &Host) -> Result<Counters<u64>> {
     let text = host.exec("cat", &["/proc/net/netstat"])?;
     let mut lines = text.lines().filter(|line| line.starts_with("TcpExt:"));
     let (names, values) = lines.next().zip(lines.next()).context("no TcpExt in /proc/net/netstat")?;
-    let value = |wanted: &str| -> Result<u64> {
-        let mut pairs = names.split_whitespace().zip(values.split_whitespace());
-        let (_, value) = pairs.find(|(name, _)| *name == wanted).with_context(|| format!("no {wanted}"))?;
-        Ok(value.parse()?)
-    };
-    Ok([value("TCPMD5Failure")?, value("TCPMD5NotFound")?, value("TCPMD5Unexpected")?])
+    Ok(Counters {
+        failure: counter(names, values, "TCPMD5Failure")?,
+        not_found: counter(names, values, "TCPMD5NotFound")?,
+        unexpected: counter(names, values, "TCPMD5Unexpected")?,
+    })
+}
+
+/// Looks a counter up in a line of names and the line of values that follows it.
+fn counter(names: &str, values: &str, wanted: &str) -> Result<u64> {
+    let mut pairs = names.split_whitespace().zip(values.split_whitespace());
+    let (_, value) = pairs.find(|(name, _)| *name == wanted).with_context(|| format!("no {wanted}"))?;
+    Ok(value.parse()?)
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Error, Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
@@ -80,18 +80,30 @@ const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
 /// Pings that may be lost over several handovers, equivalent to 100 ms.
 const MAX_LOST_PINGS: usize = 50;
 
+/// The host number of the client, which is also the backend server.
+const NEIGHBOR: u8 = 70;
+/// The port on which the members vote.
+const MEMBER_PORT: u16 = 10000;
+/// The member that is configured with `startAsLeader`.
+const PREFERRED: u8 = 2;
+
 const SECRET: &str = "a secret that three nodes know, and nobody else\n";
 
+/// The host part of the addresses of member `number`.
+fn host_number(number: u8) -> u8 {
+    10 + number
+}
+
 /// Returns the documented configuration file for member `number`.
-fn file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) -> String {
-    let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: 10000}}", address_of(number));
+fn config_file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) -> String {
+    let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: {MEMBER_PORT}}}", address_of(number));
     let others: Vec<String> = members.iter().filter(|other| **other != number).map(|other| member(*other)).collect();
     format!(
         "localPeer: {}\nremotePeers: [{}]\nvip: {}\ngratuitousARP: true\nsingleNode: false\nstartAsLeader: {}\ninterface: {}\n",
         member(number),
         others.join(", "),
         vip(),
-        number == 2,
+        number == PREFERRED,
         Net::Data.device(),
     )
 }
@@ -102,17 +114,17 @@ fn start(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     let path = node.file("vip.yaml");
     let secret = node.file("members.key");
     std::fs::write(&secret, SECRET)?;
-    let text = file(number, &[1, 2, 3], |number| Net::Management.v4(10 + number).to_string());
+    let text = config_file(number, &[1, 2, 3], |number| Net::Management.v4(host_number(number)).to_string());
     let balancer = format!(
         "{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{{port: {PORT}, address: servers.example}}]}}"
     );
-    node.names(&format!("{} servers.example\n", Net::Data.v4(70)))?;
+    node.names(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
     std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", secret.display()))?;
     site.vipcast(number, &Spec::start_command().flag("config", path.display()))
 }
 
 fn three_members(site: &mut Site) -> Result<()> {
-    let neighbor = site.host("neighbour", 70)?;
+    let neighbor = site.host("neighbour", NEIGHBOR)?;
     let monitor = AddressMonitor::watch(&site.lab)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
 
@@ -126,8 +138,8 @@ fn three_members(site: &mut Site) -> Result<()> {
     let mut nodes = (1..=3).map(|number| start(site, number)).collect::<Result<Vec<_>>>()?;
 
     // The preferred member leads regardless of the start order.
-    print_timing("started and answering after", probe.wait_reply(2, started, TIMEOUT)?.saturating_sub(started));
-    wait_candidates(site, &nodes, 2)?;
+    print_timing("started and answering after", probe.wait_reply(PREFERRED, started, TIMEOUT)?.saturating_sub(started));
+    wait_candidates(site, &nodes, PREFERRED)?;
     expect_served(&tcp_probe, "started", started, MAX_STARTUP_OUTAGE)?;
     check_secrets(site.node(3)?)?;
 
@@ -141,13 +153,13 @@ fn three_members(site: &mut Site) -> Result<()> {
     expect_served(&tcp_probe, "without names", names_removed, MAX_STOP_OUTAGE)?;
 
     let stopped = clock::now();
-    let second = node(&nodes, 2)?;
+    let second = node(&nodes, PREFERRED)?;
     second.term()?;
     ensure!(second.wait_exit(TIMEOUT)?.code() == Some(0), "{}", second.output());
-    let holder = wait_other_responder(&probe, 2, stopped)?;
+    let holder = wait_other_responder(&probe, PREFERRED, stopped)?;
     print_timing("outage after SIGTERM", probe.longest_gap(stopped, clock::now())?);
     ensure!(probe.lost(stopped)? == 0, "{} pings were lost", probe.lost(stopped)?);
-    replace(site, &mut nodes, 2)?;
+    replace(site, &mut nodes, PREFERRED)?;
     wait_candidates(site, &nodes, holder)?;
     expect_served(&tcp_probe, "stopped", stopped, MAX_STOP_OUTAGE)?;
 
@@ -180,7 +192,7 @@ fn three_members(site: &mut Site) -> Result<()> {
 /// `vipcast check` reports the members whose key differs from the local one.
 fn check_secrets(node: &Host) -> Result<()> {
     let inspect_file = |path: &Path| -> Result<(String, String)> {
-        let (_, mut findings) = inspect(node, &Spec::start_command().flag("config", path.display()), false)?;
+        let mut findings = inspect(node, &Spec::start_command().flag("config", path.display()))?.checks;
         findings.remove("members").context("the status has no members")
     };
     let path = node.file("vip.yaml");
@@ -196,7 +208,10 @@ fn check_secrets(node: &Host) -> Result<()> {
     let text = std::fs::read_to_string(&path)?;
     std::fs::write(&other, text.replace("members.key", "other.key"))?;
     let member = |number: u8| {
-        format!("n{number} ({}:10000): the member uses a different key or none", Net::Management.v4(10 + number))
+        format!(
+            "n{number} ({}:{MEMBER_PORT}): the member uses a different key or none",
+            Net::Management.v4(host_number(number))
+        )
     };
     let expected = ("wrong".to_owned(), format!("{}; {}", member(1), member(2)));
     ensure!(inspect_file(&other)? == expected, "{:?}", inspect_file(&other)?);
@@ -263,7 +278,10 @@ fn kill_and_restart(
         replace(site, nodes, number)?;
     }
 
-    print_timing("all restarted: answering after", probe.wait_reply(2, restarted, TIMEOUT)?.saturating_sub(restarted));
+    print_timing(
+        "all restarted: answering after",
+        probe.wait_reply(PREFERRED, restarted, TIMEOUT)?.saturating_sub(restarted),
+    );
     expect_served(tcp_probe, "all restarted", restarted, MAX_STARTUP_OUTAGE)
 }
 
@@ -322,7 +340,7 @@ impl Members {
     fn new(site: &mut Site, count: u8, address_of: fn(u8) -> String) -> Result<Self> {
         let mut hosts = site.lab.nodes.clone();
         for number in 4..=count {
-            hosts.push(site.host(&format!("n{number}"), 10 + number)?);
+            hosts.push(site.host(&format!("n{number}"), host_number(number))?);
         }
         Ok(Self { hosts, address_of, running: BTreeMap::new() })
     }
@@ -341,7 +359,7 @@ impl Members {
         self.stop(number)?;
         let host = self.host(number)?;
         let path = host.file("vip.yaml");
-        std::fs::write(&path, file(number, all, self.address_of))?;
+        std::fs::write(&path, config_file(number, all, self.address_of))?;
         let process = Spec::start_command().flag("config", path.display()).start(host)?;
         self.running.insert(number, process);
         Ok(())
@@ -368,7 +386,8 @@ impl Members {
 fn five_members(site: &mut Site) -> Result<()> {
     let mut members = Members::new(site, 5, |number| format!("n{number}.example"))?;
     let name = members.address_of;
-    let names: String = (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(10 + number), name(number))).collect();
+    let names: String =
+        (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(host_number(number)), name(number))).collect();
     for host in &members.hosts {
         host.names(&names)?;
     }
@@ -379,14 +398,14 @@ fn five_members(site: &mut Site) -> Result<()> {
 
     members.wait_owner()?;
 
-    let read = site.host("neighbour", 70)?.in_namespace(|| {
-        let mut stream = TcpStream::connect((Net::Data.v6(11), 10000))?;
+    let read = site.host("neighbour", NEIGHBOR)?.in_namespace(|| {
+        let mut stream = TcpStream::connect((Net::Data.v6(host_number(1)), MEMBER_PORT))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream.read(&mut [0])?)
     })?;
     ensure!(read == 0, "an unknown host got a response");
     let first_member = members.running.get(&1).context("n1 is not running")?;
-    first_member.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(70)), TIMEOUT)?;
+    first_member.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(NEIGHBOR)), TIMEOUT)?;
 
     for _ in 0..2 {
         let holder = members.wait_owner()?;
@@ -400,15 +419,15 @@ fn five_members(site: &mut Site) -> Result<()> {
 }
 
 fn member_replacement(site: &mut Site) -> Result<()> {
-    let neighbor = site.host("neighbour", 70)?;
-    let mut members = Members::new(site, 4, |number| Net::Data.v4(10 + number).to_string())?;
+    let neighbor = site.host("neighbour", NEIGHBOR)?;
+    let mut members = Members::new(site, 4, |number| Net::Data.v4(host_number(number)).to_string())?;
     let monitor = AddressMonitor::watch(&site.lab)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
     for number in 1..=3 {
         members.start(number, &[1, 2, 3])?;
     }
 
-    let started = probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
+    let started = probe.wait_reply(PREFERRED, Duration::ZERO, TIMEOUT)?;
 
     members.restart(&[4, 1, 2, 3], &[1, 2, 3, 4])?;
     Control::of(members.host(3)?).drain()?;
@@ -460,10 +479,10 @@ fn wait_ready(host: &Host) -> Result<()> {
 /// Runs the members from generated configuration files and manifests only.
 fn generated_manifests(site: &mut Site) -> Result<()> {
     const KEY: &str = "/etc/kube-vip/members.key";
-    let neighbor = site.host("neighbour", 70)?;
+    let neighbor = site.host("neighbour", NEIGHBOR)?;
     let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
     let started = clock::now();
-    let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
+    let member = |number: u8| format!("n{number}:{}:{MEMBER_PORT}", Net::Management.v4(host_number(number)));
     let mut pods = Vec::new();
     for number in 1..=3 {
         let node = site.node(number)?.clone();
@@ -474,27 +493,36 @@ fn generated_manifests(site: &mut Site) -> Result<()> {
             vip(),
             member(number),
             others.join(","),
-            number == 2,
+            number == PREFERRED,
         );
-        let print = |line: &str| Ok::<_, Error>(run(&node, &line.split(' ').collect::<Vec<_>>())?.0);
         let kubelet = Kubelet::new(&node)?;
         kubelet.write(KEY, SECRET)?;
         let manifest = if number == 1 {
-            print(&format!("manifest pod {args}"))?
+            stdout_of(&node, &format!("manifest pod {args}"))?
         } else {
-            let file = print(&format!("sample config {args} --lbPort 443 --lbBackends {}:80", Net::Data.v4(70)))?;
+            let file = stdout_of(
+                &node,
+                &format!("sample config {args} --lbPort 443 --lbBackends {}:80", Net::Data.v4(NEIGHBOR)),
+            )?;
             kubelet.write("/etc/kube-vip/config.yaml", &file)?;
-            print("sample manifest")?
+            stdout_of(&node, "sample manifest")?
         };
         pods.push(kubelet.start(documents(&manifest)?.first().context("no manifest is printed")?)?);
     }
 
-    probe.wait_reply(2, started, TIMEOUT)?;
+    probe.wait_reply(PREFERRED, started, TIMEOUT)?;
     let second = pods.get(1).context("no second pod")?;
     second.wait_log(&event("balancer_listening"), TIMEOUT)?;
     let killed = clock::now();
     second.kill();
-    wait_other_responder(&probe, 2, killed).map(drop)
+    wait_other_responder(&probe, PREFERRED, killed).map(drop)
+}
+
+/// Runs vipcast with space-separated arguments, and returns its standard output.
+fn stdout_of(node: &Host, command_line: &str) -> Result<String> {
+    let args: Vec<&str> = command_line.split(' ').collect();
+    let (stdout, _) = run(node, &args)?;
+    Ok(stdout)
 }
 
 fn node(nodes: &[Rc<Process>], number: u8) -> Result<&Rc<Process>> {

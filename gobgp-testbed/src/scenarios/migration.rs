@@ -58,7 +58,54 @@ fn kube_vip(cluster: &Cluster, number: u8, environment: kubevip::Environment) ->
     Ok(Rc::new(kubevip::start(cluster.site.node(number)?, &cached("kube-vip")?, environment)?))
 }
 
-fn vipcast(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Process>> {
+/// The program that a rolling replacement installs.
+#[derive(Clone, Copy)]
+enum Program {
+    KubeVip,
+    Vipcast,
+}
+
+/// How both programs announce the VIP.
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    Arp,
+    Bgp { bird: &'a Router },
+}
+
+impl Mode<'_> {
+    fn start(self, cluster: &mut Cluster, number: u8, program: Program) -> Result<Rc<Process>> {
+        match (program, self) {
+            (Program::KubeVip, Self::Arp) => kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?),
+            (Program::KubeVip, Self::Bgp { bird }) => {
+                kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, bird)?)
+            }
+            (Program::Vipcast, Self::Arp) => start_vipcast_arp(cluster, number),
+            (Program::Vipcast, Self::Bgp { bird }) => start_vipcast_bgp(cluster, number, bird),
+        }
+    }
+
+    /// The addresses of the nodes that currently serve the VIP.
+    fn owners(self, cluster: &Cluster) -> Result<Vec<IpAddr>> {
+        match self {
+            Self::Arp => bound_nodes(cluster),
+            Self::Bgp { bird } => Ok(bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect()),
+        }
+    }
+}
+
+/// The addresses of the nodes that have the ARP VIP bound.
+fn bound_nodes(cluster: &Cluster) -> Result<Vec<IpAddr>> {
+    let mut owners = Vec::new();
+    for number in 1..=3 {
+        let addresses = cluster.site.node(number)?.addresses(Net::Data.device())?;
+        if addresses.contains(&lan::vip()) {
+            owners.push(node_address(number));
+        }
+    }
+    Ok(owners)
+}
+
+fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Process>> {
     let spec = cluster.spec(number, &[bird])?;
     let process = cluster.site.vipcast(number, &spec)?;
     bird.wait_established(node_address(number), TIMEOUT)?;
@@ -68,73 +115,53 @@ fn vipcast(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Proces
 fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let client = cluster.site.lab.client.clone();
-    let kube_vip =
-        |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::bgp_environment(cluster, number, &bird)?);
-    let vipcast = |cluster: &mut Cluster, number| vipcast(cluster, number, &bird);
-    roll(cluster, &client, VIP.into(), kube_vip, vipcast, |_| {
-        Ok(bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect())
-    })
+    roll(cluster, &client, VIP.into(), Mode::Bgp { bird: &bird })
 }
 
 fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let start = clock::now();
-    let kube_vip = |cluster: &Cluster, number| kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?);
-    roll(cluster, &neighbor, lan::vip(), kube_vip, start_vipcast_arp, |cluster| {
-        let mut owners = Vec::new();
-        for number in 1..=3 {
-            if cluster.site.node(number)?.addresses(Net::Data.device())?.contains(&lan::vip()) {
-                owners.push(node_address(number));
-            }
-        }
-        Ok(owners)
-    })?;
+    roll(cluster, &neighbor, lan::vip(), Mode::Arp)?;
+
     let dual_owned = monitor.dual_owned(start)?;
     print_timing("dual ownership", dual_owned);
     ensure!(dual_owned < MAX_OVERLAP, "dual ownership for {dual_owned:?}");
     Ok(())
 }
 
-/// Replaces kube-vip with vipcast node by node, then rolls back, while `client` pings the VIP. `owners` returns the
-/// nodes that currently serve it.
-fn roll(
-    cluster: &mut Cluster,
-    client: &Host,
-    vip: IpAddr,
-    kube_vip: impl Fn(&Cluster, u8) -> Result<Rc<Process>>,
-    vipcast: impl Fn(&mut Cluster, u8) -> Result<Rc<Process>>,
-    owners: impl Fn(&Cluster) -> Result<Vec<IpAddr>>,
-) -> Result<()> {
-    let wait_settled = |cluster: &Cluster| {
-        wait::until("only the leader to have the address", TIMEOUT, || {
-            let holder = cluster.wait_leader(Duration::ZERO)?;
-            let owners = owners(cluster)?;
-            ensure!(owners == [node_address(holder)], "n{holder} holds the Lease, {owners:?} have the address");
-            Ok(())
-        })
-    };
+/// Replaces kube-vip with vipcast node by node, then rolls back, while `client` pings the VIP.
+fn roll(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Result<()> {
+    let mut processes = Vec::new();
+    for number in 1..=3 {
+        processes.push(mode.start(cluster, number, Program::KubeVip)?);
+    }
+    wait_settled(cluster, mode)?;
 
-    let mut programs = (1..=3).map(|number| kube_vip(cluster, number)).collect::<Result<Vec<_>>>()?;
-    wait_settled(cluster)?;
     let probe = Probe::start(client, vip, Duration::from_millis(10))?;
-    for to_vipcast in [true, false] {
+    for (direction, program) in [("migration", Program::Vipcast), ("rollback", Program::KubeVip)] {
         let mut longest = Duration::ZERO;
-        for (program, number) in programs.iter_mut().zip(1..) {
+        for (process, number) in processes.iter_mut().zip(1..) {
             let started = clock::now();
-            program.terminate(TIMEOUT)?;
-            *program = if to_vipcast { vipcast(cluster, number)? } else { kube_vip(cluster, number)? };
-            wait_settled(cluster)?;
+            process.terminate(TIMEOUT)?;
+            *process = mode.start(cluster, number, program)?;
+            wait_settled(cluster, mode)?;
             longest = longest.max(probe.longest_gap(started, clock::now())?);
         }
-        print_timing(
-            if to_vipcast { "longest outage during migration" } else { "longest outage during rollback" },
-            longest,
-        );
+        print_timing(&format!("longest outage during {direction}"), longest);
         timing!(longest < MAX_OUTAGE, "the outage lasted {longest:?}");
     }
 
-    programs.iter().try_for_each(|program| program.alive())
+    processes.iter().try_for_each(|process| process.alive())
+}
+
+fn wait_settled(cluster: &Cluster, mode: Mode<'_>) -> Result<()> {
+    wait::until("only the leader to have the address", TIMEOUT, || {
+        let holder = cluster.wait_leader(Duration::ZERO)?;
+        let owners = mode.owners(cluster)?;
+        ensure!(owners == [node_address(holder)], "n{holder} holds the Lease, {owners:?} have the address");
+        Ok(())
+    })
 }
 
 /// Starts kube-vip in ARP mode and waits for it to lead.
@@ -184,9 +211,7 @@ fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     let newcomer = start_probe(cluster, "newcomer", 71)?;
     let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
     start_vipcast_arp(cluster, 3)?;
-    wait::until("the address to be removed from n3", TIMEOUT, || {
-        first.expect_address(Net::Data.device(), lan::vip(), false)
-    })?;
+    wait::until("the address to be removed from n3", TIMEOUT, || first.expect_unbound(Net::Data.device(), lan::vip()))?;
     for (probe, from) in [(neighbor, moved), (newcomer, newcomer_reply)] {
         let replies = probe.replies_by_node(from)?;
         ensure!(replies.keys().eq([&Some(2)]), "answers came from {replies:?}");
@@ -197,9 +222,8 @@ fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
     wait::until("the status to name a live kube-vip", TIMEOUT, || {
         let output = of_vip(&second, "why_not")?;
-        let is_named =
-            |output: &str| output.contains("02:00:00:00:4d:0b") && output.contains("appears to run kube-vip");
-        ensure!(output.as_str().is_some_and(is_named), "{output}");
+        let text = output.as_str().unwrap_or_default();
+        ensure!(text.contains("02:00:00:00:4d:0b") && text.contains("appears to run kube-vip"), "{output}");
         Ok(())
     })
 }
@@ -215,12 +239,11 @@ fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     wait::until("the address to have a lifetime", TIMEOUT, || {
         let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
-        ensure!(
-            output.contains("scope global") && output.contains("metric") && !output.contains("valid_lft forever"),
-            "{output}"
-        );
+        let is_rebound = output.contains("scope global") && output.contains("metric");
+        ensure!(is_rebound && !output.contains("valid_lft forever"), "{output}");
         Ok(())
     })?;
+
     neighbor.wait_reply(1, clock::now(), TIMEOUT)?;
     let outage = neighbor.longest_gap(killed, clock::now())?;
     print_timing("longest outage", outage);

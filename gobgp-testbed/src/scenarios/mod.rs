@@ -43,11 +43,13 @@ mod md5;
 mod md5_diagnosis;
 mod members;
 mod metal;
+mod metallb;
 mod migration;
 mod monitoring;
 mod neighbors;
 mod nexthops;
 mod node_failure;
+mod offset;
 mod outage_estimates;
 mod overview;
 mod pair;
@@ -520,6 +522,7 @@ fn all() -> impl Iterator<Item = &'static Scenario> {
         .chain(tables::TABLES)
         .chain(coexistence::COEXISTENCE)
         .chain(services::SERVICES)
+        .chain(metallb::METALLB)
         .chain([&graceful_restart::GRACEFUL_RESTART, &return_path::RETURN_PATH])
         .chain(monitoring::MONITORING)
 }

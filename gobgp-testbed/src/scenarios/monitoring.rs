@@ -12,10 +12,9 @@ use serde_json::{Value, json};
 use super::control::Control;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
-use crate::parts::api::{LEASE_EVENTS, NODES};
+use crate::parts::api::{Api, LEASE_EVENTS, NODES};
 use crate::parts::browser;
 use crate::parts::prometheus::{Prometheus, RULES};
 use crate::parts::router::{Conf, Kind, Router};
@@ -60,10 +59,11 @@ const EXPECTED_METRICS: &[&str] = &[
 
 /// Checks what `kubectl describe` and `kubectl get nodes --selector` would show.
 fn describe(cluster: &mut Cluster) -> Result<()> {
+    // Each node has its own router, so that a restart of n2's gives the VIP no cause to move.
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let mut vipcasts = Vec::new();
     for name in ["n1", "n2"] {
         // Simulate a stale label left by a former leader.
         let labels = json!({"kube-vip.io/has-ip": "10.88.0.99", "role": "x"});
@@ -71,11 +71,10 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
         api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))?;
     }
 
-    for number in [1, 2] {
-        let spec = cluster.spec(number, &[&gobgpd])?.switch("enableNodeLabeling");
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
-        cluster.wait_holder("n1", TIMEOUT)?;
-    }
+    let first = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?.switch("enableNodeLabeling"))?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    cluster.site.vipcast(2, &cluster.spec(2, &[&gobgpd])?.switch("enableNodeLabeling"))?;
 
     let wait_labels = |name: &str, expected: Value| {
         wait::until(&format!("the labels of {name}"), TIMEOUT, || {
@@ -88,40 +87,57 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
     wait_labels("n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
     wait_labels("n2", json!({"role": "x"}))?;
 
-    gobgpd.kill();
-    gobgpd.restart()?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let became_leader = "Normal LeaderElection: n1: became the leader, term *";
+    wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader])?;
+    restart_followers_router(&api, &gobgpd, &first)?;
 
-    let first = vipcasts.first().context("no vipcast")?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
-    first.term()?;
-    first.wait_exit(TIMEOUT)?;
+    first.terminate(TIMEOUT)?;
     wait_labels("n1", json!({"role": "x"}))?;
     wait_labels("n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
 
-    let wait_events = |path: &str, kind: &str, name: &str, expected: &[&[&str]]| {
-        wait::until(&format!("the Events on the {kind} {name}"), TIMEOUT, || {
-            let events = api.events(path, kind, name)?;
-            let masked: Vec<String> = events.iter().map(|event| mask_term(event)).collect();
-            ensure!(expected.iter().any(|alternative| masked == *alternative), "{masked:#?}");
+    let took_over = "Normal LeaderElection: n2: became the leader, term *: handover from n1";
+    wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader, took_over])?;
+    wait_events(&api, EVENTS, "Node", "n2", AFTER_ROUTER_RESTART)?;
+    expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
+}
+
+// The Events on the Node n2.
+const HEALTHY: &str = "Normal Fit: this node is healthy";
+const SESSION_UP: &str = "Normal SessionUp: the session with 10.77.0.1:179 came up";
+const SESSION_DOWN: &str =
+    "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
+const DEGRADED: &str =
+    "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
+const AFTER_ROUTER_RESTART: &[&str] = &[HEALTHY, HEALTHY, SESSION_UP, SESSION_UP, SESSION_DOWN, DEGRADED];
+
+/// Restarts the router of n2. Each step waits until n2 has recorded the last one and the leader has seen it.
+fn restart_followers_router(api: &Api, router: &Router, leader: &Process) -> Result<()> {
+    let wait_reported = |events: &[&str], candidates: &[&str]| {
+        wait_events(api, EVENTS, "Node", "n2", events)?;
+        wait::until(&format!("the leader's candidates to be {candidates:?}"), TIMEOUT, || {
+            let known = leader.candidates();
+            ensure!(known == candidates, "they are {known:?}");
             Ok(())
         })
     };
+    wait_reported(&[HEALTHY, SESSION_UP], &["n2"])?;
+    router.wait_established(node_address(2), TIMEOUT)?;
 
-    let lease_events = [
-        "Normal LeaderElection: n1: became the leader, term *",
-        "Normal LeaderElection: n2: became the leader, term *: handover from n1",
-    ];
-    wait_events(LEASE_EVENTS, "Lease", "plndr-cp-lock", &[&lease_events])?;
+    router.kill();
+    wait_reported(&[HEALTHY, SESSION_UP, SESSION_DOWN, DEGRADED], &[])?;
 
-    let healthy = "Normal Fit: this node is healthy";
-    let up = "Normal SessionUp: the session with 10.77.0.1:179 came up";
-    let down = "Warning SessionDown: the session with 10.77.0.1:179 went down: the peer closed the connection";
-    let degraded = "Warning Unfit: this node is degraded and yields to any healthy node: no BGP session is established";
+    router.restart()?;
+    wait_reported(AFTER_ROUTER_RESTART, &["n2"])
+}
 
-    // The second sequence occurs if gobgpd takes more than a second to accept the session again.
-    wait_events(EVENTS, "Node", "n2", &[&[healthy, up, up, down], &[healthy, healthy, up, up, down, degraded]])?;
-    expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
+/// Waits until an object has exactly these Events, sorted as text.
+fn wait_events(api: &Api, path: &str, kind: &str, name: &str, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("the Events on the {kind} {name}"), TIMEOUT, || {
+        let events = api.events(path, kind, name)?;
+        let masked: Vec<String> = events.iter().map(|event| mask_term(event)).collect();
+        ensure!(masked == expected, "{masked:#?}");
+        Ok(())
+    })
 }
 
 /// Waits until the node's metrics contain all of `lines`.
@@ -241,8 +257,11 @@ fn alerts(cluster: &mut Cluster) -> Result<()> {
     vipcasts.last().context("no vipcast")?.kill();
     wait_firing("VipcastGone")?;
 
-    // These need another set-up. The rules' own test cases make them fire, and a unit test checks their metrics.
-    seen.extend(["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing"].map(str::to_owned));
+    // The scenarios that cause these faults call `wait_alert`: 72-fast-steady, the holdover, hook and egress scenarios.
+    let elsewhere = ["VipcastFailoverDegraded", "VipcastHoldover", "VipcastHookFailing", "VipcastEgressBlocked"];
+    seen.extend(elsewhere.map(str::to_owned));
+    // So does the scenario for pools.
+    seen.extend(["VipcastPoolNearlyFull", "VipcastPoolExhausted"].map(str::to_owned));
     let all = RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned);
     ensure!(seen == all.collect(), "some alert rules are untested; tested: {seen:?}");
     without_election(cluster, &prometheus, &bird)

@@ -21,7 +21,7 @@ use crate::lab::{Net, VIP, node_address};
 use crate::lan::{self, Failure, Lan, Speaker, vip6};
 use crate::outcome::timing;
 use crate::parts::capture::Capture;
-use crate::parts::probe::Probe;
+use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -36,7 +36,7 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
         run: Run::Cluster(both_families),
     },
     Scenario {
-        name: "71-lan-stranger",
+        name: "71-lan-unknown-host",
         description: "address conflict on a new cluster: `check` warns, no leader takes the VIP, and the other host is \
              reported",
         run: Run::Cluster(unknown_host),
@@ -53,22 +53,22 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
         run: Run::Site(single_node),
     },
     Scenario {
-        name: "71-lan-mute",
+        name: "71-lan-arp-disabled",
         description: "a leader without NET_RAW hands over to a node that can send gratuitous ARP",
         run: Run::Cluster(arp_disabled),
     },
     Scenario {
-        name: "71-lan-half-mute",
+        name: "71-lan-arp-partly-disabled",
         description: "a leader whose firewall drops neighbor advertisements logs it once and hands over",
         run: Run::Cluster(arp_partly_disabled),
     },
     Scenario {
-        name: "71-lan-thief",
+        name: "71-lan-address-conflict",
         description: "an IPv4 or IPv6 conflict on an owned VIP is reported, and the address is defended immediately",
         run: Run::Cluster(address_conflict),
     },
     Scenario {
-        name: "71-lan-interface-anew",
+        name: "71-lan-interface-recreated",
         description: "the VIP recovers after the LAN interface is recreated",
         run: Run::Cluster(links::interface_recreated),
     },
@@ -118,24 +118,18 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     let ipv4 = lan.start_probe(lan::vip())?;
     let ipv6 = lan.start_probe(vip6())?;
     ipv4.wait_reply(1, started, TIMEOUT)?;
-    let first = wait::until("an answer by IPv6", TIMEOUT, || ipv6.replies()?.first().copied().context("no reply yet"))?;
+    let first = wait_first_reply(&ipv6)?;
     print_timing("first start to first IPv6 reply, with two more nodes starting", first.received - started);
     drop((ipv4, ipv6));
 
     let holder = lan.settle(Duration::ZERO)?;
     let node = lan.cluster().site.node(holder)?.clone();
     let status = Control::of(&node).status(started)?;
-    let vip = |address: IpAddr| {
-        json!({
-            "address": address.to_string(), "wanted": true, "bound": true, "withdrawing_from": [], "why_not": null,
-            "announced_to": [{"peer": "LAN of data0", "since": "*"}],
-        })
-    };
-    let expected = json!([vip(lan::vip()), vip(vip6())]);
+    let expected = json!([announced_on_lan(lan::vip()), announced_on_lan(vip6())]);
     ensure!(status.get("vips") == Some(&expected), "{:#}", status.get("vips").unwrap_or(&Value::Null));
 
     let ipv6 = lan.start_probe(vip6())?;
-    wait::until("an answer by IPv6", TIMEOUT, || ipv6.replies()?.first().copied().context("no reply yet"))?;
+    wait_first_reply(&ipv6)?;
     let from = clock::now();
     let impact = lan.fail(Failure::Stopped)?;
     println!("    figure: stopped: {impact}; lost by IPv6 {}", ipv6.lost(from)?);
@@ -154,6 +148,18 @@ fn both_families(cluster: &mut Cluster) -> Result<()> {
     // if that renewal was slow. So compare with IPv4, whose absolute bound 70-lan-killed checks under less load.
     timing!(outage < impact4.near + Duration::from_millis(500), "outage: IPv6 {outage:?}, IPv4 {:?}", impact4.near);
     Ok(())
+}
+
+fn wait_first_reply(ipv6: &Probe) -> Result<Reply> {
+    wait::until("an answer by IPv6", TIMEOUT, || ipv6.replies()?.first().copied().context("no reply yet"))
+}
+
+/// The status of a VIP that this node serves on the data network.
+fn announced_on_lan(address: IpAddr) -> Value {
+    json!({
+        "address": address.to_string(), "wanted": true, "bound": true, "withdrawing_from": [], "why_not": null,
+        "announced_to": [{"peer": "LAN of data0", "since": "*"}],
+    })
 }
 
 /// Adds the VIP to another host on the LAN until the returned guard is dropped.
@@ -176,27 +182,27 @@ fn unknown_host(cluster: &mut Cluster) -> Result<()> {
     ensure!(finding.get("verdict") == Some(&json!("warning")), "the lease has no holder: {finding}");
 
     let mut lan = start(cluster, Vec::new())?;
-    let conflict = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
+    expect_vip_refused(&mut lan, 1)?;
 
     // The next leader must not mistake the unknown host for a former leader either.
-    for after_failover in [false, true] {
-        let holder = if after_failover {
-            lan.speaker(1)?.kill();
-            lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?
-        } else {
-            1
-        };
-        lan.speaker(holder)?.wait_log(&conflict, TIMEOUT)?;
-        wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
-            let nodes = &lan.cluster().site.lab.nodes;
-            nodes.iter().try_for_each(|node| node.expect_address(Net::Data.device(), lan::vip(), false))
-        })?;
-    }
+    lan.speaker(1)?.kill();
+    let next = lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?;
+    expect_vip_refused(&mut lan, next)?;
 
     drop(address);
     let holder = lan.settle(Duration::ZERO)?;
     println!("    n{holder} owns the VIP after the conflict ends");
     Ok(())
+}
+
+/// Waits until `leader` reports the conflicting host, then checks that no node binds the VIP.
+fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
+    let conflict = event("address_change_failed").field_has("reason", "02:00:00:00:4d:48");
+    lan.speaker(leader)?.wait_log(&conflict, TIMEOUT)?;
+    wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
+        let nodes = &lan.cluster().site.lab.nodes;
+        nodes.iter().try_for_each(|node| node.expect_unbound(Net::Data.device(), lan::vip()))
+    })
 }
 
 fn take_address(cluster: &mut Cluster) -> Result<()> {
@@ -221,37 +227,40 @@ fn single_node(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
 
     vipcast.wait_log(&event("address_change_failed").vip(ipv4).field_has("reason", "02:00:"), TIMEOUT)?;
-    node.expect_address(net.device(), ipv4, false)?;
-    wait::until("the other address", TIMEOUT, || node.expect_address(net.device(), ipv6, true))?;
+    node.expect_unbound(net.device(), ipv4)?;
+    wait::until("the other address", TIMEOUT, || node.expect_bound(net.device(), ipv6))?;
 
     let capture = Capture::with_filter(&neighbor, net, &format!("arp host {ipv4} or (icmp6 and ip6[40] == 136)"))?;
     drop(other_host);
     let probe = Probe::start(&neighbor, ipv4, Duration::from_millis(10))?;
     probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
     let file = capture.file().display().to_string();
     wait::until("repeated announcements of all VIPs", TIMEOUT, || {
         let text = neighbor.exec("tcpdump", &["-vntr", &file])?;
-        let count_lines = |pattern: &str| text.lines().filter(|line| line.contains(pattern)).count();
         let patterns = [
             format!("Request who-has {ipv4} tell {ipv4}"),
             format!("Reply {ipv4} is-at 02:00"),
             format!("tgt is {ipv6}, Flags [override]"),
         ];
-        ensure!(patterns.iter().all(|pattern| count_lines(pattern) >= 6), "{text}");
+        for pattern in patterns {
+            let count = text.lines().filter(|line| line.contains(&pattern)).count();
+            ensure!(count >= 6, "{text}");
+        }
         Ok(())
     })?;
 
     expect_reannounced(site, net, &capture, ipv4)?;
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    [ipv4, ipv6].iter().try_for_each(|address| node.expect_address(net.device(), *address, false))
+    [ipv4, ipv6].iter().try_for_each(|address| node.expect_unbound(net.device(), *address))
 }
 
 /// After a link flap, the node sends a burst of announcements instead of waiting for the next periodic one.
 fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> Result<()> {
     let node = site.node(1)?;
     let neighbor = &site.lab.ops;
-    site.lab.carrier(node, net, false)?;
+    site.lab.drop_carrier(node, net)?;
     wait::until("the status to report the carrier loss", TIMEOUT, || {
         let output = of_vip(node, "why_not")?;
         ensure!(output.as_str().is_some_and(|output| output.contains("no carrier")), "{output}");
@@ -259,7 +268,7 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
     })?;
 
     let carrier_up_at = clock::wall().as_secs_f64();
-    site.lab.carrier(node, net, true)?;
+    site.lab.restore_carrier(node, net)?;
     let file = capture.file().display().to_string();
     let request = format!("Request who-has {vip} tell {vip}");
     wait::until("a burst of three announcements", TIMEOUT, || {
@@ -275,34 +284,33 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
 
 fn arp_disabled(cluster: &mut Cluster) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
-    let spec = |cluster: &Cluster, number| -> Result<Spec> {
-        Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()))
-    };
-    let first = spec(cluster, 1)?.drop_capability("net_raw");
-    let first = cluster.site.vipcast(1, &first)?;
+    let first_spec = lan_spec_for(cluster, 1, &lan::vip().to_string())?.drop_capability("net_raw");
+    let first = cluster.site.vipcast(1, &first_spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
 
-    let second = spec(cluster, 2)?;
-    cluster.site.vipcast(2, &second)?;
+    let second_spec = lan_spec_for(cluster, 2, &lan::vip().to_string())?;
+    cluster.site.vipcast(2, &second_spec)?;
     cluster.wait_holder("n2", TIMEOUT)?;
     Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?.wait_reply(2, Duration::ZERO, TIMEOUT)?;
     first.wait_log(&event("lan_socket_failed").field_has("reason", "NET_RAW"), TIMEOUT).map(drop)
+}
+
+fn lan_spec_for(cluster: &Cluster, number: u8, addresses: &str) -> Result<Spec> {
+    Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", addresses))
 }
 
 fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let chain = "chain output { type filter hook output priority 0; icmpv6 type nd-neighbor-advert drop; }";
     let firewall = Undo::table(&node, chain)?;
-    let spec = |cluster: &Cluster, number| -> Result<Spec> {
-        Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", format!("{},{}", lan::vip(), vip6())))
-    };
-    let first = spec(cluster, 1)?;
-    let first = cluster.site.vipcast(1, &first)?;
+    let addresses = format!("{},{}", lan::vip(), vip6());
+    let first_spec = lan_spec_for(cluster, 1, &addresses)?;
+    let first = cluster.site.vipcast(1, &first_spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     first.wait_log(&event("garp_failed"), TIMEOUT)?;
 
-    let second = spec(cluster, 2)?;
-    cluster.site.vipcast(2, &second)?;
+    let second_spec = lan_spec_for(cluster, 2, &addresses)?;
+    cluster.site.vipcast(2, &second_spec)?;
     cluster.wait_holder("n2", TIMEOUT)?;
     ensure!(first.logged(&event("garp_failed")).len() == 1, "{}", first.output());
     first.wait_log(&event("garp_sent"), TIMEOUT)?;
@@ -313,23 +321,28 @@ fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
 /// Sets `arp_ignore` so that the kernel ignores requests for the VIP, and checks that the command suggested by `vipcast
 /// check` fixes it.
 fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
-    let set = |to: u8| {
-        let all = ["all", device].map(|which| format!("net.ipv4.conf.{which}.arp_ignore={to}"));
-        node.sysctl(&all.each_ref().map(String::as_str))
-    };
-    set(2)?;
-    let check = || -> Result<Value> {
-        let mut command = node.command(paths::vipcast()?);
-        command.args(spec.clone().check().switch("json").args());
-        find_check(command, |name| ["ARP on", "arp_ignore of"].iter().any(|known| name.starts_with(known)))
-    };
-    let finding = check()?;
+    set_arp_ignore(node, device, 2)?;
+    let finding = arp_finding(node, spec)?;
     let command = finding.get("command").and_then(Value::as_str).with_context(|| format!("no command in {finding}"))?;
+
     node.exec("sh", &["-c", command])?;
-    let fixed = check()?;
-    set(0)?;
+    let fixed = arp_finding(node, spec)?;
+    set_arp_ignore(node, device, 0)?;
     ensure!(fixed.get("verdict") == Some(&json!("good")), "{finding}, then {fixed}");
     Ok(())
+}
+
+fn set_arp_ignore(node: &Host, device: &str, value: u8) -> Result<()> {
+    let for_all = format!("net.ipv4.conf.all.arp_ignore={value}");
+    let for_device = format!("net.ipv4.conf.{device}.arp_ignore={value}");
+    node.sysctl(&[&for_all, &for_device])
+}
+
+/// What `vipcast check` reports about ARP.
+fn arp_finding(node: &Host, spec: &Spec) -> Result<Value> {
+    let mut command = node.command(paths::vipcast()?);
+    command.args(spec.clone().check().switch("json").args());
+    find_check(command, |name| name.starts_with("ARP on") || name.starts_with("arp_ignore of"))
 }
 
 fn address_conflict(cluster: &mut Cluster) -> Result<()> {
@@ -379,6 +392,7 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
     ensure!(next != holder, "n{holder} is drained but still has the address");
     probe.wait_reply(next, clock::now(), TIMEOUT)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost", probe.lost(from)?);
+
     for number in 1..=3 {
         // Populate the neighbor table, so that the check can report the owner's IP address.
         let _ = lan.cluster().site.node(number)?.exec("ping", &["-c", "1", "-W", "1", &node_address(next).to_string()]);
@@ -386,11 +400,10 @@ fn drained(cluster: &mut Cluster) -> Result<()> {
         let expected = if number == next {
             "no address conflict".to_owned()
         } else {
+            let host = 10 + next;
             format!(
-                "02:00:00:00:4d:{:02x} (10.77.0.{}) answers: either the leader (see the lease below) or an unknown \
-             host",
-                10 + next,
-                10 + next
+                "02:00:00:00:4d:{host:02x} (10.77.0.{host}) answers: either the leader (see the lease below) or an \
+                 unknown host"
             )
         };
         ensure!(finding == expected, "n{number}: {finding:?} instead of {expected:?}");
@@ -421,7 +434,7 @@ fn arp_and_bgp_spec(cluster: &Cluster, number: u8, router: &Router) -> Result<Sp
 }
 
 /// Starts n1 as the leader and n2 as a follower, both with ARP and BGP, and pings the VIP from the LAN.
-pub(super) fn both_ways(cluster: &mut Cluster) -> Result<(Rc<Router>, Vec<Rc<Process>>, Probe)> {
+pub(super) fn start_arp_and_bgp(cluster: &mut Cluster) -> Result<(Rc<Router>, Vec<Rc<Process>>, Probe)> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let neighbor = cluster.site.host("neighbour", 70)?;
     neighbor.ip(&format!("route replace {VIP}/32 dev {}", Net::Data.device()))?;
@@ -437,7 +450,7 @@ pub(super) fn both_ways(cluster: &mut Cluster) -> Result<(Rc<Router>, Vec<Rc<Pro
 }
 
 fn with_bgp(cluster: &mut Cluster) -> Result<()> {
-    let (gobgpd, vipcasts, probe) = both_ways(cluster)?;
+    let (gobgpd, vipcasts, probe) = start_arp_and_bgp(cluster)?;
     for (number, vipcast) in (1..).zip(&vipcasts) {
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
         gobgpd.wait_best(PREFIX, node_address(number), TIMEOUT)?;
@@ -459,7 +472,7 @@ fn reachable_by_routers_only(cluster: &mut Cluster, gobgpd: &Router, probe: &Pro
     // A failing announcement marks the node unhealthy after two seconds.
     wait::holds("n1 to keep the route and the address", Duration::from_secs(4), || {
         gobgpd.wait_best(PREFIX, node_address(1), Duration::ZERO)?;
-        cluster.site.node(1)?.expect_address(Net::Data.device(), IpAddr::V4(VIP), true)
+        cluster.site.node(1)?.expect_bound(Net::Data.device(), IpAddr::V4(VIP))
     })?;
 
     cluster.site.vipcast(2, &second)?;

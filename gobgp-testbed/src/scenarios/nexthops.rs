@@ -1,6 +1,7 @@
 //! Scenario 37: next-hop selection and address family negotiation.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -14,6 +15,7 @@ use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Family, Kind, Neighbor, Path, Router};
 use crate::parts::vipcast::Spec;
+use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -57,40 +59,65 @@ const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 /// Both VIPs, with all four routers as peers over IPv4.
 fn spec(site: &Site, number: u8) -> Spec {
     let spec = site.spec(number, &[]).flag("address", format!("{VIP},{VIP6}"));
-    Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), kind.asn(), "", false))
+    Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), kind.asn()))
 }
 
 fn path_via(prefix: &str, next_hop: impl Into<IpAddr>) -> Path {
     Path { prefix: prefix.to_owned(), ..external(next_hop.into(), None) }
 }
 
+/// The next hops that a router must see.
+#[derive(Clone, Copy)]
+struct NextHops {
+    ipv4: IpAddr,
+    ipv6: IpAddr,
+}
+
+impl NextHops {
+    fn of_node(number: u8) -> Self {
+        Self { ipv4: node_address(number), ipv6: node_address6(number) }
+    }
+
+    fn wait_at(self, router: &Router) -> Result<()> {
+        wait_paths(router, PREFIX, &[path_via(PREFIX, self.ipv4)])?;
+        wait_paths(router, PREFIX6, &[path_via(PREFIX6, self.ipv6)])
+    }
+}
+
+/// Starts a router that peers with node 1 and enables only these address families.
+fn router_with(site: &mut Site, kind: Kind, families: &[Family]) -> Result<Rc<Router>> {
+    let neighbors = vec![Neighbor { families: families.to_vec(), ..Neighbor::new(node_address(1)) }];
+    site.router(kind, Conf { neighbors, ..Conf::new(kind) })
+}
+
+/// A peer's entry in `--bgpPeerOptions`.
+fn peer_option(router: &Router, option: &str) -> String {
+    format!("{};{option}", router.kind().address())
+}
+
 /// Each peer has a different setting: `self`, a fixed IPv4 next hop, a fixed IPv6 next hop, or both.
 pub(super) fn fixed(site: &mut Site) -> Result<()> {
-    let neighbors = vec![Neighbor::new(node_address(1))];
+    let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
+    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, Kind::Frr, &Family::BOTH)?;
+    let openbgpd = router_with(site, Kind::Openbgpd, &Family::BOTH)?;
 
-    // Node 2's addresses: a next hop may be any host of the network (RFC 4271 §5.1.3).
-    let other = node_address(2);
-    let other6 = node_address6(2);
-    let cases = [
-        (Kind::Gobgpd, "next-hop=self".to_owned(), node_address(1), node_address6(1)),
-        (Kind::Bird, format!("next-hop={other}"), other, node_address6(1)),
-        (Kind::Frr, format!("next-hop={other6}"), node_address(1), other6),
-        (Kind::Openbgpd, format!("next-hop={other} {other6}"), other, other6),
+    // A next hop may be any host of the network (RFC 4271 §5.1.3).
+    let own = NextHops::of_node(1);
+    let other = NextHops::of_node(2);
+    let options = [
+        peer_option(&gobgpd, "next-hop=self"),
+        peer_option(&bird, &format!("next-hop={}", other.ipv4)),
+        peer_option(&frr, &format!("next-hop={}", other.ipv6)),
+        peer_option(&openbgpd, &format!("next-hop={} {}", other.ipv4, other.ipv6)),
     ];
-    let options = cases.each_ref().map(|(kind, option, ..)| format!("{};{option}", kind.address()));
-    let mut routers = Vec::new();
-    for (kind, _, next_hop4, next_hop6) in cases {
-        let conf = Conf { neighbors: neighbors.clone(), ..Conf::new(kind) };
-        routers.push((site.router(kind, conf)?, next_hop4, next_hop6));
-    }
-
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     site.vipcast(1, &spec)?;
-    for (router, next_hop4, next_hop6) in &routers {
-        wait_paths(router, PREFIX, &[path_via(PREFIX, *next_hop4)])?;
-        wait_paths(router, PREFIX6, &[path_via(PREFIX6, *next_hop6)])?;
-    }
-    Ok(())
+
+    own.wait_at(&gobgpd)?;
+    NextHops { ipv4: other.ipv4, ..own }.wait_at(&bird)?;
+    NextHops { ipv6: other.ipv6, ..own }.wait_at(&frr)?;
+    other.wait_at(&openbgpd)
 }
 
 /// kube-vip's `mpbgp_nexthop` fixes the other family's next hop, or derives it from the source address or interface.
@@ -102,6 +129,7 @@ pub(super) fn mpbgp(site: &mut Site) -> Result<()> {
         &format!("address add {SECONDARY}/24 dev {device}"),
         &format!("address del {SECONDARY}/24 dev {device}"),
     )?;
+
     let neighbors = vec![Neighbor::new(node_address(1)), Neighbor::new(SECONDARY.into())];
     let mut routers = Vec::new();
     for kind in Kind::ALL {
@@ -111,16 +139,17 @@ pub(super) fn mpbgp(site: &mut Site) -> Result<()> {
     let fixed = spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
     let by_address = spec(site, 1).env("mpbgp_nexthop", "auto_sourceip").flag("sourceIP", SECONDARY);
     let by_interface = spec(site, 1).env("mpbgp_nexthop", "auto_sourceif").flag("sourceIF", device);
+
+    let own = NextHops::of_node(1);
     let cases = [
-        (fixed, node_address(1), node_address6(2)),
-        (by_address, SECONDARY.into(), node_address6(1)),
-        (by_interface, node_address(1), node_address6(1)),
+        (fixed, NextHops { ipv6: node_address6(2), ..own }),
+        (by_address, NextHops { ipv4: SECONDARY.into(), ..own }),
+        (by_interface, own),
     ];
-    for (spec, next_hop4, next_hop6) in cases {
+    for (spec, next_hops) in cases {
         let vipcast = site.vipcast(1, &spec)?;
         for router in &routers {
-            wait_paths(router, PREFIX, &[path_via(PREFIX, next_hop4)])?;
-            wait_paths(router, PREFIX6, &[path_via(PREFIX6, next_hop6)])?;
+            next_hops.wait_at(router)?;
         }
         vipcast.terminate(TIMEOUT)?;
     }
@@ -141,100 +170,90 @@ fn renumbered(site: &mut Site) -> Result<()> {
     }
 
     let vipcast = site.vipcast(1, &spec(site, 1))?;
-    let wait_next_hops = |next_hop6: IpAddr| -> Result<()> {
-        for router in &routers {
-            wait_paths(router, PREFIX, &[path_via(PREFIX, node_address(1))])?;
-            wait_paths(router, PREFIX6, &[path_via(PREFIX6, next_hop6)])?;
-        }
-        Ok(())
-    };
-    wait_next_hops(node_address6(1))?;
+    wait_next_hops(&routers, node_address6(1))?;
     let sessions: Vec<Watch<'_>> = Kind::ALL.into_iter().map(|kind| Watch::new(&vipcast, kind.address())).collect();
 
     let former = format!("{}/64", node_address6(1));
     let new = Undo::ip(&node, &format!("{} nodad", address("add", "fd77::111/64")), &address("del", "fd77::111/64"))?;
     let removed = Undo::ip(&node, &address("del", &former), &format!("{} nodad", address("add", &former)))?;
-    wait_next_hops("fd77::111".parse()?)?;
+    wait_next_hops(&routers, "fd77::111".parse()?)?;
 
     drop(removed);
     drop(new);
-    wait_next_hops(node_address6(1))?;
+    wait_next_hops(&routers, node_address6(1))?;
     sessions.iter().try_for_each(Watch::expect_unchanged)
+}
+
+/// Waits until all routers have both routes of n1, the IPv6 route with this next hop.
+fn wait_next_hops(routers: &[Rc<Router>], next_hop6: IpAddr) -> Result<()> {
+    let next_hops = NextHops { ipv4: node_address(1), ipv6: next_hop6 };
+    for router in routers {
+        next_hops.wait_at(router)?;
+    }
+    Ok(())
 }
 
 /// Limits each session to one family, either in vipcast or in the router.
 pub(super) fn one_family(site: &mut Site) -> Result<()> {
-    // The router, vipcast's option, the router's families, and the one family that the session must carry.
-    let cases = [
-        (Kind::Gobgpd, "families=ipv4", Family::BOTH.to_vec(), Family::V4),
-        (Kind::Bird, "families=ipv6", Family::BOTH.to_vec(), Family::V6),
-        (Kind::Frr, "families=ipv4 ipv6", vec![Family::V4], Family::V4),
-        (Kind::Openbgpd, "families=ipv4 ipv6", vec![Family::V6], Family::V6),
-    ];
-    let options = cases.each_ref().map(|(kind, option, ..)| format!("{};{option}", kind.address()));
-    let mut routers = Vec::new();
-    for (kind, _, families, carried) in cases {
-        let neighbors = vec![Neighbor { families, ..Neighbor::new(node_address(1)) }];
-        routers.push((site.router(kind, Conf { neighbors, ..Conf::new(kind) })?, carried));
-    }
+    let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
+    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, Kind::Frr, &[Family::V4])?;
+    let openbgpd = router_with(site, Kind::Openbgpd, &[Family::V6])?;
 
+    let options = [
+        peer_option(&gobgpd, "families=ipv4"),
+        peer_option(&bird, "families=ipv6"),
+        peer_option(&frr, "families=ipv4 ipv6"),
+        peer_option(&openbgpd, "families=ipv4 ipv6"),
+    ];
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
-    for (router, carried) in &routers {
-        router.wait_established(node_address(1), TIMEOUT)?;
-        for (family, prefix, next_hop) in
-            [(Family::V4, PREFIX, node_address(1)), (Family::V6, PREFIX6, node_address6(1))]
-        {
-            if family == *carried {
-                wait_paths(router, prefix, &[path_via(prefix, next_hop)])?;
-            } else {
-                let peer = format!("{}:179", router.kind().address());
-                let pattern = event("route_not_advertised").field("peer", peer).field("prefix", prefix);
-                vipcast.wait_log(&pattern.field_has("reason", "address family"), TIMEOUT)?;
-                let paths = router.paths(prefix)?;
-                ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
-            }
-        }
-    }
+
+    expect_only_family(&vipcast, &gobgpd, Family::V4)?;
+    expect_only_family(&vipcast, &bird, Family::V6)?;
+    expect_only_family(&vipcast, &frr, Family::V4)?;
+    expect_only_family(&vipcast, &openbgpd, Family::V6)
+}
+
+/// The router has the VIP of the `carried` family, and vipcast logs why it lacks the other.
+fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Result<()> {
+    let (advertised, missing) = match carried {
+        Family::V4 => (path_via(PREFIX, node_address(1)), PREFIX6),
+        Family::V6 => (path_via(PREFIX6, node_address6(1)), PREFIX),
+    };
+    router.wait_established(node_address(1), TIMEOUT)?;
+    wait_paths(router, &advertised.prefix, std::slice::from_ref(&advertised))?;
+
+    let peer = format!("{}:179", router.kind().address());
+    let pattern = event("route_not_advertised").field("peer", peer).field("prefix", missing);
+    vipcast.wait_log(&pattern.field_has("reason", "address family"), TIMEOUT)?;
+    let paths = router.paths(missing)?;
+    ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
     Ok(())
 }
 
 /// A router that lacks a required family receives a NOTIFICATION that names it (RFC 5492 §5). Others are accepted.
 pub(super) fn required_families(site: &mut Site) -> Result<()> {
-    let cases = [
-        (Kind::Bird, Family::BOTH.to_vec(), None),
-        (
-            Kind::Frr,
-            vec![Family::V4],
-            Some("2/7 (OPEN Message Error/Unsupported Capability) 6 bytes 01 04 00 02 00 01"),
-        ),
-        (
-            Kind::Openbgpd,
-            vec![Family::V6],
-            Some("received notification: error in OPEN message, unsupported capability"),
-        ),
-    ];
-    let options = cases.each_ref().map(|(kind, ..)| format!("{};require-families", kind.address()));
-    let mut routers = Vec::new();
-    for (kind, families, output) in cases {
-        let neighbors = vec![Neighbor { families, ..Neighbor::new(node_address(1)) }];
-        routers.push((site.router(kind, Conf { neighbors, ..Conf::new(kind) })?, output));
-    }
+    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, Kind::Frr, &[Family::V4])?;
+    let openbgpd = router_with(site, Kind::Openbgpd, &[Family::V6])?;
 
+    let options = [&bird, &frr, &openbgpd].map(|router| peer_option(router, "require-families"));
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
     let vipcast = site.vipcast(1, &spec)?;
-    for (router, output) in &routers {
-        let session = Watch::from_start(&vipcast, router.kind().address());
-        let Some(output) = output else {
-            router.wait_established(node_address(1), TIMEOUT)?;
-            continue;
-        };
-        let reason = session.wait_failure()?;
-        ensure!(reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"), "{reason:?}");
-        router.log()?.wait_line(0, &[output], TIMEOUT)?;
-        session.never_up()?;
-    }
-    Ok(())
+
+    bird.wait_established(node_address(1), TIMEOUT)?;
+    expect_refused(&vipcast, &frr, "2/7 (OPEN Message Error/Unsupported Capability) 6 bytes 01 04 00 02 00 01")?;
+    expect_refused(&vipcast, &openbgpd, "received notification: error in OPEN message, unsupported capability")
+}
+
+/// vipcast refuses the session with NOTIFICATION 2/7, and the router logs `line`.
+fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> {
+    let session = Watch::from_start(vipcast, router.kind().address());
+    let reason = session.wait_failure()?;
+    ensure!(reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"), "{reason:?}");
+    router.log()?.wait_line(0, &[line], TIMEOUT)?;
+    session.never_up()
 }
 
 /// Over IPv6-only sessions, the IPv4 VIP has an IPv6 next hop if the router supports it, and traffic reaches the node.
@@ -248,13 +267,14 @@ pub(super) fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
 
     let options: Vec<String> = Kind::ALL.iter().map(|kind| format!("{};extended-next-hop", kind.address6())).collect();
     let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).flag("bgpPeerOptions", options.join(","));
-    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address6(), kind.asn(), "", false));
+    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address6(), kind.asn()));
     let vipcast = site.vipcast(1, &spec)?;
+
     for router in &routers {
         // OpenBGPD 7.7 lacks RFC 8950, so it gets the interface's IPv4 address, as without the option.
         let next_hop = if extended(router.kind()) { node_address6(1) } else { node_address(1) };
-        wait_paths(router, PREFIX, &[path_via(PREFIX, next_hop)])?;
-        wait_paths(router, PREFIX6, &[path_via(PREFIX6, node_address6(1))])?;
+        NextHops { ipv4: next_hop, ipv6: node_address6(1) }.wait_at(router)?;
+
         if router.kind().forwards() {
             wait_kernel_route(router, site.node(1)?)?;
             site.lab.client_via(router.kind().number())?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::pair::{self, Moved, Pair};
+use super::pair::{self, Pair, Takeover};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
@@ -48,20 +48,20 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let failed_at = clock::now();
 
     // Freeze vipcast first, so that it cannot react to one link going down before the other.
-    pair.one.freeze()?;
+    pair.n1.freeze()?;
     cluster.site.lab.power_off(&node)?;
-    pair.one.kill();
+    pair.n1.kill();
     cluster.servers.first_mut().context("no API server")?.kill();
-    let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("power lost", &pair, failed_at, &moved, predicted)?;
-    pair.expect_tables(&[pair.before(false), moved.route()])?;
+    let takeover = pair.wait_takeover(cluster)?;
+    expect_outage_within("power lost", &pair, failed_at, &takeover, predicted)?;
+    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
 
     cluster.site.lab.power_on(&node, 1)?;
     let server = cluster.servers.first_mut().context("no API server")?;
     server.restart()?;
     server.wait_ready(API_START)?;
-    pair.one = cluster.site.vipcast(1, &spec)?;
-    pair.expect_settled(cluster, &moved)
+    pair.n1 = cluster.site.vipcast(1, &spec)?;
+    pair.expect_settled(cluster, &takeover)
 }
 
 fn node_frozen(cluster: &mut Cluster) -> Result<()> {
@@ -72,20 +72,20 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let server = cluster.servers.first().context("no API server")?;
 
     let frozen = clock::now();
-    pair.one.freeze()?;
+    pair.n1.freeze()?;
     server.process()?.freeze()?;
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
 
-    let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("node frozen", &pair, frozen, &moved, predicted)?;
-    pair.expect_tables(&[pair.before(false), moved.route()])?;
+    let takeover = pair.wait_takeover(cluster)?;
+    expect_outage_within("node frozen", &pair, frozen, &takeover, predicted)?;
+    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
 
     cluster.site.lab.heal_all()?;
     cluster.servers.first().context("no API server")?.process()?.thaw()?;
-    pair.one.thaw()?;
-    pair.expect_settled(cluster, &moved)
+    pair.n1.thaw()?;
+    pair.expect_settled(cluster, &takeover)
 }
 
 /// Returns all outage predictions of `vipcast check` for `spec`.
@@ -109,13 +109,13 @@ pub(super) fn expect_outage_within(
     what: &str,
     pair: &Pair,
     from: Duration,
-    moved: &Moved,
+    takeover: &Takeover,
     predicted: Duration,
 ) -> Result<()> {
     // Keep measuring after the move, so that later losses count too.
     wait::until("answers after the move", super::TIMEOUT, || {
         let last = pair.probe.replies()?.last().map(|reply| reply.received);
-        ensure!(last > Some(moved.first_answer + Duration::from_millis(500)), "the last reply was at {last:?}");
+        ensure!(last > Some(takeover.first_answer + Duration::from_millis(500)), "the last reply was at {last:?}");
         Ok(())
     })?;
     let outage = pair.probe.longest_gap(from, clock::now())?;

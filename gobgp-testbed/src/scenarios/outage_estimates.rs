@@ -40,14 +40,6 @@ struct Case {
 /// Checks the exit code and output of `vipcast check` for each command line.
 fn check(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let valid = || {
-        let modes = ["bgp", "controlplane", "leaderElection"]
-            .into_iter()
-            .fold(Spec::manager(), Spec::switch)
-            .check()
-            .switch("offline");
-        modes.flag("address", VIP).flag("interface", "lo").flag("nodeName", "n1").flag("bgppeers", "10.77.0.1:65001")
-    };
     let cases = [
         Case { spec: valid(), exit_code: 0, fragment: "errors 0, warnings 0" },
         Case {
@@ -93,6 +85,13 @@ fn check(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// An offline check of a valid configuration.
+fn valid() -> Spec {
+    let modes = Spec::manager().switch("bgp").switch("controlplane").switch("leaderElection");
+    let check = modes.check().switch("offline");
+    check.flag("address", VIP).flag("interface", "lo").flag("nodeName", "n1").flag("bgppeers", "10.77.0.1:65001")
+}
+
 fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
@@ -103,15 +102,15 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
 
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("API lost", &pair, cut_at, &moved, predicted("API unreachable from the leader")?)?;
+    let takeover = pair.wait_takeover(cluster)?;
+    expect_outage_within("API lost", &pair, cut_at, &takeover, predicted("API unreachable from the leader")?)?;
 
     drop(pair);
     cluster.reset()?;
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let killed = clock::now();
-    pair.one.kill();
-    let moved = pair.wait_moved(cluster)?;
-    expect_outage_within("killed", &pair, killed, &moved, predicted("vipcast killed")?)?;
-    pair.expect_no_return(&moved)
+    pair.n1.kill();
+    let takeover = pair.wait_takeover(cluster)?;
+    expect_outage_within("killed", &pair, killed, &takeover, predicted("vipcast killed")?)?;
+    pair.expect_no_return(&takeover)
 }

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{Net, VIP};
 use crate::parts::router::{Conf, Kind};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};
 
 pub(super) const OVERVIEW: Scenario = Scenario {
@@ -81,7 +81,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let workstation = Workstation::new(cluster)?;
     api.grant_events()?;
     make_pool(&api)?;
-    Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
+    Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[ready_on("n3")])?;
     Service::at(&api, "empty", "10.90.2.1")?;
     for number in 1..=3 {
         let spec = cluster.spec(number, &[&bird])?.switch("services").switch("servicesElection").switch("bgpStandby");

@@ -1,4 +1,4 @@
-//! Shared set-up and final checks for scenarios 4 and 5: a leader, a follower and a pinging client.
+//! A leader, a follower and a pinging client: the set-up and the final checks of the scenarios that fail a leader.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::TIMEOUT;
 use super::expect::external;
+use super::offset::Offset;
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::heartbeats::{self, Role};
 use crate::lab::{VIP, node_address};
@@ -33,15 +34,17 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A leader on n1 and a follower on n2.
 pub(super) struct Pair {
     pub(super) routers: Vec<Rc<Router>>,
-    pub(super) one: Rc<Process>,
-    two: Rc<Process>,
+    /// The first leader.
+    pub(super) n1: Rc<Process>,
+    /// Its successor.
+    n2: Rc<Process>,
     /// The MED of n1's route.
-    med: u32,
+    first_med: u32,
     pub(super) probe: Probe,
 }
 
 /// The state after the VIP has moved to n2.
-pub(super) struct Moved {
+pub(super) struct Takeover {
     /// The MED of n2's route.
     pub(super) med: u32,
     lease: Lease,
@@ -54,7 +57,7 @@ impl Pair {
     /// and n2 is ready for an early takeover.
     pub(super) fn start(cluster: &mut Cluster, kinds: &[Kind], hold: u16) -> Result<Self> {
         let pair = Self::start_with(cluster, kinds, hold, |spec| spec)?;
-        heartbeats::wait_ready(&pair.one, Role::Leader, 1, TIMEOUT)?;
+        heartbeats::wait_ready(&pair.n1, Role::Leader, 1, TIMEOUT)?;
         Ok(pair)
     }
 
@@ -64,38 +67,46 @@ impl Pair {
     }
 
     fn start_with(cluster: &mut Cluster, kinds: &[Kind], hold: u16, configure: fn(Spec) -> Spec) -> Result<Self> {
-        let conf = |kind| Conf { hold, ..Conf::new(kind) };
-        let routers: Vec<_> = kinds.iter().map(|&kind| cluster.site.router(kind, conf(kind))).collect::<Result<_>>()?;
-        let start = |cluster: &mut Cluster, number| {
-            let spec = configure(spec(cluster, number, &routers, hold)?);
-            cluster.site.vipcast(number, &spec)
-        };
+        let mut routers = Vec::new();
+        for &kind in kinds {
+            routers.push(cluster.site.router(kind, Conf { hold, ..Conf::new(kind) })?);
+        }
 
-        let one = start(cluster, 1)?;
-        wait_holder(cluster, "n1", TIMEOUT)?;
-        let two = start(cluster, 2)?;
+        // n2 starts later, so that n1 is the leader.
+        let n1_spec = configure(spec(cluster, 1, &routers, hold)?);
+        let n1 = cluster.site.vipcast(1, &n1_spec)?;
+        wait_holder(cluster, "n1")?;
+        let n2_spec = configure(spec(cluster, 2, &routers, hold)?);
+        let n2 = cluster.site.vipcast(2, &n2_spec)?;
         for router in &routers {
             router.wait_established(node_address(1), TIMEOUT)?;
             router.wait_established(node_address(2), TIMEOUT)?;
         }
 
-        let first = routers.first().context("a router is needed")?;
-        let med = first.wait_best(PREFIX, node_address(1), TIMEOUT)?.med.context("the leader's route has no MED")?;
+        let first_med = wait_best_med(&routers, 1)?;
         let probe = Probe::start(&cluster.site.lab.client, VIP_ADDRESS, PING_INTERVAL)?;
-        let pair = Self { routers, one, two, med, probe };
-        pair.expect_tables(&[pair.before(true)])?;
+        let pair = Self { routers, n1, n2, first_med, probe };
+        pair.expect_tables(&[pair.first_route()])?;
         pair.probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
         Ok(pair)
     }
 
-    /// n1's route, in use or stale.
-    pub(super) fn before(&self, best: bool) -> Route {
-        Route { node: 1, med: self.med, best }
+    /// n1's route while it is in use.
+    fn first_route(&self) -> Route {
+        Route { node: 1, med: self.first_med, is_best: true }
+    }
+
+    /// n1's route after n2's has displaced it.
+    pub(super) fn stale_route(&self) -> Route {
+        Route { is_best: false, ..self.first_route() }
     }
 
     /// Waits until each router has these routes and no others.
     pub(super) fn expect_tables(&self, routes: &[Route]) -> Result<()> {
-        self.routers.iter().try_for_each(|router| expect_table(router, routes))
+        for router in &self.routers {
+            expect_table(router, routes)?;
+        }
+        Ok(())
     }
 
     /// Waits until n1 stops renewing and returns the end of its grant according to the stored Lease. If n1 missed the
@@ -123,51 +134,50 @@ impl Pair {
     }
 
     /// Waits until n2 holds the Lease, announces with a lower MED and answers the client.
-    pub(super) fn wait_moved(&self, cluster: &Cluster) -> Result<Moved> {
-        let lease = wait_holder(cluster, "n2", TIMEOUT)?;
-        let first = self.routers.first().context("a router is needed")?;
-        let med = first.wait_best(PREFIX, node_address(2), TIMEOUT)?.med.context("the leader's route has no MED")?;
-        ensure!(med < self.med, "the later term's MED {med} is not below {}", self.med);
+    pub(super) fn wait_takeover(&self, cluster: &Cluster) -> Result<Takeover> {
+        let lease = wait_holder(cluster, "n2")?;
+        let med = wait_best_med(&self.routers, 2)?;
+        ensure!(med < self.first_med, "the later term's MED {med} is not below {}", self.first_med);
         let first_answer = self.probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
-        Ok(Moved { med, lease, first_answer })
+        Ok(Takeover { med, lease, first_answer })
     }
 
     /// Checks that n1 is a follower with its sessions up and the address unbound, and that n2 has served alone, in a
     /// single term, since the move.
-    pub(super) fn expect_settled(&self, cluster: &Cluster, moved: &Moved) -> Result<()> {
+    pub(super) fn expect_settled(&self, cluster: &Cluster, takeover: &Takeover) -> Result<()> {
         let node = cluster.site.node(1)?;
-        wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+        wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
         for router in &self.routers {
             router.wait_established(node_address(1), RECONNECT_TIMEOUT)?;
         }
 
-        self.expect_tables(&[moved.route()])?;
-        self.expect_no_return(moved)?;
-        node.expect_address(LO, VIP_ADDRESS, false)?;
-        self.expect_tables(&[moved.route()])?;
+        self.expect_tables(&[takeover.route()])?;
+        self.expect_no_return(takeover)?;
+        node.expect_unbound(LO, VIP_ADDRESS)?;
+        self.expect_tables(&[takeover.route()])?;
 
-        let now = lease(cluster)?;
-        let before = moved.lease.transitions();
-        let after = now.transitions();
-        ensure!(now.holder() == "n2" && after == before, "the Lease moved again: {before} -> {:#}", now.0);
-        self.one.alive()?;
-        self.two.alive()
+        let current = lease(cluster)?;
+        let transitions = takeover.lease.transitions();
+        let is_same_term = current.holder() == "n2" && current.transitions() == transitions;
+        ensure!(is_same_term, "the Lease moved again after {transitions} transitions: {:#}", current.0);
+        self.n1.alive()?;
+        self.n2.alive()
     }
 
     /// Checks that only n2 answers the client, from its first reply until [`OBSERVATION`] from now.
-    pub(super) fn expect_no_return(&self, moved: &Moved) -> Result<()> {
+    pub(super) fn expect_no_return(&self, takeover: &Takeover) -> Result<()> {
         self.probe.wait_reply(2, clock::now() + OBSERVATION, TIMEOUT)?;
-        let replies = self.probe.replies_by_node(moved.first_answer)?;
+        let replies = self.probe.replies_by_node(takeover.first_answer)?;
         let responders: Vec<_> = replies.keys().copied().collect();
         ensure!(responders == [Some(2)], "after n2's first reply, replies came from: {replies:?}");
         Ok(())
     }
 }
 
-impl Moved {
+impl Takeover {
     /// n2's route, in use.
     pub(super) fn route(&self) -> Route {
-        Route { node: 2, med: self.med, best: true }
+        Route { node: 2, med: self.med, is_best: true }
     }
 }
 
@@ -176,16 +186,16 @@ impl Moved {
 pub(super) struct Route {
     node: u8,
     med: u32,
-    best: bool,
+    is_best: bool,
 }
 
 fn expect_table(router: &Router, routes: &[Route]) -> Result<()> {
-    let path = |route: &Route| Path {
+    let expected = routes.iter().map(|route| Path {
         local_pref: router.kind().shows_local_pref().then_some(100),
-        best: route.best,
+        best: route.is_best,
         ..external(node_address(route.node), Some(route.med))
-    };
-    let expected: Vec<Path> = routes.iter().map(path).collect();
+    });
+    let expected: Vec<Path> = expected.collect();
     wait::until(&format!("{} to have {routes:?}", router.kind()), TIMEOUT, || {
         let mut paths = router.paths(PREFIX)?;
         paths.sort_by_key(|path| path.next_hop);
@@ -205,50 +215,17 @@ pub(super) fn lease(cluster: &Cluster) -> Result<Lease> {
     cluster.api(2)?.lease()?.context("there is no Lease")
 }
 
-fn wait_holder(cluster: &Cluster, holder: &str, within: Duration) -> Result<Lease> {
-    wait::until(&format!("the Lease to be held by {holder}"), within, || {
+/// Waits until the first router prefers this node's route, and returns its MED.
+fn wait_best_med(routers: &[Rc<Router>], node: u8) -> Result<u32> {
+    let router = routers.first().context("a router is needed")?;
+    let path = router.wait_best(PREFIX, node_address(node), TIMEOUT)?;
+    path.med.context("the leader's route has no MED")
+}
+
+fn wait_holder(cluster: &Cluster, holder: &str) -> Result<Lease> {
+    wait::until(&format!("the Lease to be held by {holder}"), TIMEOUT, || {
         let lease = lease(cluster)?;
         ensure!(lease.holder() == holder, "the Lease is held by {:?}", lease.holder());
         Ok(lease)
     })
-}
-
-/// Parses the timestamp of a vipcast log line.
-pub(super) fn log_time(line: &str) -> Result<Duration> {
-    clock::from_text(line.split_whitespace().next().unwrap_or_default())
-}
-
-/// The signed distance between two points in time.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Offset {
-    Before(Duration),
-    After(Duration),
-}
-
-impl Offset {
-    pub(super) fn of(moment: Duration, from: Duration) -> Self {
-        match moment.checked_sub(from) {
-            Some(after) => Self::After(after),
-            None => Self::Before(from.saturating_sub(moment)),
-        }
-    }
-
-    /// Checks that the offset is at most `before` early and at most `after` late.
-    pub(super) fn expect(self, what: &str, before: Duration, after: Duration) -> Result<()> {
-        let is_within_bounds = match self {
-            Self::Before(amount) => amount <= before,
-            Self::After(amount) => amount <= after,
-        };
-        ensure!(is_within_bounds, "{what} {self} the grant deadline");
-        Ok(())
-    }
-}
-
-impl std::fmt::Display for Offset {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Before(amount) => write!(f, "{:.0} ms before", amount.as_secs_f64() * 1000.0),
-            Self::After(amount) => write!(f, "{:.0} ms after", amount.as_secs_f64() * 1000.0),
-        }
-    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -12,6 +13,7 @@ use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::parts::vipcast::Spec;
@@ -21,13 +23,13 @@ use crate::site::Site;
 /// Scenarios for `vipcast check`.
 pub(super) const PREFLIGHT: &[Scenario] = &[
     Scenario {
-        name: "57-would-work",
+        name: "57-valid",
         description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and checks the \
              Services lease and pool",
         run: Run::Cluster(valid_configuration),
     },
     Scenario {
-        name: "57-would-not",
+        name: "57-invalid",
         description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a VIP in a \
              local subnet",
         run: Run::Cluster(invalid_configuration),
@@ -47,32 +49,46 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
 /// gobgpd takes up to 14 s to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The exit code of `vipcast check`, and the verdict and text of each check by name.
-pub(super) type Findings = (i32, BTreeMap<String, (String, String)>);
+/// The result of `vipcast check`.
+#[derive(Debug)]
+pub(super) struct Findings {
+    exit_code: i32,
+    /// The verdict and text of each check by name.
+    pub(super) checks: BTreeMap<String, (String, String)>,
+}
 
-pub(super) fn inspect(node: &Host, spec: &Spec, unprivileged: bool) -> Result<Findings> {
+/// Runs `vipcast check` on `node` with the testbed's privileges.
+pub(super) fn inspect(node: &Host, spec: &Spec) -> Result<Findings> {
+    run_check(node.command(paths::vipcast()?), spec)
+}
+
+/// Runs `vipcast check` on `node` as the user nobody, without capabilities.
+fn inspect_unprivileged(node: &Host, spec: &Spec) -> Result<Findings> {
     let program = paths::vipcast()?;
-    let mut command = if unprivileged { node.command("/usr/bin/setpriv") } else { node.command(&program) };
-    if unprivileged {
-        command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
-        command.arg(&program);
-    }
+    let mut command = node.command("/usr/bin/setpriv");
+    command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
+    command.arg(&program);
+    run_check(command, spec)
+}
 
+fn run_check(mut command: Command, spec: &Spec) -> Result<Findings> {
     let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
     let code = output.status.code().context("vipcast check was killed by a signal")?;
     let document: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
     ensure!(document.get("exit_code").and_then(Value::as_i64) == Some(code.into()), "exit code {code}: {text}");
-    let checks = document.get("checks").and_then(Value::as_array).context("no checks")?;
-    let field = |check: &Value, name: &str| check.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let findings =
-        checks.iter().map(|check| (field(check, "check"), (field(check, "verdict"), field(check, "finding"))));
-    Ok((code, findings.collect()))
+
+    let mut checks = BTreeMap::new();
+    for check in document.get("checks").and_then(Value::as_array).context("no checks")? {
+        let verdict = check.text_at("/verdict").to_owned();
+        let finding = check.text_at("/finding").to_owned();
+        checks.insert(check.text_at("/check").to_owned(), (verdict, finding));
+    }
+    Ok(Findings { exit_code: code, checks })
 }
 
 fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
-    let (exit_code, _) = findings;
-    ensure!(*exit_code == expected, "expected exit code {expected}: {findings:#?}");
+    ensure!(findings.exit_code == expected, "expected exit code {expected}: {findings:#?}");
     Ok(())
 }
 
@@ -80,7 +96,7 @@ fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
 fn expect_verdicts(findings: &Findings, exit_code: i32, expected: &BTreeMap<&str, &str>) -> Result<()> {
     expect_exit_code(findings, exit_code)?;
 
-    let (_, checks) = findings;
+    let checks = &findings.checks;
     let verdicts: BTreeMap<&str, &str> =
         checks.iter().map(|(check, (verdict, _))| (check.as_str(), verdict.as_str())).collect();
     ensure!(verdicts == *expected, "{findings:#?}");
@@ -108,13 +124,13 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster.spec(1, &[&gobgpd])?.flag("controlSocket", socket.display());
-    let findings = inspect(cluster.site.node(1)?, &spec, false)?;
+    let findings = inspect(cluster.site.node(1)?, &spec)?;
     expect_verdicts(&findings, 0, &ALL_GOOD.into())?;
     ensure!(cluster.lease()?.is_none(), "a Lease was written");
     ensure!(gobgpd.sessions()?.iter().all(|session| !session.established), "the check established a session");
 
     // Without privileges, checks that cannot run are reported as unknown, not as errors.
-    let findings = inspect(cluster.site.node(1)?, &spec, true)?;
+    let findings = inspect_unprivileged(cluster.site.node(1)?, &spec)?;
     let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
     expected.extend([("user", "unknown"), ("capabilities", "unknown"), ("credentials", "unknown")]);
 
@@ -133,21 +149,24 @@ fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
     let api = cluster.api(1)?;
     let spec = spec.switch("services").flag("servicesPool", "kubevip");
     api.grant_events()?;
-    let check = |verdict: &str, code: i32| -> Result<()> {
-        let findings = inspect(cluster.site.node(1)?, &spec, false)?;
-        let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
-        expected.extend([("lease kube-system/plndr-svcs-lock", "good"), ("pool kube-system/kubevip", verdict)]);
-        expect_verdicts(&findings, code, &expected)
-    };
-    check("warning", 2)?;
+
+    expect_pool_verdict(cluster, &spec, "warning", 2)?;
     make_pool(&api)?;
-    check("good", 0)?;
+    expect_pool_verdict(cluster, &spec, "good", 0)?;
     api.delete(&format!("{POOL}/kubevip"))
+}
+
+/// Checks the pool's verdict and the exit code. All other checks must pass.
+fn expect_pool_verdict(cluster: &Cluster, spec: &Spec, verdict: &str, code: i32) -> Result<()> {
+    let findings = inspect(cluster.site.node(1)?, spec)?;
+    let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
+    expected.extend([("lease kube-system/plndr-svcs-lock", "good"), ("pool kube-system/kubevip", verdict)]);
+    expect_verdicts(&findings, code, &expected)
 }
 
 /// Checks that the findings include each expected (check, verdict, text).
 fn expect_findings(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<()> {
-    let (_, checks) = findings;
+    let checks = &findings.checks;
     for (check, verdict, text) in expected {
         let (actual_verdict, actual_text) =
             checks.get(*check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
@@ -166,6 +185,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let file = cluster.site.node(1)?.file("nobody.conf");
     cluster.pki.kubeconfig(&file, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
+
     let spec = cluster
         .spec(1, &[])?
         .flag("controlSocket", socket.display())
@@ -176,7 +196,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
         .peer_text(format!("{}:65001:secret:false", gobgpd.kind().address()))
         .peer_text("10.80.0.2:65001".to_owned());
 
-    let findings = inspect(cluster.site.node(1)?, &spec, false)?;
+    let findings = inspect(cluster.site.node(1)?, &spec)?;
     let expected = [
         ("VIP 10.77.0.200", "warning", "is in a directly connected subnet, where hosts resolve it by ARP or NDP"),
         ("permissions", "wrong", NO_ELECTION),
@@ -188,7 +208,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     expect_findings(&findings, &expected)?;
 
     let peer = gobgpd.kind();
-    without_permissions(cluster, spec.clone().without_peers().peer(peer.address(), peer.asn(), "", false))?;
+    without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
 
     let node = cluster.site.node(1)?;
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
@@ -204,7 +224,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 
 /// Repeats the check with the same account, for Services with a pool.
 fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
-    let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"), false)?;
+    let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"))?;
     let missing_permissions = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no annotations \
          and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy Cluster works; cannot \
@@ -225,8 +245,8 @@ fn routers(site: &mut Site) -> Result<()> {
     for number in 1..=3 {
         let asn = |kind: Kind| kind.asn() + u32::from(number == 2);
         let spec = site.spec(number, &[]);
-        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), asn(kind), "", false));
-        let findings = inspect(site.node(number)?, &spec, false)?;
+        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), asn(kind)));
+        let findings = inspect(site.node(number)?, &spec)?;
         for kind in Kind::ALL {
             let (verdict, text) = match number {
                 1 => ("good", format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
@@ -247,7 +267,7 @@ fn other_speaker(cluster: &mut Cluster) -> Result<()> {
     let other = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
     bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
 
-    let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?, false)?;
+    let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?)?;
     let check = format!("peer {}:179", IpAddr::from(Net::Data.v4(Kind::Bird.number())));
     expect_findings(&findings, &[(&check, "wrong", "already has a session with gobgpd on this host; not probed")])?;
     expect_exit_code(&findings, 1)?;

@@ -16,7 +16,8 @@ use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::vipcast::Spec;
 use crate::{clock, wait};
 
 pub(super) const PRIORITY: Scenario = Scenario {
@@ -34,13 +35,10 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let health = Healthz::start(cluster.site.node(1)?, Response::Healthy)?;
     let mut nodes = Nodes::default();
-    let spec = |cluster: &Cluster, number| {
-        Ok::<_, anyhow::Error>(cluster.spec(number, &[&bird])?.flag("nodePriority", "n1=200,n3=150"))
-    };
 
     // n2 has been healthy longest, so only the priorities make n3 the successor.
     for number in [2, 3] {
-        let spec = spec(cluster, number)?.flag("controlPlaneHealthCheckAddress", "off");
+        let spec = spec(cluster, &bird, number)?.flag("controlPlaneHealthCheckAddress", "off");
         nodes.start(&mut cluster.site, number, spec)?;
         cluster.wait_holder("n2", TIMEOUT)?;
     }
@@ -49,14 +47,16 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let first_reply = probe.wait_reply(2, clock::now(), TIMEOUT)?;
     nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
-    let first = spec(cluster, 1)?.flag("failbackDelay", DELAY.as_secs());
+    let first = spec(cluster, &bird, 1)?.flag("failbackDelay", DELAY.as_secs());
     let first = first.flag("controlPlaneHealthCheckAddress", Healthz::url());
     let started = clock::now();
     nodes.start(&mut cluster.site, 1, first.flag("controlPlaneHealthCheckPeriodSeconds", 1))?;
     expect_failback(&probe, "n1 started", started)?;
+
     let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
-    let is_failback = |line: &String| event("handover_offered").field("to", "n1").mentions("fail-back").matches(line);
-    ensure!(!offers.is_empty() && offers.iter().all(is_failback), "expected only fail-back offers to n1: {offers:?}");
+    let failback = event("handover_offered").field("to", "n1").mentions("fail-back");
+    let are_failbacks = offers.iter().all(|line| failback.matches(line));
+    ensure!(!offers.is_empty() && are_failbacks, "expected only fail-back offers to n1: {offers:?}");
     let expected = json!({"value": 200, "failback_delay_seconds": DELAY.as_secs(), "failback": null});
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
@@ -67,6 +67,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     ensure!(!probe.replies_by_node(moved_at + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
+
     let recovered = clock::now();
     health.set(Response::Healthy)?;
     expect_failback(&probe, "n1 recovered", recovered)?;
@@ -83,9 +84,15 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     timing!(successor == 3, "n{successor} claimed the lease before n3");
     wait::holds("no offer to the dead n1", DELAY + Duration::from_secs(1), || {
-        let mut logs = [2, 3].into_iter().zip(marks);
-        logs.try_for_each(|(number, mark)| nodes.vipcast(number)?.never_logged_since(mark, &event("handover_offered")))
+        for (number, mark) in [2, 3].into_iter().zip(marks) {
+            nodes.vipcast(number)?.never_logged_since(mark, &event("handover_offered"))?;
+        }
+        Ok(())
     })
+}
+
+fn spec(cluster: &Cluster, router: &Router, number: u8) -> Result<Spec> {
+    Ok(cluster.spec(number, &[router])?.flag("nodePriority", "n1=200,n3=150"))
 }
 
 /// Waits for n1 to take over, which it may do no sooner than [`DELAY`] after `from`.

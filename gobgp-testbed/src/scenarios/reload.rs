@@ -136,6 +136,22 @@ impl Node {
         document.pointer(pointer).cloned().with_context(|| format!("no {pointer} in {document:#}"))
     }
 
+    /// Returns the status of the peer with this address and port.
+    fn peer_status(&self, peer: &str) -> Result<Value> {
+        let all = self.status_field("/peers")?;
+        let mut peers = all.as_array().into_iter().flatten();
+        let found = peers.find(|value| value.get("peer") == Some(&json!(peer)));
+        found.cloned().with_context(|| format!("no {peer} in {all:#}"))
+    }
+
+    /// Replaces the file, sends SIGHUP, and waits until the new configuration is applied.
+    fn reload(&self, content: &str) -> Result<()> {
+        let mark = self.vipcast.log().mark();
+        self.map.write(content)?;
+        self.sighup()?;
+        self.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT).map(drop)
+    }
+
     fn wait_status_field(&self, pointer: &str, expected: &Value) -> Result<()> {
         self.control.wait(self.started, pointer, expected).map(drop)
     }
@@ -162,9 +178,7 @@ fn attributes(site: &mut Site) -> Result<()> {
     let routers: Vec<Rc<Router>> = routers.into_iter().collect::<Result<_>>()?;
     let all = |extra: &str| file(&[VIP], &KINDS.map(|kind| (kind, extra)));
     let node = Node::start(site, &all(", communities: [\"65000:1\"]"))?;
-    let wait_route =
-        |path: &Path| routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(path)));
-    wait_route(&path_with(&["65000:1"], None))?;
+    wait_route(&routers, path_with(&["65000:1"], None))?;
 
     let before = session_markers(&routers)?;
     let watches = KINDS.map(|kind| node.watch(kind));
@@ -172,7 +186,7 @@ fn attributes(site: &mut Site) -> Result<()> {
     timed(
         "file change to updated route on three routers",
         || node.map.write(&second),
-        || wait_route(&path_with(&["65000:2", "65000:3"], Some(7))),
+        || wait_route(&routers, path_with(&["65000:2", "65000:3"], Some(7))),
     )?;
     node.wait_status_field("/peers/0/description", &json!("leaf"))?;
 
@@ -180,7 +194,7 @@ fn attributes(site: &mut Site) -> Result<()> {
     timed(
         "SIGHUP to updated route on three routers",
         || node.map.write(&third).and_then(|()| node.sighup()),
-        || wait_route(&path_with(&[], None)),
+        || wait_route(&routers, path_with(&[], None)),
     )?;
 
     ensure!(session_markers(&routers)? == before, "{:?} instead of {before:?}", session_markers(&routers)?);
@@ -191,6 +205,12 @@ fn attributes(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// Waits until `path` is every router's only path to the VIP.
+fn wait_route(routers: &[Rc<Router>], path: Path) -> Result<()> {
+    let expected = [path];
+    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &expected))
+}
+
 fn peers(site: &mut Site) -> Result<()> {
     let address: IpAddr = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
@@ -198,18 +218,15 @@ fn peers(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = Node::start(site, &file(&[VIP], &[(Kind::Frr, BFD)]))?;
     stable.wait_best(PREFIX, address, TIMEOUT)?;
+
     let frr = format!("{}:179", Kind::Frr.address());
-    let peer_status = |peer: &str| -> Result<Value> {
-        let all = node.status_field("/peers")?;
-        let found = all.as_array().into_iter().flatten().find(|value| value.get("peer") == Some(&json!(peer))).cloned();
-        found.with_context(|| format!("no {peer} in {all:#}"))
-    };
     wait::until("BFD with FRR to be Up", TIMEOUT, || {
-        ensure!(peer_status(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
+        ensure!(node.peer_status(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
         Ok(())
     })?;
+
     let before = session_markers(std::slice::from_ref(&stable))?;
-    let bfd_before = peer_status(&frr)?;
+    let bfd_before = node.peer_status(&frr)?;
     let watch = node.watch(Kind::Frr);
 
     let added = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, "")]);
@@ -243,7 +260,7 @@ fn peers(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
-    ensure!(peer_status(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", peer_status(&frr)?);
+    ensure!(node.peer_status(&frr)? == bfd_before, "{:#} instead of {bfd_before:#}", node.peer_status(&frr)?);
     ensure!(session_markers(std::slice::from_ref(&stable))? == before, "FRR's session was re-established");
     watch.expect_unchanged()
 }
@@ -339,6 +356,7 @@ fn vips(site: &mut Site) -> Result<()> {
     let host = site.node(NODE)?;
     let bound: Vec<IpAddr> = host.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).collect();
     ensure!(bound == [VIP2.parse::<IpAddr>()?], "{bound:?} are bound");
+
     let text = node.vipcast.log().since(mark);
     ensure!(
         event("route_withdrawn").position(&text)? < event("address_unbound").position(&text)?,
@@ -360,7 +378,9 @@ fn vips(site: &mut Site) -> Result<()> {
 }
 
 fn arp_mode(cluster: &mut Cluster) -> Result<()> {
-    let [kept_vip, old_vip, new_vip] = [75, 76, 77].map(|number| IpAddr::V4(Net::Data.v4(number)));
+    let kept_vip = IpAddr::V4(Net::Data.v4(75));
+    let old_vip = IpAddr::V4(Net::Data.v4(76));
+    let new_vip = IpAddr::V4(Net::Data.v4(77));
     let file = |other| format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{kept_vip}, {other}]\n");
     let node = cluster.site.node(NODE)?.clone();
     let device = Net::Data.device();
@@ -368,11 +388,10 @@ fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.lan_spec(NODE, device)?.without("address");
     let vipcast = cluster.site.vipcast(NODE, &spec.flag("config-file", map.file().display()))?;
 
-    let mut start_probe =
-        |name, number, vip| Probe::start(&cluster.site.host(name, number)?, vip, Duration::from_millis(2));
-    let kept = start_probe("a", 70, kept_vip)?;
-    let old = start_probe("b", 71, old_vip)?;
-    let new = start_probe("c", 72, new_vip)?;
+    let interval = Duration::from_millis(2);
+    let kept = Probe::start(&cluster.site.host("a", 70)?, kept_vip, interval)?;
+    let old = Probe::start(&cluster.site.host("b", 71)?, old_vip, interval)?;
+    let new = Probe::start(&cluster.site.host("c", 72)?, new_vip, interval)?;
     for probe in [&kept, &old] {
         probe.wait_reply(NODE, Duration::ZERO, TIMEOUT)?;
     }
@@ -382,11 +401,11 @@ fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     vipcast.signal(Signal::HUP)?;
     let first_reply = new.wait_reply(NODE, from, TIMEOUT)?;
     print_timing("VIP added to first reply", first_reply - from);
-    wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_address(device, old_vip, false))?;
+    wait::until("the old VIP to be unbound", TIMEOUT, || node.expect_unbound(device, old_vip))?;
 
     // Observe for longer than the lifetime of an address that is not renewed.
     wait::holds("both VIPs to stay bound", Duration::from_secs(6), || {
-        [kept_vip, new_vip].into_iter().try_for_each(|vip| node.expect_address(device, vip, true))
+        [kept_vip, new_vip].into_iter().try_for_each(|vip| node.expect_bound(device, vip))
     })?;
     let lost = [kept.lost(from)?, new.lost(first_reply)?];
     ensure!(lost == [0, 0], "{lost:?} pings were lost");
@@ -407,42 +426,33 @@ fn repeated_reloads(site: &mut Site) -> Result<()> {
         both.clone(),
     ];
     let node = Node::start(site, &both)?;
-    let wait_routes = || routers.iter().try_for_each(|router| router.wait_best(PREFIX, address, TIMEOUT).map(drop));
-    let run_round = || -> Result<()> {
-        for content in &steps {
-            let mark = node.vipcast.log().mark();
-            node.map.write(content)?;
-            node.sighup()?;
-            node.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT)?;
-        }
-        Ok(())
-    };
-    let wait_up = || {
-        wait_routes()?;
-        node.wait_status_field("/peers/1/bfd/state", &json!("Up"))
-    };
+    wait_routes_and_bfd(&routers, &node)?;
 
-    wait_up()?;
     let before = resources(&node.vipcast)?;
     let start = clock::now();
     for _ in 0..ROUNDS {
-        run_round()?;
+        for content in &steps {
+            node.reload(content)?;
+        }
     }
 
-    print_timing("time per reload, over 300", clock::since(start) / (4 * ROUNDS));
-    wait_up()?;
+    let reloads = ROUNDS * u32::try_from(steps.len())?;
+    print_timing("time per reload, over 300", clock::since(start) / reloads);
+    wait_routes_and_bfd(&routers, &node)?;
     wait::until("descriptors and threads to be as before", TIMEOUT, || {
         let after = resources(&node.vipcast)?;
         ensure!(after == before, "{after:?} instead of {before:?}");
         Ok(())
     })?;
-    println!(
-        "    {} descriptors, threads {:?}: unchanged after {} reloads",
-        before.descriptors,
-        before.threads,
-        4 * ROUNDS
-    );
+    println!("    {} descriptors, threads {:?}: unchanged after {reloads} reloads", before.descriptors, before.threads);
     Ok(())
+}
+
+fn wait_routes_and_bfd(routers: &[Rc<Router>], node: &Node) -> Result<()> {
+    for router in routers {
+        router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+    }
+    node.wait_status_field("/peers/1/bfd/state", &json!("Up"))
 }
 
 /// The resources that a reload could leak.

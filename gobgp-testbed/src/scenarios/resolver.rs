@@ -33,19 +33,22 @@ const TTL: Duration = Duration::from_secs(8);
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let server = site.host("dns2", WORKING)?;
-    site.host("dns1", DROPPING)?
-        .nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
+    let dropping = site.host("dns1", DROPPING)?;
+    dropping.nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
+
     node.names("")?;
+
     let device = Net::Data.device();
     server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
     let first = Net::Data.v4(DROPPING);
     let second = format!("{LINK_LOCAL}%{device}");
     let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
+
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
     let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 
-    let running = dnsmasq(&server, before)?;
+    let first_server = dnsmasq(&server, before)?;
     let started = clock::now();
     let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
     fs::write(&file, resolv_conf)?;
@@ -58,8 +61,9 @@ fn run(site: &mut Site) -> Result<()> {
     let vipcast = vipcast?;
     advertised?;
     print_timing("the VIP is advertised after", clock::since(started));
-    drop(running);
-    let _running = dnsmasq(&server, after)?;
+
+    drop(first_server);
+    let _second_server = dnsmasq(&server, after)?;
     wait_advertised(after)?;
     ensure!(clock::since(started) >= TTL, "the name was queried again before its TTL expired");
     vipcast.terminate(TIMEOUT)

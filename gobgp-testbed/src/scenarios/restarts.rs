@@ -92,14 +92,14 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
 
     let node = cluster.site.node(1)?;
     let watches = kinds.map(|kind| Watch::new(&vipcast, kind.address()));
-    cluster.site.lab.carrier(node, Net::Data, false)?;
+    cluster.site.lab.drop_carrier(node, Net::Data)?;
     for (router, watch) in routers.iter().zip(&watches) {
         router.wait_gone(PREFIX, None, Duration::from_secs(40))?;
         watch.wait_failure()?;
     }
 
     let up = clock::now();
-    cluster.site.lab.carrier(node, Net::Data, true)?;
+    cluster.site.lab.restore_carrier(node, Net::Data)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
         print_timing(&format!("carrier back to the route in {}", router.kind()), clock::since(up));
@@ -116,14 +116,14 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
     let node = cluster.site.node(1)?;
     let watches = [Kind::Gobgpd, Kind::Bird].map(|kind| Watch::new(vipcast, kind.address()));
     for _ in 0..FLAPS {
-        cluster.site.lab.carrier(node, Net::Data, false)?;
+        cluster.site.lab.drop_carrier(node, Net::Data)?;
         let down = clock::now();
         wait::until("a 300 ms outage", TIMEOUT, || {
             let outage = probe.longest_gap(down, clock::now())?;
             ensure!(outage > Duration::from_millis(300), "{outage:?}");
             Ok(())
         })?;
-        cluster.site.lab.carrier(node, Net::Data, true)?;
+        cluster.site.lab.restore_carrier(node, Net::Data)?;
         probe.wait_reply(1, clock::now(), TIMEOUT)?;
     }
 
@@ -150,7 +150,7 @@ pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &[&healthy, &frozen, &blackholed, &dying])?;
 
     // This peer does not exist.
-    let spec = spec.peer(IpAddr::V4(Net::Data.v4(99)), 65099, "", false);
+    let spec = spec.plain_peer(IpAddr::V4(Net::Data.v4(99)), 65099);
 
     let vipcast = start_leader(cluster, &spec)?;
     expect_route_via_n1(cluster, &healthy)?;
@@ -188,7 +188,7 @@ fn shut_down_with_dead_peer(cluster: &Cluster, healthy: &Router, vipcast: &Proce
     // The drain may take 2.5 s and the release of the Lease 2 s.
     timing!(exit < Duration::from_secs(6), "the drain took {exit:?}");
 
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
     cluster.wait_holder("", Duration::ZERO)?;
     let last_error = healthy.session(node_address(1))?.last_error;
     ensure!(last_error == "Received: Administrative shutdown", "BIRD's last error is {last_error:?}");

@@ -17,10 +17,10 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::Net;
-use crate::parts::api::NODES;
+use crate::lab::{Lab, Net};
+use crate::parts::api::{Api, NODES};
 use crate::parts::router::Kind;
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::parts::{kubeproxy, tcp_traffic};
 use crate::process::Process;
@@ -46,8 +46,12 @@ fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
     [Ipv4Addr::new(10, net, 0, host).into(), Ipv6Addr::new(0xfd00, net.into(), 0, 0, 0, 0, 0, host.into()).into()]
 }
 
-/// A pair of VIPs and the server that must answer there.
-type Row = ([IpAddr; 2], &'static str);
+/// A VIP of each family, and the name of the server that must answer there.
+#[derive(Clone, Copy)]
+struct Target {
+    vips: [IpAddr; 2],
+    server: &'static str,
+}
 
 fn return_path(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
@@ -59,9 +63,10 @@ fn return_path(cluster: &mut Cluster) -> Result<()> {
 
 fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let Fixture { node, gateway, remote, .. } = fixture;
-    let host = [(addresses(SECOND, 40), "host")];
+    let vips = addresses(SECOND, 40);
+    let [ipv4, ipv6] = vips;
+    let host = [Target { vips, server: "host" }];
     let services = create_services(cluster)?;
-    let [(vips @ [ipv4, ipv6], _)] = host;
     let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{ipv4},{ipv6}"));
     let initial_state = kernel_state(node)?;
 
@@ -97,6 +102,7 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let other_marks = control_plane.clone().env("vip_fwmark_mask", "0x7e").start(node)?;
     wait_servers(remote, &host)?;
     other_marks.kill();
+
     let vipcast = control_plane.start(node)?;
     wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
         let state = kernel_state(node)?;
@@ -140,6 +146,7 @@ fn adopts_a_legacy_connection(Fixture { node, remote, .. }: &Fixture, vip: IpAdd
     let mut client = remote.in_namespace(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), TIMEOUT)?))?;
     let (mut server, _) = listener.accept()?;
     drop(legacy);
+
     server.write_all(b"x")?;
     client.set_read_timeout(Some(TIMEOUT))?;
     client.read_exact(&mut [0]).context("the server's data did not arrive")
@@ -190,32 +197,35 @@ fn for_services(control_plane: &Spec) -> Spec {
 }
 
 /// Creates one Service for each kind of destination of kube-proxy's DNAT.
-fn create_services(cluster: &Cluster) -> Result<Vec<Row>> {
+fn create_services(cluster: &Cluster) -> Result<Vec<Target>> {
     let api = cluster.api(1)?;
     let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
-    let rows = [
-        ("pod", "Local", addresses(PODS, 2)),
-        ("pod", "Cluster", addresses(PODS, 2)),
-        ("host", "Local", addresses(SECOND, 2)),
-        ("hairpin", "Cluster", addresses(OTHER_PODS, 1)),
-        ("default", "Cluster", behind_default),
-    ];
-    let mut services = Vec::new();
-    for ((server, policy, backends), number) in rows.into_iter().zip(41..) {
-        let vips @ [ipv4, ipv6] = addresses(SECOND, number);
-        let spec = json!({
-            "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"], "externalTrafficPolicy": policy,
-            "ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}],
-        });
-        let service =
-            Service::create(&api, &format!("{server}-{number}"), &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &spec)?;
-        for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
-            service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[("n1", true, true)])?;
-        }
-        services.push((vips, server));
-    }
+    Ok(vec![
+        create_service(&api, 41, "pod", "Local", addresses(PODS, 2))?,
+        create_service(&api, 42, "pod", "Cluster", addresses(PODS, 2))?,
+        create_service(&api, 43, "host", "Local", addresses(SECOND, 2))?,
+        create_service(&api, 44, "hairpin", "Cluster", addresses(OTHER_PODS, 1))?,
+        create_service(&api, 45, "default", "Cluster", behind_default)?,
+    ])
+}
 
-    Ok(services)
+/// Creates a dual-stack Service at this host number of the second network, with this `externalTrafficPolicy`.
+fn create_service(api: &Api, number: u8, server: &'static str, policy: &str, backends: [IpAddr; 2]) -> Result<Target> {
+    let vips = addresses(SECOND, number);
+    let [ipv4, ipv6] = vips;
+    let spec = json!({
+        "ipFamilyPolicy": "RequireDualStack",
+        "ipFamilies": ["IPv4", "IPv6"],
+        "externalTrafficPolicy": policy,
+        "ports": [{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}],
+    });
+
+    let name = format!("{server}-{number}");
+    let service = Service::create(api, &name, &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &spec)?;
+    for (slice, backend) in ["four", "six"].into_iter().zip(backends) {
+        service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[ready_on("n1")])?;
+    }
+    Ok(Target { vips, server })
 }
 
 /// The hosts, and what runs on them besides vipcast.
@@ -236,17 +246,10 @@ impl Fixture {
         let gateway = lab.forwarding_host("gateway", &[])?;
         let remote = lab.host("remote", &[])?;
         let pod = lab.host("pod", &[])?;
-        for (router, host, device, net) in
-            [(&gateway, &node, LAN, SECOND), (&gateway, &remote, "wan0", REMOTE), (&node, &pod, "pod0", PODS)]
-        {
-            lab.cable(router, host, device)?;
-            for (end, number) in [(router, 1), (host, 2)] {
-                let [ipv4, ipv6] = addresses(net, number);
-                end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
-                end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;
-                end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
-            }
-        }
+
+        connect(lab, &gateway, &node, LAN, SECOND)?;
+        connect(lab, &gateway, &remote, "wan0", REMOTE)?;
+        connect(lab, &node, &pod, "pod0", PODS)?;
 
         let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
         let links = [remove(LAN)?, remove("pod0")?];
@@ -275,6 +278,18 @@ impl Fixture {
     }
 }
 
+/// Cables a host to its router on network `net`, with strict `rp_filter` at both ends.
+fn connect(lab: &Lab, router: &Host, host: &Host, device: &str, net: u8) -> Result<()> {
+    lab.cable(router, host, device)?;
+    for (end, number) in [(router, 1), (host, 2)] {
+        let [ipv4, ipv6] = addresses(net, number);
+        end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
+        end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;
+        end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
+    }
+    Ok(())
+}
+
 /// The name of the server that answers at `vip`.
 fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
     client.in_namespace(|| {
@@ -287,13 +302,15 @@ fn responding_server(client: &Host, vip: IpAddr) -> Result<String> {
     })
 }
 
-fn wait_servers(client: &Host, rows: &[Row]) -> Result<()> {
-    for (vip, server) in rows.iter().flat_map(|(vips, server)| vips.map(|vip| (vip, *server))) {
-        wait::until(&format!("{} to reach {server} at {vip}", client.name()), TIMEOUT, || {
-            let name = responding_server(client, vip)?;
-            ensure!(name == server, "{name} answered");
-            Ok(())
-        })?;
+fn wait_servers(client: &Host, targets: &[Target]) -> Result<()> {
+    for &Target { vips, server } in targets {
+        for vip in vips {
+            wait::until(&format!("{} to reach {server} at {vip}", client.name()), TIMEOUT, || {
+                let name = responding_server(client, vip)?;
+                ensure!(name == server, "{name} answered");
+                Ok(())
+            })?;
+        }
     }
     Ok(())
 }

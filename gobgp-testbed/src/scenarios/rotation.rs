@@ -1,6 +1,7 @@
 //! Scenarios 34 and 35: TCP-MD5 password rotation, including the procedure that avoids an outage.
 
 use std::cell::Cell;
+use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -19,8 +20,13 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-/// The passwords in the order of their use.
-const PASSWORDS: [&str; 4] = ["first-word", "second-word", "third-word", "fourth-word"];
+// The passwords in the order of their use.
+const FIRST: &str = "first-word";
+const SECOND: &str = "second-word";
+const THIRD: &str = "third-word";
+const FOURTH: &str = "fourth-word";
+const PASSWORDS: [&str; 4] = [FIRST, SECOND, THIRD, FOURTH];
+
 /// Bound for reconnecting: one connect timeout plus the longest retry delay.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -35,8 +41,8 @@ impl Secret {
         let secret = Self { dir: host.file("secret"), generation: Cell::new(0) };
 
         // Remove what an earlier scenario left.
-        let _ = std::fs::remove_dir_all(&secret.dir);
-        std::fs::create_dir(&secret.dir)?;
+        let _ = fs::remove_dir_all(&secret.dir);
+        fs::create_dir(&secret.dir)?;
         secret.write(content.as_bytes())?;
         symlink("..data/password", secret.file())?;
         Ok(secret)
@@ -47,11 +53,16 @@ impl Secret {
     }
 
     fn write(&self, content: &[u8]) -> Result<()> {
-        let generation = format!("..{}", self.generation.replace(self.generation.get() + 1));
-        std::fs::create_dir(self.dir.join(&generation))?;
-        std::fs::write(self.dir.join(&generation).join("password"), content)?;
-        symlink(generation, self.dir.join("..data_tmp"))?;
-        Ok(std::fs::rename(self.dir.join("..data_tmp"), self.dir.join("..data"))?)
+        let number = self.generation.get();
+        self.generation.set(number + 1);
+        let generation = format!("..{number}");
+        fs::create_dir(self.dir.join(&generation))?;
+        fs::write(self.dir.join(&generation).join("password"), content)?;
+
+        let link = self.dir.join("..data_tmp");
+        symlink(generation, &link)?;
+        fs::rename(link, self.dir.join("..data"))?;
+        Ok(())
     }
 }
 
@@ -66,9 +77,10 @@ struct Pair {
 impl Pair {
     fn start(site: &mut Site, number: u8, kind: Kind) -> Result<Self> {
         let node = node_address(number);
-        let neighbors = vec![Neighbor { password: Some(PASSWORDS[0].to_owned()), ..Neighbor::new(node) }];
+        let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
         let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
-        let secret = Secret::mount(site.node(number)?, PASSWORDS[0])?;
+
+        let secret = Secret::mount(site.node(number)?, FIRST)?;
         let spec = site.spec(number, &[]).flag("peerAddress", kind.address()).flag("peerAS", kind.asn());
         let vipcast = site.vipcast(number, &spec.flag("peerPassFile", secret.file().display()))?;
         router.wait_best(PREFIX, node, TIMEOUT)?;
@@ -102,14 +114,14 @@ fn expect_reconnect(what: &str, pairs: &[Pair], action: impl Fn(&Pair) -> Result
 
     wait::until(&format!("new sessions after: {what}"), RECONNECT_TIMEOUT, || {
         pending.retain(|(pair, watch, start)| {
-            let has_recovered =
-                watch.changes().iter().any(|line| line.contains("to=Established")) && pair.has_route().is_ok();
+            let has_recovered = has_new_session(watch) && pair.has_route().is_ok();
             if has_recovered {
                 print_timing(&format!("{what} to the route back in {}", pair.router.kind()), clock::since(*start));
             }
             !has_recovered
         });
-        ensure!(pending.is_empty(), "{:?}", pending.iter().map(|(pair, ..)| pair.router.kind()).collect::<Vec<_>>());
+        let kinds: Vec<Kind> = pending.iter().map(|(pair, ..)| pair.router.kind()).collect();
+        ensure!(kinds.is_empty(), "{kinds:?}");
         Ok(())
     })
 }
@@ -121,8 +133,8 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
     }
 
     expect_reconnect("file and router changed at once", &pairs, |pair| {
-        pair.secret.write(PASSWORDS[1].as_bytes())?;
-        pair.set_router_password(PASSWORDS[1])
+        pair.secret.write(SECOND.as_bytes())?;
+        pair.set_router_password(SECOND)
     })?;
 
     // OpenBGPD keeps its session when its password changes, and refuses a peer for 30 s after two closed sessions.
@@ -139,7 +151,7 @@ fn file_first(pairs: &[Pair]) -> Result<()> {
 
     // Include the trailing newline that `echo` would write.
     for pair in pairs {
-        pair.secret.write(format!("{}\n", PASSWORDS[2]).as_bytes())?;
+        pair.secret.write(format!("{THIRD}\n").as_bytes())?;
     }
 
     for (pair, watch, mark) in before {
@@ -149,14 +161,14 @@ fn file_first(pairs: &[Pair]) -> Result<()> {
         pair.has_route()?;
     }
 
-    expect_reconnect("file changed long before, router changed", pairs, |pair| pair.set_router_password(PASSWORDS[2]))
+    expect_reconnect("file changed long before, router changed", pairs, |pair| pair.set_router_password(THIRD))
 }
 
 /// The router closes the session, and attempts with the old password time out until the file changes.
 fn router_first(pairs: &[Pair]) -> Result<()> {
     let before: Vec<_> = pairs.iter().map(|pair| (pair, pair.watch())).collect();
     for pair in pairs {
-        pair.set_router_password(PASSWORDS[3])?;
+        pair.set_router_password(FOURTH)?;
     }
 
     for (pair, watch) in before {
@@ -167,7 +179,7 @@ fn router_first(pairs: &[Pair]) -> Result<()> {
         pair.router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
 
-    expect_reconnect("router changed before, file changed", pairs, |pair| pair.secret.write(PASSWORDS[3].as_bytes()))
+    expect_reconnect("router changed before, file changed", pairs, |pair| pair.secret.write(FOURTH.as_bytes()))
 }
 
 /// Invalid content is reported and ignored. Restoring the current password does not reset the session.
@@ -185,7 +197,7 @@ fn invalid_content(pairs: &[Pair]) -> Result<()> {
     }
 
     let restored_mark = pair.vipcast.log().mark();
-    pair.secret.write(PASSWORDS[3].as_bytes())?;
+    pair.secret.write(FOURTH.as_bytes())?;
     pair.vipcast.wait_log_since(restored_mark, &event("password_file_changed"), TIMEOUT)?;
     watch.expect_unchanged()?;
     pair.has_route()
@@ -195,13 +207,13 @@ fn invalid_content(pairs: &[Pair]) -> Result<()> {
 pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
     const KINDS: [Kind; 2] = [Kind::Bird, Kind::Frr];
     let node = node_address(1);
-    let neighbors = vec![Neighbor { password: Some(PASSWORDS[0].to_owned()), ..Neighbor::new(node) }];
+    let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
     let mut routers = Vec::new();
     for kind in KINDS {
         routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
     }
 
-    let secret = Secret::mount(site.node(1)?, PASSWORDS[0])?;
+    let secret = Secret::mount(site.node(1)?, FIRST)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = site.spec(1, &peers).flag("bgpPeerOptions", format!("*;password-file={}", secret.file().display()));
     let vipcast = site.vipcast(1, &spec)?;
@@ -209,44 +221,54 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
 
-    let has_route = |router: &Router| -> Result<bool> { Ok(router.best(PREFIX)?.is_some()) };
     let watches: Vec<Watch<'_>> = KINDS.map(|kind| Watch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
-    secret.write(PASSWORDS[1].as_bytes())?;
+    secret.write(SECOND.as_bytes())?;
     for kind in KINDS {
-        vipcast.wait_log_since(
-            mark,
-            &event("password_pending").field("peer", format!("{}:179", kind.address())),
-            TIMEOUT,
-        )?;
+        let pending = event("password_pending").field("peer", format!("{}:179", kind.address()));
+        vipcast.wait_log_since(mark, &pending, TIMEOUT)?;
     }
 
     watches.iter().try_for_each(Watch::expect_unchanged)?;
     for (router, watch) in routers.iter().zip(&watches) {
-        let start = clock::now();
-        let mut lost = None;
-        router.set_password(node, PASSWORDS[1])?;
-        wait::until(&format!("{} to re-establish the session", router.kind()), TIMEOUT, || {
-            let routes_present: Vec<bool> = routers.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
-            if !routes_present.contains(&true) {
-                return Err(wait::Fatal("no router has a route".to_owned()).into());
-            }
-            let has_recovered = has_route(router)?;
-            if !has_recovered {
-                lost.get_or_insert_with(clock::now);
-            }
-            let is_new = watch.changes().iter().any(|line| line.contains("to=Established"));
-            ensure!(has_recovered && is_new, "no new session with a route yet");
-            Ok(())
-        })?;
-        print_timing(
-            &format!("new password at {} to its route by the new session", router.kind()),
-            clock::since(start),
-        );
-        if let Some(lost) = lost {
-            print_timing(&format!("of that, {} had no route for", router.kind()), clock::since(lost));
-        }
+        rotate_router(router, watch, &routers)?;
     }
 
     expect_not_logged(&vipcast, &PASSWORDS)
+}
+
+/// Gives one router the new password, and waits for its new session. One of `all` must have the route throughout.
+fn rotate_router(router: &Router, watch: &Watch<'_>, all: &[Rc<Router>]) -> Result<()> {
+    let kind = router.kind();
+    let start = clock::now();
+    let mut lost = None;
+    router.set_password(node_address(1), SECOND)?;
+
+    wait::until(&format!("{kind} to re-establish the session"), TIMEOUT, || {
+        let routes_present: Vec<bool> = all.iter().map(|other| has_route(other)).collect::<Result<_>>()?;
+        if !routes_present.contains(&true) {
+            return Err(wait::Fatal("no router has a route".to_owned()).into());
+        }
+
+        let has_recovered = has_route(router)?;
+        if !has_recovered {
+            lost.get_or_insert_with(clock::now);
+        }
+        ensure!(has_recovered && has_new_session(watch), "no new session with a route yet");
+        Ok(())
+    })?;
+
+    print_timing(&format!("new password at {kind} to its route by the new session"), clock::since(start));
+    if let Some(lost) = lost {
+        print_timing(&format!("of that, {kind} had no route for"), clock::since(lost));
+    }
+    Ok(())
+}
+
+fn has_new_session(watch: &Watch<'_>) -> bool {
+    watch.changes().iter().any(|line| line.contains("to=Established"))
+}
+
+fn has_route(router: &Router) -> Result<bool> {
+    Ok(router.best(PREFIX)?.is_some())
 }

@@ -41,7 +41,6 @@ const ONE_PER_CPU: &[&str] = &[
     "46-standby-fabric",
     "46-standby-frr",
     "52-reload-peers",
-    "56-ordinary-cluster",
     "70-lan",
     "72-fast",
     "73-holdover",
@@ -53,7 +52,7 @@ const ONE_PER_CPU: &[&str] = &[
     "80-services-networks",
     "80-services-upgrade",
     "81-balancer-streams",
-    "90-describe",
+    "82-metallb-features",
 ];
 
 /// Name prefixes of the scenarios that run alone, mostly because they count lost packets or measure milliseconds.
@@ -69,6 +68,8 @@ const EXCLUSIVE: &[&str] = &[
     "52-reload-lan",
     // Several control-plane nodes need all CPUs, and `kubeadm join` does not retry every request that times out.
     "56-kubeadm",
+    // Each of its nodes has a control group, and so takes as much CPU time as another worker.
+    "56-ordinary-cluster",
     "70-lan-stopped",
     "80-services-crowd",
     "80-services-leaving",
@@ -80,11 +81,14 @@ const EXCLUSIVE: &[&str] = &[
     "71-lan-vlan-on-bond",
     "80-services-ipvs",
     "80-services-vlan",
+    "82-metallb-vrf",
     // Dual ownership is measured in milliseconds.
     "72-fast-arp",
     "72-fast-services",
     // Saturates all CPUs.
     "72-fast-steady",
+    // Starts kubectl and helm many times while it measures outages.
+    "82-metallb-migration",
 ];
 
 /// Prints the name and description of every scenario.

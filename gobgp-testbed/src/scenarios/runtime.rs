@@ -57,6 +57,7 @@ fn full_pipe(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let path = site.node(1)?.file("full.fifo");
     let socket = site.node(1)?.file("full.sock");
+
     rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0)?;
     let mut pipe = File::from(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty())?);
     while pipe.write(&[b'x'; 4096]).is_ok() {}
@@ -79,9 +80,11 @@ fn read_only(site: &mut Site) -> Result<()> {
     fs::create_dir_all(&directory)?;
     let prelude = format!("mount -t tmpfs -o ro none {}", directory.display());
     for socket in [directory.join("missing/vipcast.sock"), directory.join("vipcast.sock")] {
-        let vipcast = start_after(site, &prelude, &site.spec(1, &[&bird]).flag("controlSocket", socket.display()))?;
+        let spec = site.spec(1, &[&bird]).flag("controlSocket", socket.display());
+        let vipcast = start_after(site, &prelude, &spec)?;
         wait_equal(&bird, &[1])?;
         wait::until("the control socket", TIMEOUT, || control(site, &vipcast, &socket, "status"))?;
+
         control(site, &vipcast, &socket, "drain")?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
         control(site, &vipcast, &socket, "undrain")?;

@@ -11,7 +11,10 @@ mod permissions;
 mod placement;
 pub(super) mod pool;
 mod selection;
+mod shards;
 mod upgrade;
+mod vrf;
+mod weights;
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -140,6 +143,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(upgrade::with_election),
     },
     Scenario {
+        name: "80-services-shards",
+        description: "300 addresses keep one owner each while an upgrade from 79f0222 shards the plan, its Leases are deleted, \
+             and a rollback joins it again",
+        run: Run::Cluster(shards::shards),
+    },
+    Scenario {
         name: "80-services-pool",
         description: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
              and reports exhaustion",
@@ -203,6 +212,16 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-vlan",
         description: "serviceVLAN creates the interface (Debian kernel), and removes only its own, also after a crash",
         run: Run::Cluster(extras::vlan),
+    },
+    Scenario {
+        name: "82-metallb-vrf",
+        description: "BGPPeers with BFD and TCP-MD5 in two VRFs (Debian kernel); a missing VRF affects only its peer",
+        run: Run::Cluster(vrf::run),
+    },
+    Scenario {
+        name: "82-metallb-weights",
+        description: "FRR gives nodes with one and three ready pods a quarter and three quarters of 2,000 flows",
+        run: Run::Cluster(weights::run),
     },
 ];
 

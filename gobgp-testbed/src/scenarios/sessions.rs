@@ -2,13 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
+use std::slice;
 
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
 use super::expect::{Fence, PREFIX6, Undo, Watch, external, fence, wait_paths};
 use crate::cluster::Cluster;
-use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address};
+use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -30,34 +31,36 @@ fn start_leader(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Pr
     Ok((vipcast, fence))
 }
 
+/// Waits until `path` is the only path to its prefix on every router.
+fn wait_everywhere(routers: &[Rc<Router>], path: &Path) -> Result<()> {
+    routers.iter().try_for_each(|router| wait_paths(router, &path.prefix, slice::from_ref(path)))
+}
+
 /// Both VIPs over sessions of one family, then of the other: each route has a next hop of its own family.
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
-    let one = IpAddr::V6(Net::Data.v6(11));
+    let one = node_address6(1);
     let two = node_address(2);
     let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[one, two]), ..Conf::new(kind) })?;
-    for (number, over_ipv6) in [(1, true), (2, false)] {
+    for (number, local_address) in [(1, one), (2, two)] {
         let mut spec = cluster.spec(number, &[])?.flag("address", format!("{VIP},{VIP6}"));
         for kind in Kind::ALL {
-            let router = if over_ipv6 { IpAddr::V6(Net::Data.v6(kind.number())) } else { kind.address() };
-            spec = spec.peer(router, kind.asn(), "", false);
+            let router = if local_address.is_ipv6() { kind.address6() } else { kind.address() };
+            spec = spec.plain_peer(router, kind.asn());
         }
 
         let (vipcast, fence) = start_leader(cluster, number, &spec)?;
         let path4 = external(node_address(number), Some(fence.med));
-        let path6 =
-            Path { prefix: PREFIX6.to_owned(), next_hop: IpAddr::V6(Net::Data.v6(10 + number)), ..path4.clone() };
-        for router in &routers {
-            wait_paths(router, PREFIX, std::slice::from_ref(&path4))?;
-            wait_paths(router, PREFIX6, std::slice::from_ref(&path6))?;
-        }
-        cluster.site.node(number)?.expect_address("lo", IpAddr::V6(VIP6), true)?;
+        let path6 = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(number), ..path4.clone() };
+        wait_everywhere(&routers, &path4)?;
+        wait_everywhere(&routers, &path6)?;
+        cluster.site.node(number)?.expect_bound("lo", IpAddr::V6(VIP6))?;
 
         vipcast.terminate(TIMEOUT)?;
         for router in &routers {
             router.wait_gone(PREFIX, None, TIMEOUT)?;
             router.wait_gone(PREFIX6, None, TIMEOUT)?;
         }
-        cluster.site.node(number)?.expect_address("lo", IpAddr::V6(VIP6), false)?;
+        cluster.site.node(number)?.expect_unbound("lo", IpAddr::V6(VIP6))?;
     }
     Ok(())
 }
@@ -66,20 +69,15 @@ pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     const NODE_AS4: u32 = 4_200_000_001;
     const ROUTER_AS4: u32 = 4_200_000_002;
-    let mut peers = neighbors(&[node_address(1), node_address(2)]);
-    if let Some(first) = peers.first_mut() {
-        first.asn = NODE_AS4;
-    }
+    let peers = vec![Neighbor { asn: NODE_AS4, ..Neighbor::new(node_address(1)) }, Neighbor::new(node_address(2))];
 
     let routers = routers(cluster, |kind| Conf { asn: ROUTER_AS4, neighbors: peers.clone(), ..Conf::new(kind) })?;
     for (number, asn) in [(1, NODE_AS4), (2, NODE_AS)] {
         let spec = cluster.spec(number, &[])?.flag("localAS", asn);
-        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), ROUTER_AS4, "", false));
+        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), ROUTER_AS4));
         let (vipcast, fence) = start_leader(cluster, number, &spec)?;
         let expected = Path { as_path: vec![asn], ..external(node_address(number), Some(fence.med)) };
-        for router in &routers {
-            wait_paths(router, PREFIX, std::slice::from_ref(&expected))?;
-        }
+        wait_everywhere(&routers, &expected)?;
         vipcast.terminate(TIMEOUT)?;
     }
     Ok(())
@@ -89,11 +87,11 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
     let routers = routers(cluster, |kind| Conf { asn: NODE_AS, ..Conf::new(kind) })?;
     let spec = cluster.spec(1, &[])?;
-    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.peer(kind.address(), NODE_AS, "", false));
+    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), NODE_AS));
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let internal =
         Path { as_path: Vec::new(), local_pref: Some(fence.local_pref), ..external(node_address(1), Some(fence.med)) };
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&internal)))
+    wait_everywhere(&routers, &internal)
 }
 
 /// Sets a non-default router port through both of kube-vip's flags, `--bgppeers` and `--peerAddress`.
@@ -108,7 +106,7 @@ pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.flag("peerAddress", format!("{}:{PORT}", Kind::Bird.address())).flag("peerAS", Kind::Bird.asn());
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
+    wait_everywhere(&routers, &expected)
 }
 
 /// A router two hops away is reachable only with `multihop`.
@@ -118,8 +116,9 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
     for kind in Kind::ALL {
         let peers = vec![Neighbor { multihop: Some(5), ..Neighbor::new(node_address(1)) }];
         let router = cluster.site.router_on(&far_router, kind, Conf { neighbors: peers, ..Conf::new(kind) })?;
-        let single_hop = cluster.spec(1, &[])?.peer(address, kind.asn(), "", false);
+        let single_hop = cluster.spec(1, &[])?.plain_peer(address, kind.asn());
         let (vipcast, _) = start_leader(cluster, 1, &single_hop)?;
+
         let session = Watch::from_start(&vipcast, address);
         let reason = session.wait_failure()?;
         let expected =
@@ -148,7 +147,7 @@ pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &peers)?.flag("sourceIP", second);
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(second.into(), Some(fence.med));
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
+    wait_everywhere(&routers, &expected)
 }
 
 /// The node's routes to the routers use the wrong interface, and `--sourceIF` overrides them.
@@ -174,5 +173,5 @@ pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &peers)?.flag("sourceIF", Net::Data.device());
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));
-    routers.iter().try_for_each(|router| wait_paths(router, PREFIX, std::slice::from_ref(&expected)))
+    wait_everywhere(&routers, &expected)
 }

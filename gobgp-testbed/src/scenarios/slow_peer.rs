@@ -10,9 +10,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use super::conformance::update::{next_hop, origin};
 use super::conformance::{AS, ConformanceFixture, FIRST_PORT, NUMBER, open_with, peer, read_routes, still_up};
 use super::expect::print_timing;
+use super::isolation::expect_reset_by_session;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
-use crate::events::{event, field};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address};
 use crate::outcome::timing;
@@ -285,8 +286,7 @@ fn zero_window(cluster: &mut Cluster) -> Result<()> {
     ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
     expect_timely_withdrawal(&capture, cut)?;
     let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
-    let reason = field(&line, "reason").unwrap_or_default();
-    ensure!(reason.ends_with("the lease expired before the withdrawal was delivered: connection reset"), "{line}");
+    expect_reset_by_session(&line)?;
     vipcast.alive()
 }
 

@@ -9,6 +9,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
+use crate::parts::api::Api;
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::expect::print_timing;
@@ -52,13 +53,13 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     let api = cluster.api(2)?;
-    let holder = || Ok::<_, anyhow::Error>(api.lease()?.context("there is no Lease")?.holder().to_owned());
-    ensure!(holder()? == "n1", "{} holds the lease before any fault", holder()?);
+    let first_holder = holder(&api)?;
+    ensure!(first_holder == "n1", "{first_holder} holds the lease before any fault");
 
     let killed = clock::now();
     cluster.servers.get_mut(0).context("no API server")?.kill();
     wait::until("n1 to release the lease", TIMEOUT, || {
-        let holder = holder()?;
+        let holder = holder(&api)?;
         ensure!(holder != "n1", "n1 still holds the lease");
         Ok(())
     })?;
@@ -66,11 +67,11 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     // The withdrawal must precede the release.
     let paths = bird.paths(PREFIX)?;
     ensure!(paths.is_empty(), "the lease was released, but BIRD still has {paths:?}");
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
     print_timing("local API server killed to lease release", clock::since(killed));
 
     wait::until("client-go to hold the lease", TIMEOUT, || {
-        let holder = holder()?;
+        let holder = holder(&api)?;
         ensure!(holder == CONTENDER, "the holder is {holder:?}");
         Ok(())
     })?;
@@ -85,4 +86,9 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.alive()
+}
+
+fn holder(api: &Api) -> Result<String> {
+    let lease = api.lease()?.context("there is no Lease")?;
+    Ok(lease.holder().to_owned())
 }

@@ -83,11 +83,11 @@ fn expect_vip_never_source(
         .spec(1, &[&gobgpd])?
         .flag("address", format!("{VIP},{VIP6}"))
         .flag("interface", interface)
-        .peer(IpAddr::V6(Net::Data.v6(1)), gobgpd.kind().asn(), "", false);
+        .plain_peer(IpAddr::V6(Net::Data.v6(1)), gobgpd.kind().asn());
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_routes(&gobgpd)?;
     for vip in [IpAddr::V4(VIP), IpAddr::V6(VIP6)] {
-        node.expect_address(interface, vip, true)?;
+        node.expect_bound(interface, vip)?;
     }
 
     gobgpd.kill();

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::bfd::{FAST, peer_text};
+use super::bfd::{FAST, direct_peer};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -99,7 +99,7 @@ impl<'a> Fixture<'a> {
 
     fn start(&mut self, node: u8) -> Result<()> {
         let kind = self.router.kind();
-        let peer = peer_text(kind.address(), kind.asn(), false, FAST, "");
+        let peer = direct_peer(kind.address(), kind.asn(), FAST);
         let spec = self.cluster.spec(node, &[])?.peer_text(peer).switch("bgpStandby").flag("bgpHoldTimer", HOLD);
         self.vipcasts.insert(node, self.cluster.site.vipcast(node, &spec)?);
         if self.vipcasts.len() == 1 {
@@ -144,13 +144,15 @@ impl<'a> Fixture<'a> {
         wait::until("one holder's path and two standbys'", TIMEOUT * 2, || {
             let holder = self.cluster.wait_leader(Duration::ZERO)?;
             let paths = self.router.paths(PREFIX)?;
-            let is_expected = |path: &Path| {
+            ensure!(paths.len() == 3, "n{holder} holds the lease: {paths:?}");
+            for path in &paths {
                 let is_leader = path.next_hop == node_address(holder);
                 let expected_length = if is_leader { 1 } else { STANDBY_PATH_LENGTH };
                 let has_worst_med = path.med == Some(u32::MAX);
-                path.best == is_leader && path.as_path.len() == expected_length && has_worst_med != is_leader
-            };
-            ensure!(paths.len() == 3 && paths.iter().all(is_expected), "n{holder} holds the lease: {paths:?}");
+                let is_expected =
+                    path.best == is_leader && path.as_path.len() == expected_length && has_worst_med != is_leader;
+                ensure!(is_expected, "n{holder} holds the lease: {paths:?}");
+            }
             Ok(holder)
         })
     }

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::chown;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,8 +12,9 @@ use super::control::{Control, MASKED};
 use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::host::{Host, capture};
+use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, node_address};
+use crate::parts::frr::frr_id;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::paths::debian;
@@ -74,7 +74,7 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("from start to the route at the router", clock::since(start));
     expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;
-    node.expect_address("lo", IpAddr::V4(VIP), true)?;
+    node.expect_bound("lo", IpAddr::V4(VIP))?;
 
     // A periodic check could restore the route once by chance, but not twice.
     for _ in 0..2 {
@@ -133,40 +133,42 @@ fn local(cluster: &mut Cluster) -> Result<()> {
     let ipv6 = IpAddr::V6(Net::Data.v6(75));
     let spec = cluster.spec(1, &[])?.without("bgp").switch("table").flag("address", format!("{VIP},{ipv6}"));
     let spec = spec.flag("tableID", 99).flag("tableType", 2).flag("routingProtocol", 200);
-    let wait = |expected: &[IpAddr]| {
-        wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
-            let list = |family| node.ip(&format!("{family} route show table 99 type local proto 200"));
-            let output = list("-4")? + &list("-6")?;
-            let actual: Vec<IpAddr> = output.split_whitespace().filter_map(|field| field.parse().ok()).collect();
-            ensure!(actual == expected, "the routes are {actual:?}");
-            Ok(())
-        })
-    };
+
     let control = Control::of(&node);
     let vips = [IpAddr::V4(VIP), ipv6];
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    wait(&vips)?;
+    wait_local_routes(&node, &vips)?;
     for vip in 0..vips.len() {
         let announced = json!([{"peer": "table 99", "since": MASKED}]);
         control.wait(started, &format!("/vips/{vip}/announced_to"), &announced)?;
     }
 
     control.drain()?;
-    wait(&[])?;
+    wait_local_routes(&node, &[])?;
     control.undrain()?;
-    wait(&vips)?;
+    wait_local_routes(&node, &vips)?;
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    wait(&[])
+    wait_local_routes(&node, &[])
+}
+
+fn wait_local_routes(node: &Host, expected: &[IpAddr]) -> Result<()> {
+    wait::until(&format!("the local routes to be {expected:?}"), TIMEOUT, || {
+        let mut output = node.ip("-4 route show table 99 type local proto 200")?;
+        output += &node.ip("-6 route show table 99 type local proto 200")?;
+        let actual: Vec<IpAddr> = output.split_whitespace().filter_map(|field| field.parse().ok()).collect();
+        ensure!(actual == expected, "the routes are {actual:?}");
+        Ok(())
+    })
 }
 
 /// Waits until the table has exactly these destinations, in any order.
 fn expect_table(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until("the routes of the table", TIMEOUT, || {
         let output = node.ip(&format!("-4 route show {TABLE}"))?;
-        let mut actual: Vec<Ipv4Addr> =
-            output.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect();
+        let destinations = output.lines().filter_map(|line| line.split(' ').next());
+        let mut actual: Vec<Ipv4Addr> = destinations.filter_map(|address| address.parse().ok()).collect();
         let mut expected: Vec<Ipv4Addr> = expected.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
         actual.sort_unstable();
         expected.sort_unstable();
@@ -191,6 +193,7 @@ fn bird(node: &Host) -> Result<Vec<Process>> {
             peer.asn()
         ),
     )?;
+
     let _ = std::fs::remove_file(&socket);
     let process = node.spawn("node-bird", &debian("/usr/sbin/bird", "bird2")?, |command| {
         command.arg("-f").arg("-c").arg(&file).arg("-s").arg(&socket);
@@ -203,8 +206,8 @@ fn bird(node: &Host) -> Result<Vec<Process>> {
 fn frr(node: &Host) -> Result<Vec<Process>> {
     let dir = node.file("node-frr");
     std::fs::create_dir_all(&dir)?;
-    let owner = |flag| -> Result<u32> { Ok(capture(Command::new("id").args([flag, "frr"]))?.trim().parse()?) };
-    chown(&dir, Some(owner("-u")?), Some(owner("-g")?))?;
+    chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
+
     let id = Net::Data.v4(11);
     let peer = Kind::Gobgpd;
     std::fs::write(dir.join("zebra.conf"), "log stdout\n")?;
@@ -221,17 +224,21 @@ fn frr(node: &Host) -> Result<Vec<Process>> {
 
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
-    let daemon = |name: &str, extra_args: &[&str]| {
-        let program = format!("/usr/lib/frr/{name}");
-        node.spawn(&format!("node-{name}"), &debian(&program, "frr")?, |command| {
-            command.arg("-f").arg(dir.join(format!("{name}.conf"))).arg("-i").arg(dir.join(format!("{name}.pid")));
-            command.arg("-z").arg(&socket).arg("--vty_socket").arg(&dir).args(["-P", "0"]).args(extra_args);
-        })
-    };
-    let zebra = daemon("zebra", &[])?;
+    let zebra = spawn_frr_daemon(node, &dir, "zebra", &[])?;
     wait::until("zebra's socket", TIMEOUT, || {
-        ensure!(Path::new(&socket).exists(), "the socket does not exist");
+        ensure!(socket.exists(), "the socket does not exist");
         Ok(())
     })?;
-    Ok(vec![zebra, daemon("bgpd", &["-p", "0"])?])
+    let bgpd = spawn_frr_daemon(node, &dir, "bgpd", &["-p", "0"])?;
+    Ok(vec![zebra, bgpd])
+}
+
+fn spawn_frr_daemon(node: &Host, dir: &Path, name: &str, extra_args: &[&str]) -> Result<Process> {
+    let program = debian(&format!("/usr/lib/frr/{name}"), "frr")?;
+    node.spawn(&format!("node-{name}"), &program, |command| {
+        command.arg("-f").arg(dir.join(format!("{name}.conf")));
+        command.arg("-i").arg(dir.join(format!("{name}.pid")));
+        command.arg("-z").arg(dir.join("zebra.sock"));
+        command.arg("--vty_socket").arg(dir).args(["-P", "0"]).args(extra_args);
+    })
 }

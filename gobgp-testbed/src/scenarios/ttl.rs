@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::TIMEOUT;
 use super::expect::{Watch, external, wait_paths};
 use crate::events::field;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
@@ -43,18 +43,24 @@ fn ipv6_routers() -> impl Iterator<Item = Kind> {
 /// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
 fn reason(session: &Watch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
-        let failed =
-            session.changes().into_iter().find(|line| line.contains("to=Idle")).context("no attempt has failed")?;
+        let failed = session.changes().into_iter().find(|line| line.contains("to=Idle"));
+        let failed = failed.context("no attempt has failed")?;
         field(&failed, "reason").context(failed)
     })?;
-    let mask = |word: &str| if word.bytes().all(|b| b.is_ascii_digit()) { "#".to_owned() } else { word.to_owned() };
-    Ok(text.split(' ').map(mask).collect::<Vec<_>>().join(" "))
+
+    let tokens: Vec<&str> = text.split(' ').map(mask_number).collect();
+    Ok(tokens.join(" "))
+}
+
+fn mask_number(token: &str) -> &str {
+    let is_number = token.bytes().all(|byte| byte.is_ascii_digit());
+    if is_number { "#" } else { token }
 }
 
 /// Node 1 and the routers use GTSM over IPv4 and IPv6. For node 2, only vipcast does. The router-only case is not
 /// tested, because rejecting it is up to the router, and BIRD checks only after accepting the connection.
 pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
-    let ipv6 = IpAddr::V6(Net::Data.v6(11));
+    let ipv6 = node_address6(1);
     let neighbors = vec![secured(node_address(1), 1), secured(ipv6, 1), Neighbor::new(node_address(2))];
     let mut routers = Vec::new();
     for kind in Kind::ALL {
@@ -64,7 +70,7 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
     let mut one = with_hops(site.spec(1, &peers), 1);
     for kind in ipv6_routers() {
-        one = one.peer(IpAddr::V6(Net::Data.v6(kind.number())), kind.asn(), "", false);
+        one = one.plain_peer(kind.address6(), kind.asn());
     }
 
     let _one = site.vipcast(1, &one)?;
@@ -74,6 +80,7 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
         if ipv6_routers().any(|kind| kind == router.kind()) {
             router.wait_established(ipv6, TIMEOUT)?;
         }
+
         let one_sided = Watch::from_start(&two, router.kind().address());
         let diagnosis = reason(&one_sided)?;
         ensure!(diagnosis == PEER_WITHOUT_GTSM, "GTSM only in vipcast, not in {}: {diagnosis:?}", router.kind());
@@ -89,15 +96,16 @@ pub(super) fn hops(site: &mut Site) -> Result<()> {
     for kind in [Kind::Frr, Kind::Bird] {
         let neighbors = vec![secured(node_address(1), 2)];
         let router = site.router_on(&far_router, kind, Conf { neighbors, ..Conf::new(kind) })?;
-        let peer = |site: &Site| site.spec(1, &[]).peer(address, kind.asn(), "", false);
-        let one_hop = site.vipcast(1, &with_hops(peer(site), 1))?;
+
+        let spec = site.spec(1, &[]).plain_peer(address, kind.asn());
+        let one_hop = site.vipcast(1, &with_hops(spec.clone(), 1))?;
         let session = Watch::from_start(&one_hop, address);
         let diagnosis = reason(&session)?;
         ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;
         one_hop.terminate(TIMEOUT)?;
 
-        let two_hops = site.vipcast(1, &with_hops(peer(site), 2))?;
+        let two_hops = site.vipcast(1, &with_hops(spec, 2))?;
         wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;
         two_hops.terminate(TIMEOUT)?;
         router.stop()?;

@@ -61,6 +61,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     host.ip(&format!("link set {CABLE} up"))?;
     let after = link_local(&host, CABLE)?;
     ensure!(before != after, "the router is still {before}");
+
     let plugged = clock::now();
     router.restart()?;
     expect_routes(site, &router, &node, node_ip)?;

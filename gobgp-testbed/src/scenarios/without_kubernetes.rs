@@ -23,7 +23,7 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
     Scenario {
         name: "43-etcd",
         description: "election in etcd with client certificates: handover, failover, quorum loss and recovery",
-        run: Run::Site(run),
+        run: Run::Site(etcd_election_bgp),
     },
     Scenario {
         name: "43-members-bgp",
@@ -40,16 +40,18 @@ fn holder(router: &Router) -> Result<u8> {
     (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("unknown next hop {best}"))
 }
 
-fn run(site: &mut Site) -> Result<()> {
+fn etcd_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let address = |number: u8| Net::Management.v4(10 + number);
     let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
-    let etcd = Etcd::start_with_tls(member_hosts, &Pki::create(&site.lab.run.dir().join("etcd-pki"))?)?;
+    let pki = Pki::create(&site.lab.run.dir().join("etcd-pki"))?;
+    let etcd = Etcd::start_with_tls(member_hosts, &pki)?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
 
     let mut nodes = Vec::new();
     for number in 1..=3 {
-        nodes.push(site.vipcast(number, &site.spec(number, &[&gobgpd]).etcd_election(&etcd))?);
+        let spec = site.spec(number, &[&gobgpd]).etcd_election(&etcd);
+        nodes.push(site.vipcast(number, &spec)?);
         gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
 
@@ -63,33 +65,38 @@ fn run(site: &mut Site) -> Result<()> {
     first.wait_log(&event("handover_complete"), Duration::ZERO)?;
     print_timing("handover and exit", clock::since(stopped));
 
-    let number = holder(&gobgpd)?;
-    let (next, _) = others.iter().zip(2..).find(|(_, other)| *other == number).context("n1 still advertises")?;
+    let [n2, n3] = others else { bail!("expected two other nodes") };
+    let (leader, survivor) = match holder(&gobgpd)? {
+        2 => (n2, 3),
+        3 => (n3, 2),
+        _ => bail!("n1 still advertises"),
+    };
     let killed = clock::now();
-    next.kill();
-    let last = 5 - number;
-    gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
+    leader.kill();
+    gobgpd.wait_best(PREFIX, node_address(survivor), TIMEOUT)?;
     print_timing("leader killed to takeover", clock::since(killed));
 
-    // Freeze two of the three etcd members, so that the quorum is lost.
-    let members = &etcd.members;
-    for member in members.iter().take(2) {
+    expect_recovery_from_quorum_loss(&etcd, &gobgpd, survivor)?;
+    etcd.remove()
+}
+
+/// The leader withdraws while two of the three etcd members are frozen, and advertises again afterwards.
+fn expect_recovery_from_quorum_loss(etcd: &Etcd, gobgpd: &Router, leader: u8) -> Result<()> {
+    for member in etcd.members.iter().take(2) {
         member.freeze()?;
     }
-
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
-    for member in members.iter().take(2) {
+    for member in etcd.members.iter().take(2) {
         member.thaw()?;
     }
 
     // etcd's own leader election may take longer than the lease.
     etcd.wait_healthy(TIMEOUT * 2)?;
-    gobgpd.wait_best(PREFIX, node_address(last), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     wait::holds("the route to stay", Duration::from_secs(2), || {
-        gobgpd.wait_best(PREFIX, node_address(last), Duration::ZERO).map(drop)
-    })?;
-    etcd.remove()
+        gobgpd.wait_best(PREFIX, node_address(leader), Duration::ZERO).map(drop)
+    })
 }
 
 fn member_election_bgp(site: &mut Site) -> Result<()> {
@@ -113,5 +120,6 @@ fn member_election_bgp(site: &mut Site) -> Result<()> {
     Control::of(site.node(second)?).drain()?;
 
     // The first node is still unhealthy, so the third takes over.
-    gobgpd.wait_best(PREFIX, node_address(6 - first - second), TIMEOUT).map(drop)
+    let third = (1..=3).find(|number| ![first, second].contains(number)).context("no third node")?;
+    gobgpd.wait_best(PREFIX, node_address(third), TIMEOUT).map(drop)
 }

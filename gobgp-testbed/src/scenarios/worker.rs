@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Signal, set_parent_process_death_signal, setsid};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 
 use super::{Run, Scenario, all};
@@ -69,6 +69,10 @@ impl Worker {
 pub fn work(dir: &Path) -> Result<()> {
     // Exit with the runner. The reaper process then removes everything this worker started.
     set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The kernel divides CPU time between sessions (see autogroup in sched(7)). In the runner's session, a scenario with
+    // many busy threads would starve those of the other workers.
+    setsid().context("failed to start a session")?;
+
     let mut socket = UnixStream::from(stdin().as_fd().try_clone_to_owned()?);
     let mut environment = Environment::default();
     for job in BufReader::new(socket.try_clone()?).lines() {

@@ -83,16 +83,16 @@ const fn detection(fault: Fault) -> Option<Duration> {
 
 /// Whether a node was partitioned from both others. They cannot tell that clients still reach it.
 fn is_isolated(node: u8, faults: &[Injected]) -> bool {
-    let mut lost = BTreeSet::new();
+    let mut lost_peers = BTreeSet::new();
     for fault in faults.iter().filter(|fault| fault.lasted >= DETECTION) {
-        match fault.action {
-            Action::Node(one, Fault::PartitionedFrom(other)) if one == node => lost.insert(other),
-            Action::Node(one, Fault::PartitionedFrom(other)) if other == node => lost.insert(one),
-            _ => false,
-        };
+        let Action::Node(one, Fault::PartitionedFrom(other)) = fault.action else { continue };
+        if one == node {
+            lost_peers.insert(other);
+        } else if other == node {
+            lost_peers.insert(one);
+        }
     }
-
-    lost.len() == 2
+    lost_peers.len() == 2
 }
 
 /// All moves in these samples, given the owners before them. The first address is the control-plane VIP.
@@ -116,6 +116,7 @@ pub(super) fn moves(samples: &[Sample], addresses: &[Ipv4Addr], owners: &[u8]) -
 fn sole_responders(samples: &[Sample], address: Ipv4Addr) -> Vec<u8> {
     let answered = samples.iter().filter(|sample| sample.address == address && !sample.nodes.is_empty());
     let replies: Vec<&BTreeSet<u8>> = answered.map(|sample| &sample.nodes).collect();
+
     let runs = replies.chunk_by(|one, next| one == next).filter(|run| run.len() >= REPLIES);
     let sole = runs.filter_map(|run| run.first()).filter(|nodes| nodes.len() == 1);
     sole.filter_map(|nodes| nodes.first().copied()).collect()

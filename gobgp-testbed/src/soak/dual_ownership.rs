@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 
-use super::plan::{Action, Round};
+use super::plan::{Action, Round, Step};
 use crate::nodes::Fault;
 use crate::parts::responders::{Sample, longest};
 
@@ -49,14 +49,10 @@ pub(super) struct RoundResult {
 ///
 /// A node that answers the observer has a working link, so only a partial partition separates two such nodes.
 pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> RoundResult {
-    let are_partitioned = |sample: &Sample| {
-        let separates = |(action, _): &(Action, Duration)| match *action {
-            Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
-            _ => false,
-        };
-        sample.at < healed && round.0.iter().any(separates)
-    };
+    let are_partitioned =
+        |sample: &Sample| sample.at < healed && round.steps.iter().any(|step| separates(step, sample));
     let limit = limit(round);
+
     let mut result = RoundResult::default();
     for &address in addresses {
         let dual = longest(samples, address, |sample| sample.nodes.len() > 1 && !are_partitioned(sample));
@@ -70,12 +66,19 @@ pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, a
     result
 }
 
+/// Whether this step partitions exactly the nodes that answered in this sample.
+fn separates(step: &Step, sample: &Sample) -> bool {
+    match step.action {
+        Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
+        _ => false,
+    }
+}
+
 /// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
 fn limit(round: &Round) -> Duration {
-    match round.0[..] {
-        [(Action::Node(_, Fault::Killed | Fault::Frozen), _)] | [_, _, ..] => MAX_LATE_OVERLAP,
-        [] | [_] => MAX_HANDOVER_OVERLAP,
-    }
+    let stops_process = |step: &Step| matches!(step.action, Action::Node(_, Fault::Killed | Fault::Frozen));
+    let may_overlap_longer = round.steps.len() > 1 || round.steps.iter().any(stops_process);
+    if may_overlap_longer { MAX_LATE_OVERLAP } else { MAX_HANDOVER_OVERLAP }
 }
 
 /// The one node that answered for `address` in these samples, if no other did and it still does.
@@ -84,10 +87,9 @@ pub(super) fn sole_owner(samples: &[Sample], address: Ipv4Addr) -> Result<u8> {
     let responders: BTreeSet<u8> = of_address().flat_map(|sample| &sample.nodes).copied().collect();
     let nodes: Vec<u8> = responders.into_iter().collect();
     let [owner] = nodes[..] else { bail!("{nodes:?} answer for {address}") };
-    ensure!(
-        of_address().all(|sample| !sample.nodes.is_empty()),
-        "n{owner} answers for {address} only part of the time"
-    );
+
+    let has_gap = of_address().any(|sample| sample.nodes.is_empty());
+    ensure!(!has_gap, "n{owner} answers for {address} only part of the time");
     Ok(owner)
 }
 
@@ -111,11 +113,13 @@ mod tests {
     fn dual_ownership_is_permitted_only_within_the_limit_or_across_a_partition() {
         let both = samples(&[&[1_u8, 2][..]; 10]);
         let passes = |fault, healed| {
-            let round = Round(vec![(Action::Node(1, fault), Duration::ZERO)]);
+            let round = Round { steps: vec![Step { action: Action::Node(1, fault), duration: Duration::ZERO }] };
             check_round(&round, &both, Duration::from_millis(healed), &[ADDRESS]).findings.is_empty()
         };
-        assert_eq!([passes(Fault::CutOff, 1000), passes(Fault::Killed, 1000)], [false, true]);
-        assert_eq!([passes(Fault::PartitionedFrom(2), 1000), passes(Fault::PartitionedFrom(3), 1000)], [true, false]);
+        assert!(!passes(Fault::CutOff, 1000));
+        assert!(passes(Fault::Killed, 1000));
+        assert!(passes(Fault::PartitionedFrom(2), 1000));
+        assert!(!passes(Fault::PartitionedFrom(3), 1000));
         assert!(!passes(Fault::PartitionedFrom(2), 200));
     }
 

@@ -12,7 +12,7 @@ use super::cause::Injected;
 use super::dual_ownership;
 use super::network::Network;
 use super::options::Options;
-use super::plan::{Action, Round};
+use super::plan::{Action, Round, Step};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::{Fabric, Leaf};
@@ -20,7 +20,7 @@ use crate::lab::Net;
 use crate::nodes::Nodes;
 use crate::parts::api::NODES;
 use crate::parts::kubeproxy;
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast;
 use crate::process::Process;
 use crate::site::step;
@@ -64,6 +64,7 @@ impl<'a> SoakFixture<'a> {
 
         self.start_proxy(node)?;
         self.wait_proxy(node)?;
+
         let [control_plane_vip, ..] = self.addresses;
         let spec = self.network.spec(self.cluster, node)?.flag("address", control_plane_vip);
         let spec = spec.switch("services").switch("servicesElection");
@@ -74,9 +75,10 @@ impl<'a> SoakFixture<'a> {
         for vipcast in self.nodes.all() {
             vipcast.wait_log(&event("placement_active"), RECOVERY)?;
         }
+
         for (number, address) in self.addresses.iter().enumerate().skip(1) {
             let service = Service::at(&self.cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
-            service.set_endpoints("a", &[("n3", true, true)])?;
+            service.set_endpoints("a", &[ready_on("n3")])?;
         }
         sleep(SPREADING);
         Ok(())
@@ -100,11 +102,12 @@ impl<'a> SoakFixture<'a> {
     /// Injects the round's faults one after the other, then heals them all.
     pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<Injected>> {
         let mut started = Vec::new();
-        for &(action, duration) in &round.0 {
+        for &Step { action, duration } in &round.steps {
             started.push((action, clock::now()));
             self.inject_action(action, duration)?;
             sleep(duration);
         }
+
         let mut injected = Vec::new();
         for (action, start) in started {
             self.heal(action)?;
@@ -162,6 +165,7 @@ impl<'a> SoakFixture<'a> {
         for node in 1..=3 {
             self.wait_proxy(node)?;
         }
+
         sleep(STABLE_FOR.saturating_sub(clock::since(healed)));
         let start = clock::now();
         loop {
@@ -183,6 +187,7 @@ impl<'a> SoakFixture<'a> {
                 host.exec(paths::vipcast()?, &["status", "--ready", "--controlSocket", &socket])
             })?;
         }
+
         let owners = wait::until("one owner for every address", RECOVERY, || self.owners())?;
         wait::until("the network to lead to the owners", self.network.convergence(), || {
             self.network.expect_converged(&owners)

@@ -70,7 +70,7 @@ impl Network {
     /// Stops the router that all clients use: the gateway, or the spine's BGP daemon.
     pub(super) fn stop_router(&self, site: &Site) -> Result<()> {
         match self {
-            Self::Lan { gateway, .. } => site.lab.carrier(gateway, Net::Data, false),
+            Self::Lan { gateway, .. } => site.lab.drop_carrier(gateway, Net::Data),
             Self::Routed { fabric, .. } => fabric.spine.stop(),
         }
     }
@@ -78,7 +78,7 @@ impl Network {
     /// Undoes [`Network::stop_router`].
     pub(super) fn restart_router(&self, site: &Site) -> Result<()> {
         match self {
-            Self::Lan { gateway, .. } => site.lab.carrier(gateway, Net::Data, true),
+            Self::Lan { gateway, .. } => site.lab.restore_carrier(gateway, Net::Data),
             Self::Routed { fabric, .. } => fabric.spine.restart(),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::options::Mode;
 use crate::lab::Cut;
 use crate::nodes::Fault;
+use crate::random::Random;
 
 /// How long a fault can last, in milliseconds: around the heartbeat deadlines, the lease and the health check.
 const DURATIONS: [u64; 6] = [200, 400, 1000, 2500, 4500, 9000];
@@ -59,45 +60,61 @@ impl Action {
     }
 }
 
-/// Overlapping faults, each with the time until the next one. After the last, all are healed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Round(pub Vec<(Action, Duration)>);
+/// A fault, and the time until the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Step {
+    pub action: Action,
+    pub duration: Duration,
+}
 
-impl fmt::Display for Round {
+impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |(action, duration): &(Action, Duration)| match action {
-            Action::Node(number, fault) => format!("n{number} {fault}, {duration:.1?}"),
+        let Self { action, duration } = self;
+        match action {
+            Action::Node(number, fault) => write!(f, "n{number} {fault}, {duration:.1?}"),
             Action::ApiRestart(number)
             | Action::ProxyRestart(number)
             | Action::LeafRestart(number)
-            | Action::UplinkLoss(number) => format!("n{number} {}, {duration:.1?}", action.kind()),
+            | Action::UplinkLoss(number) => write!(f, "n{number} {}, {duration:.1?}", action.kind()),
             Action::EtcdStall | Action::RollingRestart | Action::RouterRestart | Action::Blackout => {
-                format!("{}, {duration:.1?}", action.kind())
+                write!(f, "{}, {duration:.1?}", action.kind())
             }
-        };
-        f.write_str(&self.0.iter().map(describe).collect::<Vec<_>>().join(", then also "))
+        }
     }
 }
 
-/// An endless series of rounds, from a splitmix64 generator.
+/// Overlapping faults. After the last, all are healed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Round {
+    pub steps: Vec<Step>,
+}
+
+impl fmt::Display for Round {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps: Vec<String> = self.steps.iter().map(Step::to_string).collect();
+        f.write_str(&steps.join(", then also "))
+    }
+}
+
+/// An endless series of rounds.
 #[derive(Debug)]
 pub(super) struct Plan {
-    state: u64,
+    random: Random,
     mode: Mode,
 }
 
 impl Plan {
     pub(super) const fn new(seed: u64, mode: Mode) -> Self {
-        Self { state: seed, mode }
+        Self { random: Random::new(seed), mode }
     }
 
     /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
         let owner = self.pick(owners).unwrap_or(1);
-        let node = if self.below(4) == 0 { next_node(owner) } else { owner };
+        let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
         let first = self.fault(node);
         let second = self.fault(next_node(node));
-        let actions = match self.below(18) {
+        let actions = match self.random.below(18) {
             0 => vec![Action::RollingRestart],
             1 => vec![Action::EtcdStall],
             2..=4 => vec![first],
@@ -109,7 +126,8 @@ impl Plan {
             12..=16 => vec![self.infrastructure(node)],
             _ => vec![second, self.infrastructure(node)],
         };
-        Round(actions.into_iter().map(|action| (action, self.duration())).collect())
+        let steps = actions.into_iter().map(|action| Step { action, duration: self.duration() }).collect();
+        Round { steps }
     }
 
     fn fault(&mut self, node: u8) -> Action {
@@ -140,19 +158,11 @@ impl Plan {
     /// One of [`DURATIONS`], plus up to half of it.
     fn duration(&mut self) -> Duration {
         let base = self.pick(&DURATIONS).unwrap_or_default();
-        Duration::from_millis(base + self.below(base / 2))
+        Duration::from_millis(base + self.random.below(base / 2))
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
-        let index = self.below(u64::try_from(choices.len()).ok()?);
-        choices.get(usize::try_from(index).ok()?).copied()
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound.max(1)
+        choices.get(self.random.index(choices.len())).copied()
     }
 }
 
@@ -181,7 +191,7 @@ mod tests {
     fn every_kind_of_fault_occurs() {
         for (mode, count) in [(Mode::Arp, 14), (Mode::Bgp, 16)] {
             let kinds: BTreeSet<&str> =
-                rounds(7, mode).into_iter().flat_map(|round| round.0).map(|(one, _)| one.kind()).collect();
+                rounds(7, mode).into_iter().flat_map(|round| round.steps).map(|step| step.action.kind()).collect();
             assert_eq!(kinds.len(), count, "{kinds:?}");
         }
     }

@@ -86,7 +86,8 @@ fn axis(text: &mut String, height: f64) {
     }
 }
 
-fn x(outage: Option<Duration>) -> f64 {
+/// The horizontal position of an outage. `None` is a run that never recovered.
+fn position(outage: Option<Duration>) -> f64 {
     let share = outage.map_or(1.0, |time| {
         let decades = (time.as_secs_f64() * 1000.0).max(SHORTEST_MS).log10();
         (decades / f64::from(DECADES)).min(1.0)
@@ -110,14 +111,14 @@ fn draw(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
             text,
             "<circle cx=\"{:.1}\" cy=\"{y:.1}\" r=\"3.5\" fill=\"{fill}\" fill-opacity=\"0.5\" stroke=\"{color}\" \
              stroke-opacity=\"0.6\"/>",
-            x(sample.outage),
+            position(sample.outage),
         );
     }
     if let Some(summary) = summary(samples, is_in_row) {
         let _ = writeln!(
             text,
             "<rect x=\"{:.1}\" y=\"{:.1}\" width=\"2\" height=\"14\" fill=\"{color}\"/>",
-            x(summary.median) - 1.0,
+            position(summary.median) - 1.0,
             y - 7.0,
         );
     }
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn sample_position_follows_duration() {
-        let at = |outage: Option<u64>| (x(outage.map(Duration::from_millis)) - LEFT).round();
+        let at = |outage: Option<u64>| (position(outage.map(Duration::from_millis)) - LEFT).round();
         assert_eq!(
             [Some(0), Some(1), Some(100), Some(10_000), Some(1_000_000), None].map(at),
             [0.0, 0.0, 224.0, 448.0, 560.0, 560.0]

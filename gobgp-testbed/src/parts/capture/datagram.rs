@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{Capture, ETHERTYPE_IPV4, frames, read_u16};
+use super::headers::{ETHERNET_HEADER_LEN, ETHERTYPE_IPV4, ETHERTYPE_OFFSET, ipv4, read_u16};
+use super::{Capture, frames};
 use crate::clock;
 
 /// A UDP datagram.
@@ -39,20 +40,19 @@ impl Capture {
 
 fn datagram(at: Duration, frame: &[u8]) -> Option<Datagram> {
     const UDP: u8 = 17;
+    const DESTINATION_PORT_OFFSET: usize = 2;
 
-    let packet = frame.get(14..)?;
-    if frame.get(12..14)? != ETHERTYPE_IPV4 || *packet.get(9)? != UDP {
+    let packet = frame.get(ETHERNET_HEADER_LEN..)?;
+    if read_u16(frame, ETHERTYPE_OFFSET)? != ETHERTYPE_IPV4 || *packet.get(ipv4::PROTOCOL)? != UDP {
         return None;
     }
 
-    let header = usize::from(packet.first()? & 0x0f) * 4;
-    let address = |at: usize| Some(IpAddr::from(<[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?));
     Some(Datagram {
         at,
-        from: address(12)?,
-        to: address(16)?,
-        port: read_u16(packet, header + 2)?,
-        ttl: *packet.get(8)?,
+        from: ipv4::address(packet, ipv4::SOURCE)?,
+        to: ipv4::address(packet, ipv4::DESTINATION)?,
+        port: read_u16(packet, ipv4::header_len(packet)? + DESTINATION_PORT_OFFSET)?,
+        ttl: *packet.get(ipv4::TTL)?,
     })
 }
 

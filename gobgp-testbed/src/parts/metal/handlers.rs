@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 
 /// The page size limit. It is smaller than a test project, so that clients must paginate.
 const MAX_PAGE_SIZE: usize = 25;
+/// The page size if the request names none.
+const DEFAULT_PAGE_SIZE: usize = 10;
 
 /// An HTTP request to the API.
 pub(super) struct Request {
@@ -15,10 +17,28 @@ pub(super) struct Request {
     pub(super) body: Value,
 }
 
-/// Returns the response's status and body, which is null if empty.
-pub(super) fn handle(state: &mut Value, request: &Request) -> Result<(u16, Value)> {
+/// An HTTP response of the API.
+#[derive(Debug, PartialEq)]
+pub(super) struct Response {
+    pub(super) status: u16,
+    /// Null if the body is empty.
+    pub(super) body: Value,
+}
+
+impl Response {
+    fn ok(body: Value) -> Self {
+        Self { status: 200, body }
+    }
+
+    pub(super) fn error(status: u16, text: &str) -> Self {
+        Self { status, body: json!({"errors": [text]}) }
+    }
+}
+
+/// Applies a request to the state.
+pub(super) fn handle(state: &mut Value, request: &Request) -> Result<Response> {
     if state.get("token").and_then(Value::as_str) != Some(&request.token) {
-        return Ok((401, json!({"errors": ["Invalid authentication token"]})));
+        return Ok(Response::error(401, "Invalid authentication token"));
     }
 
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
@@ -26,14 +46,18 @@ pub(super) fn handle(state: &mut Value, request: &Request) -> Result<(u16, Value
     let project = state.pointer("/project/id").and_then(Value::as_str).context("the state has no project")?.to_owned();
     Ok(match (request.method.as_str(), parts.as_slice()) {
         ("GET", ["projects"]) => {
-            (200, page("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
+            Response::ok(page("projects", vec![state.get("project").cloned().unwrap_or_default()], query))
         }
-        ("GET", ["projects", id, "devices"]) if *id == project => (200, page("devices", list(state, "devices"), query)),
-        ("GET", ["projects", id, "ips"]) if *id == project => (200, page("ip_addresses", blocks(state, query), query)),
+        ("GET", ["projects", id, "devices"]) if *id == project => {
+            Response::ok(page("devices", list(state, "devices"), query))
+        }
+        ("GET", ["projects", id, "ips"]) if *id == project => {
+            Response::ok(page("ip_addresses", blocks(state, query), query))
+        }
         ("GET", ["devices", id]) => find(list(state, "devices"), id),
         ("GET", ["devices", id, "bgp", "neighbors"]) => {
             let known = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
-            (200, json!({"bgp_neighbors": known.unwrap_or_else(|| json!([]))}))
+            Response::ok(json!({"bgp_neighbors": known.unwrap_or_else(|| json!([]))}))
         }
         ("GET", ["ips", id]) => find(list(state, "assignments"), id),
         ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body)?,
@@ -42,8 +66,8 @@ pub(super) fn handle(state: &mut Value, request: &Request) -> Result<(u16, Value
     })
 }
 
-fn not_found() -> (u16, Value) {
-    (404, json!({"errors": ["Not found"]}))
+fn not_found() -> Response {
+    Response::error(404, "Not found")
 }
 
 fn list(state: &Value, key: &str) -> Vec<Value> {
@@ -54,21 +78,28 @@ fn field_is(value: &Value, key: &str, text: &str) -> bool {
     value.get(key).and_then(Value::as_str) == Some(text)
 }
 
-fn find(items: Vec<Value>, id: &str) -> (u16, Value) {
-    items.into_iter().find(|item| field_is(item, "id", id)).map_or_else(not_found, |item| (200, item))
+fn find(items: Vec<Value>, id: &str) -> Response {
+    items.into_iter().find(|item| field_is(item, "id", id)).map_or_else(not_found, Response::ok)
 }
 
 /// One page of a list, with its pagination metadata.
 fn page(key: &str, items: Vec<Value>, query: &str) -> Value {
-    let number =
-        |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse().ok());
-    let page_size = number("per_page").unwrap_or(10).clamp(1, MAX_PAGE_SIZE);
-    let current = number("page").unwrap_or(1).max(1);
+    let page_size = number_in(query, "per_page").unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
+    let current = number_in(query, "page").unwrap_or(1).max(1);
     let total = items.len();
     let last = total.div_ceil(page_size).max(1);
+
     let items: Vec<Value> = items.into_iter().skip((current - 1) * page_size).take(page_size).collect();
     let next = (current < last).then(|| json!({"href": format!("?page={}", current + 1)}));
     json!({key: items, "meta": {"current_page": current, "last_page": last, "total": total, "next": next}})
+}
+
+/// The value of a numeric query parameter.
+fn number_in(query: &str, name: &str) -> Option<usize> {
+    query.split('&').find_map(|pair| {
+        let value = pair.strip_prefix(name)?.strip_prefix('=')?;
+        value.parse().ok()
+    })
 }
 
 /// The reserved blocks. Their assignments are only references unless the query includes them.
@@ -93,11 +124,11 @@ fn blocks(state: &Value, query: &str) -> Vec<Value> {
 }
 
 /// Assigns an address to a device, unless it is already assigned.
-fn assign(state: &mut Value, device: &str, body: &Value) -> Result<(u16, Value)> {
+fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
     if !list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
         return Ok(not_found());
     }
-    let reject = |text: &str| Ok((422, json!({"errors": [text]})));
+    let reject = |text: &str| Ok(Response::error(422, text));
     let Some(address) = body.get("address").and_then(Value::as_str).map(str::to_owned) else {
         return reject("address is missing");
     };
@@ -123,7 +154,7 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<(u16, Value)>
     if let Some(next) = state.get_mut("next") {
         *next = (number + 1).into();
     }
-    Ok((201, assignment))
+    Ok(Response { status: 201, body: assignment })
 }
 
 /// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
@@ -134,18 +165,18 @@ fn covers(block: &Value, address: &str) -> bool {
 }
 
 /// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.
-fn remove(state: &mut Value, id: &str) -> (u16, Value) {
+fn remove(state: &mut Value, id: &str) -> Response {
     let Some(items) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return not_found() };
     let before = items.len();
     items.retain(|item| !field_is(item, "id", id));
-    if items.len() < before { (204, Value::Null) } else { not_found() }
+    if items.len() < before { Response { status: 204, body: Value::Null } } else { not_found() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn request(state: &mut Value, method: &str, path: &str, body: Value) -> (u16, Value) {
+    fn request(state: &mut Value, method: &str, path: &str, body: Value) -> Response {
         let token = super::super::TOKEN.to_owned();
         handle(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
     }
@@ -155,13 +186,16 @@ mod tests {
         let mut state = super::super::state(0, &[("147.75.1.1", 32)]);
         let path = |node| format!("/devices/{}/ips", super::super::device(node));
         let body = json!({"address": "147.75.1.1"});
-        let (status, first) = request(&mut state, "POST", &path(1), body.clone());
+        let Response { status, body: first } = request(&mut state, "POST", &path(1), body.clone());
         assert_eq!(status, 201);
-        assert_eq!(request(&mut state, "POST", &path(2), body.clone()).0, 422);
+        assert_eq!(request(&mut state, "POST", &path(2), body.clone()).status, 422);
         let id = first.get("id").and_then(Value::as_str).unwrap().to_owned();
-        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null), (204, Value::Null));
-        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).0, 404);
-        let (_, second) = request(&mut state, "POST", &path(2), body);
+        assert_eq!(
+            request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null),
+            Response { status: 204, body: Value::Null }
+        );
+        assert_eq!(request(&mut state, "DELETE", &format!("/ips/{id}"), Value::Null).status, 404);
+        let second = request(&mut state, "POST", &path(2), body).body;
         assert_ne!(second.get("id").and_then(Value::as_str), Some(id.as_str()));
     }
 
@@ -169,7 +203,7 @@ mod tests {
     fn lists_are_paginated() {
         let mut state = super::super::state(60, &[]);
         let path = format!("/projects/{}/devices?per_page=250&page=3", super::super::PROJECT);
-        let (_, third) = request(&mut state, "GET", &path, Value::Null);
+        let third = request(&mut state, "GET", &path, Value::Null).body;
         assert_eq!(third.get("devices").and_then(Value::as_array).unwrap().len(), 13);
         let meta = json!({"current_page": 3, "last_page": 3, "total": 63, "next": null});
         assert_eq!(third.get("meta"), Some(&meta));

@@ -15,7 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
-use super::handlers::{Request, handle};
+use super::handlers::{Request, Response, handle};
 use super::{FAULTS_FILE, STATE_FILE};
 
 /// The prefix of all API paths.
@@ -74,10 +74,10 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
             return Ok(());
         }
 
-        let (status, body) = match fault.get("status").and_then(Value::as_u64) {
+        let Response { status, body } = match fault.get("status").and_then(Value::as_u64) {
             Some(status) => {
                 let text = fault.get("text").and_then(Value::as_str).unwrap_or_default();
-                (u16::try_from(status)?, serde_json::json!({"errors": [text]}))
+                Response::error(u16::try_from(status)?, text)
             }
             None => shared.handle(&request)?,
         };
@@ -94,6 +94,7 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
         if has("truncate") {
             body.truncate(length / 2);
         }
+
         let head = format!(
             "HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n{retry_after}Content-Length: {length}\r\n\r\n"
         );
@@ -137,7 +138,7 @@ fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
 
 impl Shared {
     /// Handles a request against the state file, and saves any change.
-    fn handle(&self, request: &Request) -> Result<(u16, Value)> {
+    fn handle(&self, request: &Request) -> Result<Response> {
         let _guard = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let file = self.dir.join(STATE_FILE);
         let mut state = read_json(&file)?;

@@ -15,6 +15,21 @@ pub const NOTIFICATION: u8 = 3;
 /// The message type of ROUTE-REFRESH (RFC 2918).
 pub const ROUTE_REFRESH: u8 = 5;
 
+const MARKER: [u8; 16] = [0xff; 16];
+/// The length of the marker, the length field and the type (RFC 4271 §4.1).
+const HEADER_LEN: usize = 19;
+const MAX_MESSAGE_LEN: usize = 4096;
+const BGP_VERSION: u8 = 4;
+/// The flag of a path attribute whose length has two octets.
+const EXTENDED_LENGTH: u8 = 0x10;
+
+const CAPABILITY_MULTIPROTOCOL: u8 = 1;
+const CAPABILITY_ROUTE_REFRESH: u8 = 2;
+const CAPABILITY_FOUR_OCTET_AS: u8 = 65;
+// The values of the multiprotocol capability: AFI, a reserved octet and SAFI (RFC 4760 §8).
+const IPV4_UNICAST: [u8; 4] = [0, 1, 0, 1];
+const IPV6_UNICAST: [u8; 4] = [0, 2, 0, 1];
+
 /// A complete KEEPALIVE message.
 pub const KEEPALIVE: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x00\x13\x04";
 
@@ -42,13 +57,13 @@ pub struct Message {
 impl Message {
     /// Parses the first message in `bytes`, and returns it with its length. Returns `None` if it is incomplete.
     pub(super) fn parse(bytes: &[u8], at: Duration) -> Result<Option<(Self, usize)>> {
-        let Some(&[high, low, kind]) = bytes.get(16..19).and_then(<[u8]>::first_chunk) else { return Ok(None) };
+        let Some(&[high, low, kind]) = bytes.get(MARKER.len()..HEADER_LEN) else { return Ok(None) };
         let length = usize::from(u16::from_be_bytes([high, low]));
-        let has_marker = bytes.iter().take(16).all(|octet| *octet == 0xff);
-        ensure!(has_marker && (19..=4096).contains(&length), "not a BGP message: {bytes:02x?}");
+        let has_marker = bytes.starts_with(&MARKER);
+        ensure!(has_marker && (HEADER_LEN..=MAX_MESSAGE_LEN).contains(&length), "not a BGP message: {bytes:02x?}");
 
         let Some(message) = bytes.get(..length) else { return Ok(None) };
-        let body = message.get(19..).unwrap_or_default().to_vec();
+        let body = message.get(HEADER_LEN..).unwrap_or_default().to_vec();
         Ok(Some((Self { at, kind, body, bytes: message.to_vec() }, length)))
     }
 }
@@ -68,20 +83,20 @@ impl fmt::Debug for Message {
 /// A message with its marker and length.
 #[must_use]
 pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
-    header(19 + body.len(), kind, body)
+    header(HEADER_LEN + body.len(), kind, body)
 }
 
 /// A message whose header claims this length, regardless of the body.
 #[must_use]
 pub fn header(length: usize, kind: u8, body: &[u8]) -> Vec<u8> {
-    [&[0xff; 16], len16(length).as_slice(), &[kind], body].concat()
+    [&MARKER, len16(length).as_slice(), &[kind], body].concat()
 }
 
 /// An OPEN with these optional parameters, preceded by their length.
 #[must_use]
 pub fn open(asn: u16, hold: u16, id: Ipv4Addr, parameters: &[u8]) -> Vec<u8> {
     let with_length = [&[len8(parameters.len())], parameters].concat();
-    open_raw(4, asn, hold, id, &with_length)
+    open_raw(BGP_VERSION, asn, hold, id, &with_length)
 }
 
 /// An OPEN in which `rest` follows the fixed fields verbatim.
@@ -106,8 +121,13 @@ pub fn capability(code: u8, value: &[u8]) -> Vec<u8> {
 /// The usual capabilities: IPv4 and IPv6 unicast, route refresh and a four-octet AS.
 #[must_use]
 pub fn capabilities(asn: u32) -> Vec<u8> {
-    [capability(1, &[0, 1, 0, 1]), capability(1, &[0, 2, 0, 1]), capability(2, &[]), capability(65, &asn.to_be_bytes())]
-        .concat()
+    [
+        capability(CAPABILITY_MULTIPROTOCOL, &IPV4_UNICAST),
+        capability(CAPABILITY_MULTIPROTOCOL, &IPV6_UNICAST),
+        capability(CAPABILITY_ROUTE_REFRESH, &[]),
+        capability(CAPABILITY_FOUR_OCTET_AS, &asn.to_be_bytes()),
+    ]
+    .concat()
 }
 
 /// An UPDATE with correct length fields.
@@ -120,7 +140,7 @@ pub fn update(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
 /// A path attribute. Its length has two octets if the Extended Length flag is set.
 #[must_use]
 pub fn attribute(flags: u8, code: u8, value: &[u8]) -> Vec<u8> {
-    let length = if flags & 0x10 == 0 { vec![len8(value.len())] } else { len16(value.len()).to_vec() };
+    let length = if flags & EXTENDED_LENGTH == 0 { vec![len8(value.len())] } else { len16(value.len()).to_vec() };
     [&[flags, code], length.as_slice(), value].concat()
 }
 

@@ -101,7 +101,7 @@ pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
 pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     restore(cluster, |cluster| {
-        let spec = cluster.spec(1, &[])?.peer(node_address(9), 65009, "", false);
+        let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), 65009);
         let previous = cluster.site.vipcast(1, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
         previous.term()?;

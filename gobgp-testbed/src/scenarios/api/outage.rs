@@ -127,6 +127,7 @@ fn expect_withdrawal_at_deadline(fixture: &Fixture, start: Duration, onset: Dura
     for router in [&fixture.gobgpd, &fixture.bird] {
         router.wait_gone(PREFIX, None, ADVERTISE_WINDOW + TIMEOUT)?;
     }
+
     let lasted = fixture.last_reply()?.saturating_sub(start);
     print_timing("from the outage to the VIP's last answer", lasted);
     fixture.vipcast(fixture.leader)?.wait_log(&event("lease_lost").field_has("reason", "renew"), TIMEOUT)?;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use super::{fixture, print_timing};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::{SetupFailed, timing};
 use crate::scenarios::TIMEOUT;
+use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// The 5 s lease, which covers etcd's election (1 to 2 s), plus a retry period and a margin for a busy machine.
@@ -19,11 +20,12 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     let index = etcd.leader()?;
     let leader = u8::try_from(index)? + 1;
+
     let fixture = fixture(cluster, leader)?;
     let med = fixture.expect_only(leader)?;
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     if etcd.leader()? != index {
-        return Err(anyhow::anyhow!("etcd's leader moved")).context(SetupFailed);
+        return Err(anyhow!("etcd's leader moved")).context(SetupFailed);
     }
 
     let start = clock::now();
@@ -53,8 +55,8 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     timing!(outage <= BOUND, "the outage lasted {outage:?}");
 
     // The failed node's route remains until its hold timer expires.
-    fixture.gobgpd.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    fixture.bird.wait_gone(crate::site::PREFIX, Some(node_address(leader)), BOUND * 2)?;
+    fixture.gobgpd.wait_gone(PREFIX, Some(node_address(leader)), BOUND * 2)?;
+    fixture.bird.wait_gone(PREFIX, Some(node_address(leader)), BOUND * 2)?;
     let newer = fixture.expect_only(successor)?;
     ensure!(newer < med, "MED {newer} does not win against {med}");
     cluster.wait_holder(cluster.site.node(successor)?.name(), BOUND).map(drop)

@@ -12,7 +12,7 @@ use crate::lab::{Net, node_address};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -63,7 +63,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     let (vip, service_addresses) = addresses.split_first().context("no addresses")?;
     for (number, address) in service_addresses.iter().enumerate() {
         let service = Service::at(&api, &format!("web-{number}"), &address.to_string())?;
-        service.set_endpoints("a", &[("n1", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n1")])?;
     }
 
     let mut vipcasts = Vec::new();

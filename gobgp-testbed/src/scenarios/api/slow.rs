@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{all_servers_listed, fixture, fixture_of, print_timing};
+use super::{fixture, fixture_of, print_timing};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -25,7 +25,7 @@ const UNHEALTHY_LATENCY: Duration = Duration::from_secs(1);
 const MAX_GAP: Duration = Duration::from_millis(400);
 
 pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
-    all_servers_listed(cluster)?;
+    cluster.wait_all_servers_listed()?;
     let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
     let fixture = fixture_of(cluster, 1, |spec| spec)?;
     let med = fixture.expect_only(1)?;
@@ -61,7 +61,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
 
 /// The API is already slow at startup, so connection setup is delayed too.
 pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result<()> {
-    all_servers_listed(cluster)?;
+    cluster.wait_all_servers_listed()?;
     let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
     for proxy in &proxies {
         proxy.set_delay(Duration::from_secs(1))?;

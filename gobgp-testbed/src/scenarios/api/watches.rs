@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::{all_servers_listed, print_timing};
+use super::print_timing;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -14,7 +14,7 @@ use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::{TIMEOUT, services};
@@ -36,7 +36,7 @@ struct Fixture {
 
 impl Fixture {
     fn start(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<Self> {
-        all_servers_listed(cluster)?;
+        cluster.wait_all_servers_listed()?;
         let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         let api = cluster.api(3)?;
 
@@ -53,7 +53,7 @@ impl Fixture {
     /// Creates a Service, and returns the time from then until its route.
     fn add_service(&self, address: &str) -> Result<Duration> {
         let service = Service::at(&self.api, &format!("web-{}", address.replace('.', "-")), address)?;
-        service.set_endpoints("a", &[("n2", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n2")])?;
         let created = clock::now();
         self.bird.wait_best(&format!("{address}/32"), node_address(2), TIMEOUT)?;
         Ok(clock::since(created))

@@ -2,51 +2,74 @@
 
 use anyhow::Result;
 
-use super::super::conformance::open::form;
+use super::super::conformance::errors::{
+    BAD_LENGTH, BAD_TYPE, ErrorCode, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNEXPECTED_IN_OPEN_SENT, UNKNOWN_WELL_KNOWN,
+    UNSPECIFIC,
+};
+use super::super::conformance::open::{confirmed, extended_open, raw_open};
 use super::super::conformance::update::{
     as_path, discarded, next_hop, origin, reach_value, refused, route, route6, stays_up, two_octet_open,
     two_octet_route, withdrawn,
 };
-use super::{AS, Case, Expected, SessionState, open_with, run_cases};
+use super::{AS, Case, SessionState, open_with, run_cases};
 use crate::parts::scripted::wire::{
-    attribute, capabilities, capability, header, message, open_raw, route_refresh, update,
+    OPEN, UPDATE, attribute, capabilities, capability, header, message, route_refresh, update,
 };
-use crate::scenarios::conformance::{HOLD, ID};
+use crate::scenarios::conformance::HOLD;
 use crate::site::Site;
 
+/// 203.0.113.0/24 as encoded in an UPDATE.
+const NLRI: &[u8] = &[24, 203, 0, 113];
+
 pub(in super::super) fn opens(site: &mut Site) -> Result<()> {
-    let refused = |name, bytes, error, data: &[u8]| Case::refused(name, SessionState::OpenSent, bytes, error, data);
-    let confirmed = |name, bytes| Case::new(name, SessionState::OpenSent, bytes, Expected::Confirmed);
-    let raw = |rest: &[u8]| open_raw(4, AS, HOLD, ID, rest);
-    let with = |extra: Vec<u8>| open_with(AS, HOLD, &[capabilities(AS.into()), extra].concat());
     let cases = [
-        refused("CVE-2023-46565: type 0 before the OPEN", message(0, &[]), (1, 3), &[0]),
-        refused("GO-2024-3124: type 6 before the OPEN", message(6, &[]), (1, 3), &[6]),
-        refused("CVE-2025-43970: a length below the header's", header(18, 1, &[]), (1, 2), &[0, 18]),
-        refused("CVE-2025-43971: an OPEN of the header alone", header(19, 1, &[]), (1, 2), &[0, 19]),
-        refused("CVE-2025-43972: the largest possible length", header(65535, 1, &[4]), (1, 2), &[0xff, 0xff]),
-        confirmed("CVE-2025-43973: software version longer than its capability", with(capability(75, &[200, b'x']))),
-        confirmed("CVE-2023-41361: software version without a value", with(capability(75, &[]))),
-        refused("CVE-2023-41361: software version beyond the OPEN", with(vec![75, 200, 9, b'x']), (2, 0), &[]),
-        refused("CVE-2022-37032: a capability beyond its bounds", with(vec![64, 255, 0, 1]), (2, 0), &[]),
-        refused(
-            "CVE-2022-36440: extended parameters, shorter than their header",
-            raw(&[255, 255, 0, 1, 2]),
-            (2, 0),
-            &[],
+        open_refused("CVE-2023-46565: type 0 before the OPEN", message(0, &[]), BAD_TYPE, &[0]),
+        open_refused("GO-2024-3124: type 6 before the OPEN", message(6, &[]), BAD_TYPE, &[6]),
+        bad_length("CVE-2025-43970: a length below the header's", 18, &[]),
+        bad_length("CVE-2025-43971: an OPEN of the header alone", 19, &[]),
+        bad_length("CVE-2025-43972: the largest possible length", 65535, &[4]),
+        confirmed(
+            "CVE-2025-43973: software version longer than its capability",
+            open_and(capability(75, &[200, b'x'])),
         ),
-        refused("CVE-2022-40302: extended parameters without a length", raw(&[255, 255]), (2, 0), &[]),
-        refused("CVE-2022-40318: an extended parameter of one octet", form(255, 1, &[2])?, (2, 0), &[]),
-        refused("CVE-2022-43681: an extended parameter of two octets", form(255, 2, &[2, 0])?, (2, 0), &[]),
-        refused("CVE-2022-43681: the OPEN ends after the first length", raw(&[255]), (2, 0), &[]),
-        refused("CVE-2024-31949: a family of no octets", with(capability(1, &[])), (2, 0), &[]),
-        confirmed("CVE-2024-31949: graceful restart of odd length", with(capability(64, &[0x40, 1, 0]))),
-        confirmed("CVE-2024-31949: dynamic capabilities of no octets", with(capability(67, &[]))),
+        confirmed("CVE-2023-41361: software version without a value", open_and(capability(75, &[]))),
+        malformed_open("CVE-2023-41361: software version beyond the OPEN", open_and(vec![75, 200, 9, b'x'])),
+        malformed_open("CVE-2022-37032: a capability beyond its bounds", open_and(vec![64, 255, 0, 1])),
+        malformed_open(
+            "CVE-2022-36440: extended parameters, shorter than their header",
+            raw_open(&[255, 255, 0, 1, 2]),
+        ),
+        malformed_open("CVE-2022-40302: extended parameters without a length", raw_open(&[255, 255])),
+        malformed_open("CVE-2022-40318: an extended parameter of one octet", extended_open(255, 1, &[2])?),
+        malformed_open("CVE-2022-43681: an extended parameter of two octets", extended_open(255, 2, &[2, 0])?),
+        malformed_open("CVE-2022-43681: the OPEN ends after the first length", raw_open(&[255])),
+        malformed_open("CVE-2024-31949: a family of no octets", open_and(capability(1, &[]))),
+        confirmed("CVE-2024-31949: graceful restart of odd length", open_and(capability(64, &[0x40, 1, 0]))),
+        confirmed("CVE-2024-31949: dynamic capabilities of no octets", open_and(capability(67, &[]))),
         confirmed("corebgp: hold time 0", open_with(AS, 0, &capabilities(AS.into()))),
-        refused("bio-rd, holo: lengths of 0", header(0, 1, &[]), (1, 2), &[0, 0]),
-        refused("rustbgpd: an UPDATE before the OPEN", update(&[], &[0x40], &[33]), (5, 1), &[2]),
+        bad_length("bio-rd, holo: lengths of 0", 0, &[]),
+        open_refused("rustbgpd: an UPDATE before the OPEN", update(&[], &[0x40], &[33]), UNEXPECTED_IN_OPEN_SENT, &[2]),
     ];
     run_cases(site, &cases)
+}
+
+/// A message, sent in place of the OPEN, that vipcast must answer with a NOTIFICATION.
+fn open_refused(name: &'static str, bytes: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
+    Case::refused(name, SessionState::OpenSent, bytes, error, data)
+}
+
+fn malformed_open(name: &'static str, bytes: Vec<u8>) -> Case {
+    open_refused(name, bytes, UNSPECIFIC, &[])
+}
+
+/// An OPEN with an invalid length in its header. The NOTIFICATION must quote that length (RFC 4271 §6.1).
+fn bad_length(name: &'static str, length: u16, body: &[u8]) -> Case {
+    open_refused(name, header(length.into(), OPEN, body), BAD_LENGTH, &length.to_be_bytes())
+}
+
+/// A valid OPEN with `extra` after its capabilities.
+fn open_and(extra: Vec<u8>) -> Vec<u8> {
+    open_with(AS, HOLD, &[capabilities(AS.into()), extra].concat())
 }
 
 pub(in super::super) fn updates(site: &mut Site) -> Result<()> {
@@ -55,7 +78,7 @@ pub(in super::super) fn updates(site: &mut Site) -> Result<()> {
 
 /// An UPDATE with `hop` as the value of `NEXT_HOP`.
 fn with_next_hop(hop: &[u8]) -> Vec<u8> {
-    update(&[], &[origin(), as_path(), attribute(0x40, 3, hop)].concat(), &[24, 203, 0, 113])
+    update(&[], &[origin(), as_path(), attribute(0x40, 3, hop)].concat(), NLRI)
 }
 
 fn gobgp() -> Vec<Case> {
@@ -74,25 +97,29 @@ fn gobgp() -> Vec<Case> {
             route(&attribute(0xc0, 25, &[0])),
             "IPV6_EXTENDED_COMMUNITIES (25) is malformed, 1 octets: 0x00",
         ),
-        refused("CVE-2026-37462: lengths that underflow", message(2, &[0, 3, 0, 0, 0xff, 0xff]), (3, 1), &[]),
-        refused("CVE-2026-41642: an unknown well-known attribute", route(&unknown), (3, 2), &unknown),
+        refused(
+            "CVE-2026-37462: lengths that underflow",
+            message(UPDATE, &[0, 3, 0, 0, 0xff, 0xff]),
+            MALFORMED_LIST,
+            &[],
+        ),
+        refused("CVE-2026-41642: an unknown well-known attribute", route(&unknown), UNKNOWN_WELL_KNOWN, &unknown),
         stays_up("CVE-2026-41643: AS4_PATH before AS_PATH", two_octet_route(&as4_first)).open(two_octet_open()),
         stays_up("CVE-2026-42285: a refresh of an unnegotiated family", route_refresh(16388, 71)),
         withdrawn(
             "GHSA-frrj-87jh-2772: an empty confederation in the path",
-            update(&[], &[origin(), confederation, next_hop()].concat(), &[24, 203, 0, 113]),
+            update(&[], &[origin(), confederation, next_hop()].concat(), NLRI),
             "AS_PATH (2) is malformed, 2 octets: 0x0300",
         ),
         withdrawn(
             "gobgp #3392: ORIGIN not transitive",
-            update(&[], &[attribute(0, 1, &[0]), as_path(), next_hop()].concat(), &[24, 203, 0, 113]),
+            update(&[], &[attribute(0, 1, &[0]), as_path(), next_hop()].concat(), NLRI),
             "ORIGIN (1) has the wrong flags, 0x00",
         ),
     ]
 }
 
 fn frr_updates() -> Vec<Case> {
-    let nlri = &[24, 203, 0, 113];
     let ipv6_eor = attribute(0x80, 15, &[0, 2, 1]);
     let overrun = [origin(), as_path(), next_hop(), vec![0xc0, 23, 20, 0, 1]].concat();
     vec![
@@ -100,12 +127,12 @@ fn frr_updates() -> Vec<Case> {
         stays_up("CVE-2023-38283: malformed attribute 28", route(&attribute(0xc0, 28, &[0xff]))),
         stays_up("CVE-2023-40457: empty attribute 28", route(&attribute(0xe0, 28, &[]))),
         stays_up("CVE-2023-4481: malformed attribute 29", route(&attribute(0xc0, 29, &[4, 0xff, 0xff, 0]))),
-        withdrawn("CVE-2023-41358: prefixes and no attributes", update(&[], &[], nlri), "ORIGIN (1) is missing"),
+        withdrawn("CVE-2023-41358: prefixes and no attributes", update(&[], &[], NLRI), "ORIGIN (1) is missing"),
         stays_up("CVE-2023-41360: filters beyond the refresh", message(5, &[0, 1, 0, 1, 1, 64, 0xff, 0xff])),
         stays_up("CVE-2023-41360: filters without a length", message(5, &[0, 1, 0, 1, 1])),
         withdrawn(
             "CVE-2023-46753: only an unknown transitive attribute",
-            update(&[], &attribute(0xc0, 99, &[1]), nlri),
+            update(&[], &attribute(0xc0, 99, &[1]), NLRI),
             "ORIGIN (1) is missing",
         ),
         stays_up("CVE-2023-47234: IPv6 withdrawn, and nothing mandatory", {
@@ -119,7 +146,7 @@ fn frr_updates() -> Vec<Case> {
         refused(
             "CVE-2023-47235: End-of-RIB with a malformed attribute",
             update(&[], &[attribute(0x40, 1, &[9]), ipv6_eor].concat(), &[]),
-            (3, 1),
+            MALFORMED_LIST,
             &[],
         ),
         discarded(
@@ -129,43 +156,59 @@ fn frr_updates() -> Vec<Case> {
         ),
         withdrawn(
             "CVE-2024-44070: an attribute longer than what is left",
-            update(&[], &overrun, nlri),
+            update(&[], &overrun, NLRI),
             "the attribute list is truncated",
         ),
     ]
 }
 
 fn frr_families() -> Vec<Case> {
-    let mp = |value: &[u8]| update(&[], &[origin(), as_path(), attribute(0x90, 14, value)].concat(), &[]);
-    let broken = |name, value: &[u8]| refused(name, mp(value), (3, 9), &attribute(0x90, 14, value));
     let martian = reach_value(&[0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     vec![
-        stays_up("CVE-2023-38406: flowspec that overflows", mp(&[0, 1, 133, 0, 0, 0xff, 0xff])),
-        stays_up("CVE-2023-38407: labelled unicast that overflows", mp(&[0, 1, 4, 4, 10, 77, 0, 20, 0, 0xff, 0])),
+        stays_up("CVE-2023-38406: flowspec that overflows", mp_reach(&[0, 1, 133, 0, 0, 0xff, 0xff])),
+        stays_up("CVE-2023-38407: labelled unicast that overflows", mp_reach(&[0, 1, 4, 4, 10, 77, 0, 20, 0, 0xff, 0])),
         stays_up(
             "CVE-2026-37457: flowspec of 240 octets",
-            mp(&[&[0, 1, 133, 0, 0, 0xf0, 0xf0], [3; 240].as_slice()].concat()),
+            mp_reach(&[&[0, 1, 133, 0, 0, 0xf0, 0xf0], [3; 240].as_slice()].concat()),
         ),
-        stays_up("CVE-2026-5107: EVPN with a wrong length", mp(&[0, 25, 70, 4, 10, 77, 0, 20, 0, 2, 1, 0])),
-        broken("CVE-2023-46752: MP_REACH_NLRI of 0", &[]),
-        broken("CVE-2023-46752: MP_REACH_NLRI of 3", &[0, 2, 1]),
-        broken("CVE-2023-46752: MP_REACH_NLRI of 4, next hop beyond", &[0, 2, 1, 16]),
-        broken("CVE-2018-16230 (tcpdump): next hop of 255", &[0, 2, 1, 255, 0, 0]),
-        withdrawn("CVE-2026-37458: a multicast next hop", mp(&martian), "MP_REACH_NLRI (14) has no usable next hop"),
+        stays_up("CVE-2026-5107: EVPN with a wrong length", mp_reach(&[0, 25, 70, 4, 10, 77, 0, 20, 0, 2, 1, 0])),
+        malformed_mp_reach("CVE-2023-46752: MP_REACH_NLRI of 0", &[]),
+        malformed_mp_reach("CVE-2023-46752: MP_REACH_NLRI of 3", &[0, 2, 1]),
+        malformed_mp_reach("CVE-2023-46752: MP_REACH_NLRI of 4, next hop beyond", &[0, 2, 1, 16]),
+        malformed_mp_reach("CVE-2018-16230 (tcpdump): next hop of 255", &[0, 2, 1, 255, 0, 0]),
+        withdrawn(
+            "CVE-2026-37458: a multicast next hop",
+            mp_reach(&martian),
+            "MP_REACH_NLRI (14) has no usable next hop",
+        ),
         withdrawn(
             "CVE-2026-37458: the next hop ::",
-            mp(&reach_value(&[0; 16])),
+            mp_reach(&reach_value(&[0; 16])),
             "MP_REACH_NLRI (14) has no usable next hop",
         ),
         stays_up("an IPv6 route, after all these", route6()),
     ]
 }
 
+/// An UPDATE with `value` as the value of `MP_REACH_NLRI`.
+fn mp_reach(value: &[u8]) -> Vec<u8> {
+    let attributes = [origin(), as_path(), attribute(0x90, 14, value)].concat();
+    update(&[], &attributes, &[])
+}
+
+/// The NOTIFICATION must quote the malformed `MP_REACH_NLRI`.
+fn malformed_mp_reach(name: &'static str, value: &[u8]) -> Case {
+    refused(name, mp_reach(value), OPTIONAL_ATTRIBUTE, &attribute(0x90, 14, value))
+}
+
+/// An UPDATE whose `AS_PATH` has this many segments of 255 ASes.
+fn with_long_path(segments: usize) -> Vec<u8> {
+    let segment = [&[2, 255], [0, 0, 253, 252].repeat(255).as_slice()].concat();
+    let path = attribute(0x50, 2, &segment.repeat(segments));
+    update(&[], &[origin(), path, next_hop()].concat(), NLRI)
+}
+
 fn others() -> Vec<Case> {
-    let long = |segments: usize| {
-        let segment = [&[2, 255], [0, 0, 253, 252].repeat(255).as_slice()].concat();
-        update(&[], &[origin(), attribute(0x50, 2, &segment.repeat(segments)), next_hop()].concat(), &[24, 203, 0, 113])
-    };
     vec![
         // RFC 9234 §5 requires treat-as-withdraw here, not attribute discard.
         withdrawn(
@@ -173,10 +216,10 @@ fn others() -> Vec<Case> {
             route(&attribute(0xc0, 35, &[0; 3])),
             "ONLY_TO_CUSTOMER (35) is malformed, 3 octets: 0x000000",
         ),
-        stays_up("BIRD 3.3.2: a path of 765 ASes", long(3)),
+        stays_up("BIRD 3.3.2: a path of 765 ASes", with_long_path(3)),
         stays_up("an attribute of 3000 octets", route(&attribute(0xd0, 99, &[0xff; 3000]))),
         stays_up("a thousand prefixes", {
-            let prefixes = [24, 203, 0, 113].repeat(1000);
+            let prefixes = NLRI.repeat(1000);
             update(&[], &[origin(), as_path(), next_hop()].concat(), &prefixes)
         }),
     ]

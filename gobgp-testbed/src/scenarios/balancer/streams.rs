@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::default_deny;
 use crate::events::event;
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::healthz::{self, Healthz, Response};
@@ -49,6 +50,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let node1 = site.node(1)?.clone();
     let client = site.lab.client.clone();
     let _servers = [serve(site.node(2)?, "n2")?, serve(site.node(3)?, "n3")?];
+
     let [second, third] = [2, 3].map(|number| SocketAddr::new(node_address(number), PORT));
     wait::until("the servers", TIMEOUT, || {
         [second, third].into_iter().try_for_each(|backend| connect(&node1, backend).map(drop))
@@ -70,7 +72,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     expect_rejected(&node1, on_node(HTTP_PORT), FROZEN_BOUND).context("the web server is frozen")?;
     web.set(Response::Healthy)?;
     wait::until("the web server to answer", TIMEOUT, || {
-        let response = String::from_utf8(exchange(&client, on_node(HTTP_PORT), REQUEST, true)?)?;
+        let response = String::from_utf8(exchange(&client, on_node(HTTP_PORT), REQUEST, AfterSend::HalfClose)?)?;
         ensure!(response.ends_with("\r\n\r\nok"), "{response:?}");
         Ok(())
     })?;
@@ -85,23 +87,31 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 fn start_with_port_in_use(site: &mut Site, spec: &Spec, started: Duration) -> Result<Rc<Process>> {
     let node = site.node(1)?.clone();
     let occupant = node.in_namespace(|| Ok(TcpListener::bind((node_address(1), UNUSED_PORT))?))?;
-    let (_, findings) = inspect(&node, spec, false)?;
+    let findings = inspect(&node, spec)?.checks;
     let result_of = |port| findings.get(&format!("load balancer port {port}")).map(|(result, _)| result.as_str());
     ensure!([UNUSED_PORT, HTTP_PORT, PORT].map(result_of) == [Some("warning"), Some("good"), None], "{findings:#?}");
+
     let vipcast = site.vipcast(1, spec)?;
 
-    let wait_reported = |expected: bool| {
-        wait::until("the status to reflect the port", TIMEOUT, || {
-            let status = Control::of(&node).status(started)?;
-            let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();
-            ensure!(reason.contains(&format!("failed to listen on port {UNUSED_PORT}")) == expected, "{reason:?}");
-            Ok(())
-        })
-    };
-    wait_reported(true)?;
+    let port_error = format!("failed to listen on port {UNUSED_PORT}");
+    wait::until("the status to report the port", TIMEOUT, || {
+        let reason = health_reason(&node, started)?;
+        ensure!(reason.contains(&port_error), "{reason:?}");
+        Ok(())
+    })?;
+
     drop(occupant);
-    wait_reported(false)?;
+    wait::until("the status to stop reporting the port", TIMEOUT, || {
+        let reason = health_reason(&node, started)?;
+        ensure!(!reason.contains(&port_error), "{reason:?}");
+        Ok(())
+    })?;
     Ok(vipcast)
+}
+
+fn health_reason(node: &Host, started: Duration) -> Result<String> {
+    let status = Control::of(node).status(started)?;
+    Ok(status.text_at("/fitness/reason").to_owned())
 }
 
 fn virtual_ip() -> SocketAddr {
@@ -111,8 +121,12 @@ fn virtual_ip() -> SocketAddr {
 /// Backends are used round-robin, and both data and closes are forwarded unchanged.
 fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()> {
     wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, virtual_ip()).map(drop))?;
-    let others = (3..CONNECTIONS).map(|_| Ok(connect(client, virtual_ip())?.1)).collect::<Result<Vec<_>>>()?;
-    let fastest = others.into_iter().min().context("no connections")?;
+    let mut durations = Vec::new();
+    for _ in 3..CONNECTIONS {
+        let (_, duration) = connect(client, virtual_ip())?;
+        durations.push(duration);
+    }
+    let fastest = durations.into_iter().min().context("no connections")?;
     print_timing("time to connect, read and close", fastest);
     timing!(fastest < REJECT_BOUND / 10, "forwarding a close took {fastest:?}");
     connect(node1, virtual_ip()).context("the VIP's owner cannot reach a backend")?;
@@ -120,31 +134,26 @@ fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()
     // The backend echoes the data, and closes after the client has closed.
     let mut payload = vec![b'e'];
     payload.extend((0..BULK_VALUES).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
-    let received = exchange(client, virtual_ip(), &payload, true)?;
-    ensure!(
-        received.get("n2\n".len()..) == payload.get(1..),
-        "{} bytes came back as {}",
-        payload.len(),
-        received.len()
-    );
+    let received = exchange(client, virtual_ip(), &payload, AfterSend::HalfClose)?;
+    let echoed = received.get("n2\n".len()..);
+    ensure!(echoed == payload.get(1..), "{} bytes came back as {}", payload.len(), received.len());
 
-    let server = |number| {
-        let address = SocketAddr::new(node_address(number), PORT).to_string();
-        json!({"address": address, "ready": true, "reason": null, "open": 0, "total": CONNECTIONS / 2, "failures": 0})
-    };
-    let expected = json!({"port": PORT, "servers": [server(2), server(3)]});
+    let expected = json!({"port": PORT, "servers": [backend_status(2), backend_status(3)]});
     Control::of(node1).wait(started, "/balancers/0", &expected).map(drop)
+}
+
+/// The status of a healthy backend that has served half of the connections.
+fn backend_status(node: u8) -> Value {
+    let address = SocketAddr::new(node_address(node), PORT).to_string();
+    json!({"address": address, "ready": true, "reason": null, "open": 0, "total": CONNECTIONS / 2, "failures": 0})
 }
 
 /// The redirect does not bypass a firewall that rejects the configured port.
 fn closed_port_stays_closed(node1: &Host, client: &Host) -> Result<()> {
     default_deny(node1, &[healthz::PORT])?;
-    let result = client
-        .in_namespace(|| Ok(TcpStream::connect_timeout(&virtual_ip(), READ_TIMEOUT).map_err(|error| error.kind())))?;
-    ensure!(
-        matches!(result, Err(ErrorKind::ConnectionRefused)),
-        "expected the firewall to reject the client: {result:?}"
-    );
+    let result = client.in_namespace(|| Ok(TcpStream::connect_timeout(&virtual_ip(), READ_TIMEOUT)))?;
+    let is_refused = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+    ensure!(is_refused, "expected the firewall to reject the client: {result:?}");
     node1.nft("delete table inet host")
 }
 
@@ -162,26 +171,29 @@ fn unresponsive_backend(site: &Site, vipcast: &Process, started: Duration) -> Re
     Control::of(site.node(1)?).wait(started, "/balancers/0/servers/0/failures", &json!(1))?;
 
     site.lab.cut(site.node(3)?, Net::Data, Cut::Both)?;
-    let cpu = || Ok::<Duration, anyhow::Error>(vipcast.cpu_by_thread()?.into_values().sum());
-    let before = cpu()?;
+    let before = cpu_time(vipcast)?;
     wait::holds("clients to be rejected", REJECT_BOUND, || expect_rejected(client, virtual_ip(), REJECT_BOUND))?;
-    let spent = cpu()?.saturating_sub(before);
+    let spent = cpu_time(vipcast)?.saturating_sub(before);
     print_timing("CPU time to reject clients for one second", spent);
     timing!(spent < REJECT_BOUND / 4, "rejecting clients used {spent:?} of CPU time");
     Ok(())
 }
 
+fn cpu_time(process: &Process) -> Result<Duration> {
+    Ok(process.cpu_by_thread()?.into_values().sum())
+}
+
 /// Connects and waits for the backend to close. Returns the backend's name and the elapsed time.
 fn connect(host: &Host, target: SocketAddr) -> Result<(String, Duration)> {
     let started = clock::now();
-    let received = exchange(host, target, b"o", false)?;
+    let received = exchange(host, target, b"o", AfterSend::StayOpen)?;
     Ok((String::from_utf8(received)?, clock::since(started)))
 }
 
 /// Fails unless the connection is reset before `within` has passed.
 fn expect_rejected(host: &Host, target: SocketAddr, within: Duration) -> Result<()> {
     let started = clock::now();
-    let received = exchange(host, target, REQUEST, false);
+    let received = exchange(host, target, REQUEST, AfterSend::StayOpen);
     let took = clock::since(started);
     let error = received.as_ref().err().and_then(|error| error.downcast_ref::<io::Error>()).map(io::Error::kind);
     ensure!(error == Some(ErrorKind::ConnectionReset), "a client received {received:?} after {took:?}");
@@ -189,8 +201,15 @@ fn expect_rejected(host: &Host, target: SocketAddr, within: Duration) -> Result<
     Ok(())
 }
 
-/// Sends `payload` and reads until the connection closes. With `half_close`, sends a FIN after the payload.
-fn exchange(host: &Host, target: SocketAddr, payload: &[u8], half_close: bool) -> Result<Vec<u8>> {
+/// What the client does with its side of the connection after the payload.
+#[derive(Clone, Copy)]
+enum AfterSend {
+    HalfClose,
+    StayOpen,
+}
+
+/// Sends `payload` and reads until the connection closes.
+fn exchange(host: &Host, target: SocketAddr, payload: &[u8], after_send: AfterSend) -> Result<Vec<u8>> {
     let stream = host.in_namespace(|| Ok(TcpStream::connect_timeout(&target, READ_TIMEOUT)?))?;
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.set_write_timeout(Some(READ_TIMEOUT))?;
@@ -198,7 +217,10 @@ fn exchange(host: &Host, target: SocketAddr, payload: &[u8], half_close: bool) -
     thread::scope(|scope| -> Result<Vec<u8>> {
         let writer = scope.spawn(|| -> io::Result<()> {
             (&stream).write_all(payload)?;
-            if half_close { stream.shutdown(Shutdown::Write) } else { Ok(()) }
+            match after_send {
+                AfterSend::HalfClose => stream.shutdown(Shutdown::Write),
+                AfterSend::StayOpen => Ok(()),
+            }
         });
         let mut received = Vec::new();
         (&stream).read_to_end(&mut received)?;

@@ -31,6 +31,7 @@ pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
         let capture = Capture::start(&node, Net::Data)?;
         let watches: Vec<Watch<'_>> = pairs.iter().map(|pair| Watch::new(&pair.vipcast, pair.peer)).collect();
         let mark = pairs.first().context("no session")?.vipcast.log().mark();
+
         let start = clock::now();
         site.lab.cut(&node, Net::Data, cut)?;
         for (pair, watch) in pairs.iter().zip(&watches) {
@@ -42,10 +43,9 @@ pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
             // The router's own Cease may arrive before its BFD Down.
             if cut != Cut::FromHost || !reason.contains("received NOTIFICATION: Cease") {
                 ensure!(reason.contains("sent NOTIFICATION: Cease/BFD Down (6/10)"), "the reason is {reason:?}");
-                let is_cease = |observed: &crate::parts::capture::CapturedEvent| {
+                capture.wait("Cease 6/10", start, TIMEOUT, |observed| {
                     observed.to == pair.peer && observed.what == EventKind::Notification(6, 10)
-                };
-                capture.wait("Cease 6/10", start, TIMEOUT, is_cease)?;
+                })?;
             }
             pair.router.wait_gone(PREFIX, Some(pair.node), TIMEOUT)?;
         }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::super::TIMEOUT;
 use super::super::expect::Watch;
-use super::{FAST, NODE, Pair, peer_text, send_down};
+use super::{FAST, NODE, Pair, direct_peer, send_down};
 use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
@@ -49,8 +49,8 @@ fn expect_paced(packets: &[Datagram], from: IpAddr, to: IpAddr, interval: Durati
         sent.iter().filter(|packet| packet.port != SINGLE_HOP || packet.ttl != 255).collect();
     ensure!(unexpected.is_empty(), "not to port {SINGLE_HOP} with TTL 255: {unexpected:?}");
 
-    let mut gaps: Vec<Duration> =
-        sent.iter().zip(sent.iter().skip(1)).map(|(one, next)| next.at.saturating_sub(one.at)).collect();
+    let pairs = sent.iter().zip(sent.iter().skip(1));
+    let mut gaps: Vec<Duration> = pairs.map(|(one, next)| next.at.saturating_sub(one.at)).collect();
     gaps.sort();
     let (shortest, longest) = gaps.first().zip(gaps.last()).context("no packets")?;
     println!("    {} packets to {to}: {shortest:?} to {longest:?} apart, of {interval:?}", sent.len());
@@ -73,7 +73,7 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in KINDS {
         routers.push(site.router(kind, Conf { neighbors: vec![Neighbor::new(node)], ..Conf::new(kind) })?);
-        spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+        spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
     }
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
     let vipcast = site.vipcast(NODE, &spec)?;

@@ -25,17 +25,17 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     let spec = kubeadm.spec(cluster, 1, &bird)?;
 
     for port in [8443, 443] {
-        let server = format!("https://{NAME}:{port}");
-        cluster.pki.kubeconfig(&kubeadm.admin_conf(), &server, &kubeadm.super_admin)?;
+        let url = format!("https://{NAME}:{port}");
+        cluster.pki.kubeconfig(&kubeadm.admin_conf(), &url, &kubeadm.super_admin)?;
         let server = keep_first_server_only(cluster)?;
         server.listen_at(port)?;
         server.wait_ready(API_START)?;
 
         let vipcast = with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-        vipcast
-            .never_logged(&event("api_endpoints").field_has("endpoints", NAME))
-            .context("vipcast calls the API through its own VIP")?;
+        let uses_vip = event("api_endpoints").field_has("endpoints", NAME);
+        vipcast.never_logged(&uses_vip).context("vipcast calls the API through its own VIP")?;
+
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;

@@ -25,6 +25,7 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
         "metadata": {"name": "mail", "annotations": {ADDRESSES: vip, EGRESS: "true", ALL_NODES: "true"}},
         "spec": {"type": "LoadBalancer", "selector": {"app": "mail"}, "ports": [{"port": 25}]},
     }))?;
+
     let script = format!("while :; do /busybox nc -w 1 {} {PORT} </dev/null; /busybox usleep 20000; done", server()[0]);
     let container = json!({
         "name": "mail", "image": BUSYBOX, "args": ["sh", "-c", script], "readinessProbe": {"tcpSocket": {"port": 25}},

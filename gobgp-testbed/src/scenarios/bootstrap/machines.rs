@@ -1,12 +1,13 @@
 //! Bootstrap on full nodes with containerd, kubelet and kubeadm.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result, bail, ensure};
 
+use super::guides::{self, HELM, UNINSTALL};
 use crate::lab::Net;
 use crate::outcome::{SetupFailed, timing};
+use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
@@ -22,7 +23,7 @@ const ADDRESS: &str = "192.168.0.75";
 const INTERFACE: &str = "ens192";
 /// The API server reloads its certificate every minute.
 const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
-/// The guide promises about five seconds.
+/// The lease timer's bound. An early takeover has to wait if etcd loses its leader with the node.
 const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
@@ -67,43 +68,51 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Installs vipcast on a running cluster with Helm, then with kustomize.
+/// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated manifests.
 pub(super) fn packages(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let machines = machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
-    let [chart, base, names, certificate] = &blocks(PAGE, "Helm or kustomize", "sh")?[..] else {
-        bail!("unexpected code blocks in {PAGE}")
+    let [names, certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
+        bail!("unexpected code blocks in {HELM}")
     };
 
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    machine.run(&format!(
-        "cp -r {}/docs .; echo 'vips: [{}]' >>docs/kustomize/config.yaml",
-        repository.display(),
-        lan::vip()
-    ))?;
+    guides::prepare(machine)?;
+    machine.run(&format!("echo 'vips: [{}]' >>docs/kustomize/config.yaml", lan::vip()))?;
     let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
     machine.run(&format!("{editor}\n{names}\n{certificate}"))?;
 
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
-    for (install, remove) in
-        [(chart, "helm uninstall vipcast --namespace kube-system --wait"), (base, "kubectl delete -k docs/kustomize")]
-    {
+    for (install, tool) in [("Control-plane VIP", "Helm"), ("kustomize", "kustomize")] {
         let from = clock::now();
-        machine.run(install)?;
-        print_timing(install.trim(), probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
-        machine.run("kubectl -n kube-system rollout status daemonset kube-vip-ds --timeout 30s")?;
+        guides::follow(machine, HELM, install)?;
+        wait_for_kubernetes(machine, ROLLOUT)?;
+        print_timing(&format!("installation with {tool}"), probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
+        guides::upgrade(machine, tool)?;
         let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
         wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || {
             machine.run(&readyz)
         })?;
 
-        machine.run(remove)?;
+        guides::follow(machine, UNINSTALL, tool)?;
         let node = site.node(1)?;
         wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
     }
-    service(machine, &probe)
+
+    service(machine, &probe)?;
+    guides::upgrade(machine, "Generated DaemonSet")?;
+    guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
+    guides::remove_leases(machine)
+}
+
+/// Waits until vipcast's DaemonSet has a ready pod.
+const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
+
+/// Runs a blocking `kubectl` command. `kubeadm init` returns before the controllers and the scheduler have started, so a
+/// pod can take much longer than vipcast may.
+fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
+    machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
 }
 
 /// The backend of the documented Service.
@@ -111,8 +120,7 @@ const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {ap
                    containers: [{name: web, image: registry.k8s.io/pause, imagePullPolicy: Never}]}}";
 /// A minimal CNI configuration, which makes the node ready for host-network pods.
 const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
-    echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist
-    kubectl wait --for=condition=Ready node --all --timeout=60s"#;
+    echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist"#;
 
 /// The first two commands of docs/services.md, and its Service with this lab's address.
 fn service(machine: &Node, probe: &Probe) -> Result<()> {
@@ -131,11 +139,14 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
 
     machine.run(NETWORK)?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
 
     // Allow workloads on the only node.
     machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
     let from = clock::now();
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
+    wait_for_kubernetes(machine, ROLLOUT)?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
     print_timing("the documented Service", probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
     wait::until("the Service's status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;

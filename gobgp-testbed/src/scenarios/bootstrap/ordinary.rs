@@ -1,4 +1,4 @@
-//! The README's commands on an ordinary cluster, first with ARP and then with BGP.
+//! The README's commands on an ordinary cluster, first with ARP and then with BGP, and the guides that follow them.
 //!
 //! Both modes use the same control-plane VIP, because kubeadm writes it into certificates and kubeconfigs. In BGP mode
 //! the client's router prefers the advertised host route to its LAN route.
@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
+use super::guides::{self, HELM, UNINSTALL};
 use crate::lab::{Net, node_address};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::readme::{ROUTER, manifest_command};
@@ -42,17 +43,42 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
         super::egress::run(site, &cluster)?;
         observe(site, &cluster, service, &bootstrap_warnings)
     })?;
+    step("Helm", || move_to_helm(site, &cluster, Net::Data.v4(80).into()))?;
     step("BGP", || {
         cluster.wait("delete service web")?;
-        cluster.wait("-n kube-system delete daemonset kube-vip-ds --cascade=foreground")?;
+        cluster.control_plane.run(&manifest_command(&["rbac", "--services"], vip)?)?;
         cluster.control_plane.run(&manifest_command(&["pod", "--bgp"], vip)?)?;
         router.wait_best(&format!("{vip}/32"), node_address(1), POD_TIMEOUT)?;
-        site.node(1)?.expect_address(Net::Data.device(), vip, false)?;
+        site.node(1)?.expect_unbound(Net::Data.device(), vip)?;
         let service = IpAddr::from([10, 88, 0, 80]);
         expose(&cluster, "--bgp", service)?;
         router.wait_best(&format!("{service}/32"), node_address(2), TIMEOUT)?;
         observe(site, &cluster, service, &BTreeSet::new())
+    })?;
+    step("upgrade and uninstall", || {
+        guides::follow(&cluster.control_plane, UNINSTALL, "Generated DaemonSet")?;
+        guides::upgrade(&cluster.control_plane, "Static pods")?;
+        router.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT)?;
+        guides::follow(&cluster.control_plane, UNINSTALL, "Static pods")?;
+        router.wait_gone(&format!("{vip}/32"), None, POD_TIMEOUT)?;
+        wait::until("the VIP to be unbound", TIMEOUT, || site.node(1)?.expect_unbound("lo", vip))?;
+        cluster.nodes().into_iter().try_for_each(guides::clean_node)
     })
+}
+
+/// The chart replaces the generated DaemonSet beside the static pod. Every `kubectl` command goes through that pod's VIP.
+fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
+    guides::prepare(&cluster.control_plane)?;
+    guides::follow(&cluster.control_plane, HELM, "Replacing a generated DaemonSet")?;
+
+    // The chart's pod on the control-plane node has its own socket and port.
+    let status = cluster.control_plane.run("vipcast status --json")?;
+    ensure!(status.contains("\"other_processes\""), "the node has only one process: {status}");
+    cluster.control_plane.run("curl -fsS http://127.0.0.1:2113/readyz")?;
+    let url = format!("http://{service}/hostname");
+    wait::until("the Service to answer", TIMEOUT, || site.lab.client.exec("curl", &["-fsS", "--max-time", "5", &url]))?;
+
+    guides::follow(&cluster.control_plane, UNINSTALL, "Helm").map(drop)
 }
 
 /// kubeadm signs etcd's peer certificate for the node's own address, even while the VIP is bound.

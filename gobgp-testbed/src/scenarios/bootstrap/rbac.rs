@@ -31,14 +31,21 @@ struct Fixture {
     vipcast: Rc<Process>,
 }
 
+/// The kubeconfig files on the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kubeconfigs {
+    AdminOnly,
+    WithSuperAdmin,
+}
+
 /// Starts vipcast next to a single, ready API server. Its admin.conf has no permissions yet.
-fn fixture(cluster: &mut Cluster, super_admin: bool) -> Result<Fixture> {
+fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     delete_binding(cluster)?;
     keep_first_server_only(cluster)?;
     kubeadm.write(cluster, "admin.conf", &kubeadm.admin)?;
-    if super_admin {
+    if kubeconfigs == Kubeconfigs::WithSuperAdmin {
         kubeadm.write(cluster, "super-admin.conf", &kubeadm.super_admin)?;
     }
     let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
@@ -46,8 +53,8 @@ fn fixture(cluster: &mut Cluster, super_admin: bool) -> Result<Fixture> {
     Ok(Fixture { bird, kubeadm, vipcast })
 }
 
-pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
-    let Fixture { bird, vipcast, .. } = fixture(cluster, false)?;
+pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
+    let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::AdminOnly)?;
     vipcast.wait_log(&denied(), TIMEOUT)?;
     wait::holds("nothing to be bound or announced", Duration::from_secs(2), || {
         expect_not_announced(cluster, &bird, 1)
@@ -61,14 +68,14 @@ pub(super) fn late(cluster: &mut Cluster) -> Result<()> {
     delete_binding(cluster)
 }
 
-pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let Fixture { bird, kubeadm, vipcast } = fixture(cluster, false)?;
+    let Fixture { bird, kubeadm, vipcast } = fixture(cluster, Kubeconfigs::AdminOnly)?;
     vipcast.wait_log(&denied(), TIMEOUT)?;
     vipcast.wait_log(&event("bootstrap_bind").level("WARN"), TIMEOUT)?;
 
     let node = cluster.site.node(1)?.clone();
-    wait::until("the VIP to be bound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), true))?;
+    wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound("lo", IpAddr::V4(VIP)))?;
     let document = Control::of(&node).wait(started, "/vips/0/bound", &json!(true))?;
     let expected = json!([{
         "address": VIP.to_string(), "wanted": true, "bound": true, "announced_to": [], "withdrawing_from": [],
@@ -78,32 +85,32 @@ pub(super) fn through_the_vip(cluster: &mut Cluster) -> Result<()> {
 
     // The VIP is not advertised for as long as the API denies access to the lease.
     wait::holds("the VIP to be bound but not advertised", Duration::from_secs(5), || {
-        node.expect_address("lo", IpAddr::V4(VIP), true)?;
+        node.expect_bound("lo", IpAddr::V4(VIP))?;
         let paths = bird.paths(PREFIX)?;
         ensure!(paths.is_empty(), "BIRD has {paths:?}");
         Ok(())
     })?;
 
     let endpoint = format!("https://{VIP}:{}", apiserver::PORT);
-    let kubeadm = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
-    create_binding(&kubeadm)?;
+    let api = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
+    create_binding(&api)?;
     let bound = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the binding, made through the VIP, to the route", clock::since(bound));
     cluster.wait_holder("n1", TIMEOUT)?;
-    node.expect_address("lo", IpAddr::V4(VIP), true)?;
+    node.expect_bound("lo", IpAddr::V4(VIP))?;
     vipcast.never_logged(&event("address_unbound"))?;
 
     // Once access has been granted, a later denial no longer counts as bootstrap.
     delete_binding(cluster)?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
-    wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address("lo", IpAddr::V4(VIP), false))?;
+    wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound("lo", IpAddr::V4(VIP)))?;
     wait::holds("nothing to be bound again", Duration::from_secs(8), || expect_not_announced(cluster, &bird, 1))
 }
 
 /// Bootstrap in ARP mode. vipcast starts before the API server, binds the VIP once the server responds, and never
 /// unbinds it.
-pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     let kubeadm = Kubeadm::on(cluster, 1)?;
     delete_binding(cluster)?;
     keep_first_server_only(cluster)?.kill();
@@ -114,25 +121,25 @@ pub(super) fn in_the_lan(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.lan_spec(1, device)?;
     let vipcast = cluster.site.vipcast(1, &spec.flag("k8sConfigPath", kubeadm.admin_conf().display()))?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
-    node.expect_address(device, IpAddr::V4(VIP), false)?;
+    node.expect_unbound(device, IpAddr::V4(VIP))?;
 
     server(cluster, 1)?.restart()?;
     server(cluster, 1)?.wait_ready(API_START)?;
     let ready = clock::now();
-    wait::until("the VIP to be bound", TIMEOUT, || node.expect_address(device, IpAddr::V4(VIP), true))?;
+    wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound(device, IpAddr::V4(VIP)))?;
     print_timing("first API response to VIP bound, without permissions", clock::since(ready));
 
     let server = format!("https://{VIP}:{}", apiserver::PORT);
     let ca = cluster.pki.ca.clone();
     create_binding(&Api { host: node.clone(), server, ca, client: kubeadm.super_admin })?;
     cluster.wait_holder("n1", TIMEOUT)?;
-    wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_address(device, IpAddr::V4(VIP), true))?;
+    wait::holds("the VIP to stay", Duration::from_secs(6), || node.expect_bound(device, IpAddr::V4(VIP)))?;
     vipcast.never_logged(&event("address_unbound"))?;
     delete_binding(cluster)
 }
 
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
-    let Fixture { bird, vipcast, .. } = fixture(cluster, true)?;
+    let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::WithSuperAdmin)?;
     vipcast.wait_log(&event("super_admin_used").level("WARN"), TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 

@@ -4,8 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::scenarios::preflight::inspect;
@@ -34,20 +36,15 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
 
     for (peer, source) in [over_ipv4, over_ipv6] {
         let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
-        let spec = spec.peer(peer, DAEMON_AS, "", false).flag("sourceIP", source);
-        let peer_finding = || -> Result<(String, String)> {
-            let (_, findings) = inspect(&node, &spec, false)?;
-            let found = findings.iter().find(|(check, _)| check.starts_with("peer "));
-            found.map(|(_, finding)| finding.clone()).with_context(|| format!("no peer in {findings:#?}"))
-        };
-        let before = peer_finding()?;
+        let spec = spec.plain_peer(peer, DAEMON_AS).flag("sourceIP", source);
+        let before = peer_finding(&node, &spec)?;
         let reachable = format!("is reachable from {source}, and is in AS {DAEMON_AS}");
         ensure!(before == ("good".to_owned(), reachable), "{before:?}");
 
         let vipcast = site.vipcast(1, &spec)?;
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
-        let during = peer_finding()?;
+        let during = peer_finding(&node, &spec)?;
         let running = "has a session with the running vipcast; not probed".to_owned();
         ensure!(during == ("good".to_owned(), running), "{during:?}");
 
@@ -56,6 +53,14 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
         router.wait_gone(PREFIX6, None, TIMEOUT)?;
     }
     Ok(())
+}
+
+/// The verdict and text of `vipcast check` about the only peer.
+fn peer_finding(node: &Host, spec: &Spec) -> Result<(String, String)> {
+    let findings = inspect(node, spec)?.checks;
+    let found = findings.iter().find(|(check, _)| check.starts_with("peer "));
+    let (_, finding) = found.with_context(|| format!("no peer in {findings:#?}"))?;
+    Ok(finding.clone())
 }
 
 /// The daemon's own session with the router.

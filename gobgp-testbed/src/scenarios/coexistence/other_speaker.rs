@@ -15,7 +15,7 @@ use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::bfd::{FAST, peer_text};
+use crate::scenarios::bfd::{FAST, direct_peer};
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{Undo, Watch, print_timing};
 use crate::scenarios::preflight::inspect;
@@ -45,7 +45,7 @@ impl Fixture {
         let mut routers = Vec::new();
         for kind in KINDS {
             routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
-            spec = spec.peer_text(peer_text(kind.address(), kind.asn(), false, FAST, ""));
+            spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
         }
         Ok(Self { node: site.node(1)?.clone(), routers, spec })
     }
@@ -60,7 +60,7 @@ impl Fixture {
     }
 
     fn check(&self, spec: &Spec, result: &str, text: &str) -> Result<()> {
-        let (_, findings) = inspect(&self.node, spec, false)?;
+        let findings = inspect(&self.node, spec)?.checks;
         for kind in KINDS {
             let finding = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
             let (actual, message) = finding;
@@ -80,20 +80,21 @@ fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
 
 /// BIRD as Calico runs it: it listens on port 179, connects as well, and offers Graceful Restart.
 fn cni() -> Conf {
-    let session = |kind: Kind| {
-        format!(
-            "protocol bgp {kind}_router {{ local as {NODE_AS}; neighbor {} as {}; graceful restart on;\n\
-             connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
-            kind.address(),
-            kind.asn()
-        )
-    };
     let text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{}}\nprotocol static {{ ipv4; route {PODS} blackhole; }}\n{}",
         node_address(1),
-        KINDS.map(session).concat()
+        KINDS.map(cni_session).concat()
     );
     Conf { text: Some(text), ..Conf::new(Kind::Bird) }
+}
+
+fn cni_session(kind: Kind) -> String {
+    format!(
+        "protocol bgp {kind}_router {{ local as {NODE_AS}; neighbor {} as {}; graceful restart on;\n\
+                 connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
+        kind.address(),
+        kind.asn()
+    )
 }
 
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.

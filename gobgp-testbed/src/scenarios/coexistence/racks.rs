@@ -32,11 +32,11 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let other_racks = [Kind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
     let mut spec = site.spec(1, &[&bird, &frr]);
     for peer in other_racks {
-        spec = spec.peer(peer, 65001, "", false);
+        spec = spec.plain_peer(peer, 65001);
     }
 
     let node = site.node(1)?.clone();
-    let (_, findings) = inspect(&node, &spec, false)?;
+    let findings = inspect(&node, &spec)?.checks;
     let peers = findings.iter().filter(|(check, _)| check.starts_with("peer "));
     let results: Vec<&str> = peers.map(|(_, (result, _))| result.as_str()).collect();
     ensure!(results == ["warning", "good", "good", "warning"], "{findings:#?}");

@@ -2,23 +2,16 @@
 
 use anyhow::Result;
 
-use super::{AS, Case, Expected, HOLD, ID, SessionState, run_cases};
+use super::errors::{BAD_LENGTH, BAD_TYPE, NOT_SYNCHRONIZED, SHUTDOWN};
+use super::{AS, Case, Expected, HOLD, ID, KEEPALIVE_TYPE, SessionState, run_cases};
 use crate::parts::scripted::wire::{self, KEEPALIVE, NOTIFICATION, OPEN, ROUTE_REFRESH, UPDATE, header, message};
 use crate::site::Site;
 
-const NOT_SYNCHRONIZED: (u8, u8) = (1, 1);
-const BAD_LENGTH: (u8, u8) = (1, 2);
-const BAD_TYPE: (u8, u8) = (1, 3);
+const HEADER_LENGTH: usize = 19;
+const MAX_LENGTH: usize = 4096;
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
 pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
-    let corrupt = |offset: usize, octet: u8| {
-        let mut bytes = KEEPALIVE.to_vec();
-        if let Some(byte) = bytes.get_mut(offset) {
-            *byte = octet;
-        }
-        bytes
-    };
     let zeros = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
 
     let mut cases = Vec::new();
@@ -33,26 +26,31 @@ pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
+/// A KEEPALIVE with one octet replaced.
+fn corrupt(offset: usize, octet: u8) -> Vec<u8> {
+    let mut bytes = KEEPALIVE.to_vec();
+    if let Some(byte) = bytes.get_mut(offset) {
+        *byte = octet;
+    }
+    bytes
+}
+
 pub(in super::super) fn length(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
-        for (name, length, kind) in [
-            ("0", 0, 4),
-            ("18", 18, 4),
-            ("KEEPALIVE of 20", 20, 4),
-            ("KEEPALIVE of 4096", 4096, 4),
-            ("OPEN of 28", 28, OPEN),
-            ("UPDATE of 22", 22, UPDATE),
-            ("UPDATE of 19", 19, UPDATE),
-            ("ROUTE-REFRESH of 22", 22, ROUTE_REFRESH),
-            ("OPEN of 4097", 4097, OPEN),
-            ("UPDATE of 4097", 4097, UPDATE),
-            ("UPDATE of 65535", 65535, UPDATE),
-        ] {
-            let body = vec![0; usize::saturating_sub(length, 19).min(4096)];
-            let data = u16::try_from(length)?.to_be_bytes();
-            cases.push(Case::refused(name, state, header(length, kind, &body), BAD_LENGTH, &data));
-        }
+        cases.extend([
+            bad_length("0", state, 0, KEEPALIVE_TYPE),
+            bad_length("18", state, 18, KEEPALIVE_TYPE),
+            bad_length("KEEPALIVE of 20", state, 20, KEEPALIVE_TYPE),
+            bad_length("KEEPALIVE of 4096", state, 4096, KEEPALIVE_TYPE),
+            bad_length("OPEN of 28", state, 28, OPEN),
+            bad_length("UPDATE of 22", state, 22, UPDATE),
+            bad_length("UPDATE of 19", state, 19, UPDATE),
+            bad_length("ROUTE-REFRESH of 22", state, 22, ROUTE_REFRESH),
+            bad_length("OPEN of 4097", state, 4097, OPEN),
+            bad_length("UPDATE of 4097", state, 4097, UPDATE),
+            bad_length("UPDATE of 65535", state, 65535, UPDATE),
+        ]);
     }
 
     let filled = wire::update(&[], &wire::attribute(0xd0, 77, &[0; 4096 - 23 - 4]), &[]);
@@ -69,6 +67,13 @@ pub(in super::super) fn length(site: &mut Site) -> Result<()> {
         ),
     ]);
     run_cases(site, &cases)
+}
+
+/// A message of zeros whose length is invalid for its type. The NOTIFICATION must quote the length (RFC 4271 §6.1).
+fn bad_length(name: &'static str, state: SessionState, length: u16, kind: u8) -> Case {
+    let body_length = usize::from(length).saturating_sub(HEADER_LENGTH).min(MAX_LENGTH);
+    let bytes = header(length.into(), kind, &vec![0; body_length]);
+    Case::refused(name, state, bytes, BAD_LENGTH, &length.to_be_bytes())
 }
 
 pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
@@ -92,9 +97,9 @@ pub(in super::super) fn notification_error(site: &mut Site) -> Result<()> {
             ("an unknown code", wire::notification(99, 1, &[])),
             ("an unknown subcode", wire::notification(6, 200, b"abc")),
             ("code 0", wire::notification(0, 0, &[])),
-            ("a text that is longer than the message", wire::notification(6, 2, b"\xffshort")),
-            ("a text that is not UTF-8", wire::notification(6, 2, b"\x02\xff\xfe")),
-            ("a valid NOTIFICATION", wire::notification(6, 2, b"\x04gone")),
+            ("a text that is longer than the message", SHUTDOWN.notification(b"\xffshort")),
+            ("a text that is not UTF-8", SHUTDOWN.notification(b"\x02\xff\xfe")),
+            ("a valid NOTIFICATION", SHUTDOWN.notification(b"\x04gone")),
         ] {
             cases.push(Case::new(name, state, bytes, Expected::ClosedSilently));
         }

@@ -4,46 +4,62 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 
-use super::{AS, Case, Expected, HOLD, ID, OUR_ID, SessionState, good_open, open_with, run_cases};
+use super::errors::{
+    BAD_AS, BAD_HOLD_TIME, BAD_IDENTIFIER, BAD_VERSION, ErrorCode, UNEXPECTED_IN_ESTABLISHED,
+    UNEXPECTED_IN_OPEN_CONFIRM, UNEXPECTED_IN_OPEN_SENT, UNSPECIFIC, UNSUPPORTED_PARAMETER,
+};
+use super::{
+    AS, Case, Expected, HOLD, ID, KEEPALIVE_TYPE, OUR_AS, OUR_ID, SessionState, good_open, open_with, run_cases,
+};
 use crate::parts::scripted::wire::{
-    KEEPALIVE, capabilities, capability, open, open_raw, parameter, route_refresh, update,
+    KEEPALIVE, OPEN, ROUTE_REFRESH, UPDATE, capabilities, capability, open, open_raw, parameter, route_refresh, update,
 };
 use crate::site::Site;
 
-const UNSPECIFIC: (u8, u8) = (2, 0);
-const BAD_VERSION: (u8, u8) = (2, 1);
-const BAD_AS: (u8, u8) = (2, 2);
-const BAD_IDENTIFIER: (u8, u8) = (2, 3);
-const UNSUPPORTED_PARAMETER: (u8, u8) = (2, 4);
-const BAD_HOLD_TIME: (u8, u8) = (2, 6);
 /// The placeholder in the two-octet field for a four-octet AS number (RFC 6793).
 const AS_TRANS: u16 = 23456;
 
-fn refused(name: &'static str, open: Vec<u8>, error: (u8, u8)) -> Case {
+fn refused(name: &'static str, open: Vec<u8>, error: ErrorCode) -> Case {
     Case::refused(name, SessionState::OpenSent, open, error, &[])
 }
 
-fn confirmed(name: &'static str, open: Vec<u8>) -> Case {
+/// An OPEN that vipcast must accept.
+pub(in super::super) fn confirmed(name: &'static str, open: Vec<u8>) -> Case {
     Case::new(name, SessionState::OpenSent, open, Expected::Confirmed)
 }
 
+/// An OPEN with valid fixed fields. `rest` starts at the length of the optional parameters.
+pub(in super::super) fn raw_open(rest: &[u8]) -> Vec<u8> {
+    open_raw(4, AS, HOLD, ID, rest)
+}
+
 pub(in super::super) fn version(site: &mut Site) -> Result<()> {
-    let with = |name, version| {
-        let open = open_raw(version, AS, HOLD, ID, &[0]);
-        Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, 4])
-    };
-    run_cases(site, &[with("0", 0), with("3", 3), with("5", 5), with("255", 255), confirmed("4", good_open(AS))])
+    let cases = [
+        bad_version("0", 0),
+        bad_version("3", 3),
+        bad_version("5", 5),
+        bad_version("255", 255),
+        confirmed("4", good_open(AS)),
+    ];
+    run_cases(site, &cases)
+}
+
+/// The NOTIFICATION must name version 4 as the supported one (RFC 4271 §6.2).
+fn bad_version(name: &'static str, version: u8) -> Case {
+    let open = open_raw(version, AS, HOLD, ID, &[0]);
+    Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, 4])
 }
 
 pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
     let field_only = |asn| open(asn, HOLD, ID, &[]);
     let both = |field, asn| open_with(field, HOLD, &capabilities(asn));
     let peer_asn = u32::from(AS);
+
     run_cases(
         site,
         &[
             refused("wrong AS, no capability", field_only(65021), BAD_AS),
-            refused("vipcast's AS, no capability", field_only(65000), BAD_AS),
+            refused("vipcast's AS, no capability", field_only(OUR_AS), BAD_AS),
             refused("AS 0, no capability", field_only(0), BAD_AS),
             refused("AS_TRANS, no capability", field_only(AS_TRANS), BAD_AS),
             refused("correct AS in the field, wrong AS in the capability", both(AS, 65021), BAD_AS),
@@ -53,58 +69,67 @@ pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
             confirmed("correct AS in both", both(AS, peer_asn)),
             confirmed("AS_TRANS in the field, correct AS in the capability", both(AS_TRANS, peer_asn)),
             refused("wrong AS from an iBGP peer", field_only(AS), BAD_AS).internal(),
-            confirmed("correct AS from an iBGP peer", field_only(65000)).internal(),
+            confirmed("correct AS from an iBGP peer", field_only(OUR_AS)).internal(),
         ],
     )
 }
 
 pub(in super::super) fn identifier(site: &mut Site) -> Result<()> {
-    let with = |asn, id: Ipv4Addr| open(asn, HOLD, id, &parameter(2, &capabilities(u32::from(asn))));
     run_cases(
         site,
         &[
-            refused("0", with(AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER),
-            refused("0 over iBGP", with(65000, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER).internal(),
-            refused("vipcast's Identifier over iBGP", with(65000, OUR_ID), BAD_IDENTIFIER).internal(),
-            confirmed("vipcast's Identifier over eBGP", with(AS, OUR_ID)),
-            confirmed("224.0.0.1", with(AS, Ipv4Addr::new(224, 0, 0, 1))),
-            confirmed("255.255.255.255", with(AS, Ipv4Addr::BROADCAST)),
-            confirmed("0.0.0.1", with(AS, Ipv4Addr::new(0, 0, 0, 1))),
+            refused("0", with_identifier(AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER),
+            refused("0 over iBGP", with_identifier(OUR_AS, Ipv4Addr::UNSPECIFIED), BAD_IDENTIFIER).internal(),
+            refused("vipcast's Identifier over iBGP", with_identifier(OUR_AS, OUR_ID), BAD_IDENTIFIER).internal(),
+            confirmed("vipcast's Identifier over eBGP", with_identifier(AS, OUR_ID)),
+            confirmed("224.0.0.1", with_identifier(AS, Ipv4Addr::new(224, 0, 0, 1))),
+            confirmed("255.255.255.255", with_identifier(AS, Ipv4Addr::BROADCAST)),
+            confirmed("0.0.0.1", with_identifier(AS, Ipv4Addr::new(0, 0, 0, 1))),
         ],
     )
 }
 
+fn with_identifier(asn: u16, id: Ipv4Addr) -> Vec<u8> {
+    open(asn, HOLD, id, &parameter(2, &capabilities(u32::from(asn))))
+}
+
+fn with_parameters(parameters: &[u8]) -> Vec<u8> {
+    open(AS, HOLD, ID, parameters)
+}
+
+fn with_capability(code: u8, value: &[u8]) -> Vec<u8> {
+    open_with(AS, HOLD, &capability(code, value))
+}
+
 pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
-    let with = |parameters: &[u8]| open(AS, HOLD, ID, parameters);
-    let raw = |rest: &[u8]| open_raw(4, AS, HOLD, ID, rest);
-    let with_capability = |code, value: &[u8]| open_with(AS, HOLD, &capability(code, value));
     let separate = [capability(1, &[0, 1, 0, 1]), capability(2, &[]), capability(65, &u32::from(AS).to_be_bytes())];
     let separate: Vec<u8> = separate.iter().flat_map(|capability| parameter(2, capability)).collect();
+
     run_cases(
         site,
         &[
-            refused("type 1, deprecated authentication", with(&parameter(1, &[0])), UNSUPPORTED_PARAMETER),
-            refused("type 77", with(&parameter(77, &[])), UNSUPPORTED_PARAMETER),
+            refused("type 1, deprecated authentication", with_parameters(&parameter(1, &[0])), UNSUPPORTED_PARAMETER),
+            refused("type 77", with_parameters(&parameter(77, &[])), UNSUPPORTED_PARAMETER),
             refused(
                 "type 77 after capabilities",
-                with(&[parameter(2, &valid), parameter(77, &[1, 2])].concat()),
+                with_parameters(&[parameter(2, &valid), parameter(77, &[1, 2])].concat()),
                 UNSUPPORTED_PARAMETER,
             ),
-            refused("a parameter longer than the parameter list", with(&[2, 10, 2, 0]), UNSPECIFIC),
-            refused("a parameter without its length", with(&[2]), UNSPECIFIC),
-            refused("a parameter list longer than the message", raw(&[10, 2, 2, 2, 0]), UNSPECIFIC),
-            refused("a parameter list shorter than the message", raw(&[4, 2, 2, 2, 0, 0]), UNSPECIFIC),
-            refused("a list length of 0 followed by data", raw(&[0, 2, 0]), UNSPECIFIC),
+            refused("a parameter longer than the parameter list", with_parameters(&[2, 10, 2, 0]), UNSPECIFIC),
+            refused("a parameter without its length", with_parameters(&[2]), UNSPECIFIC),
+            refused("a parameter list longer than the message", raw_open(&[10, 2, 2, 2, 0]), UNSPECIFIC),
+            refused("a parameter list shorter than the message", raw_open(&[4, 2, 2, 2, 0, 0]), UNSPECIFIC),
+            refused("a list length of 0 followed by data", raw_open(&[0, 2, 0]), UNSPECIFIC),
             refused("a capability longer than its parameter", open_with(AS, HOLD, &[65, 40, 0, 0]), UNSPECIFIC),
             refused("a capability without its length", open_with(AS, HOLD, &[2, 0, 65]), UNSPECIFIC),
             refused("a family of 3 octets", with_capability(1, &[0, 1, 0]), UNSPECIFIC),
             refused("a family of 5 octets", with_capability(1, &[0, 1, 0, 1, 0]), UNSPECIFIC),
             refused("a four-octet AS of 2", with_capability(65, &[0xfd, 0xfc]), UNSPECIFIC),
             refused("a route refresh with a value", with_capability(2, &[0]), UNSPECIFIC),
-            confirmed("no parameters", with(&[])),
-            confirmed("an empty parameter", with(&parameter(2, &[]))),
-            confirmed("a parameter for each capability", with(&separate)),
+            confirmed("no parameters", with_parameters(&[])),
+            confirmed("an empty parameter", with_parameters(&parameter(2, &[]))),
+            confirmed("a parameter for each capability", with_parameters(&separate)),
             confirmed("capabilities twice", open_with(AS, HOLD, &[valid.clone(), valid].concat())),
             confirmed("an unknown capability", with_capability(200, b"anything")),
             confirmed("graceful restart, extended messages, add-path, roles", {
@@ -118,70 +143,96 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
 }
 
 pub(in super::super) fn hold_time(site: &mut Site) -> Result<()> {
-    let with = |seconds| open_with(AS, seconds, &capabilities(AS.into()));
     run_cases(
         site,
         &[
-            refused("1", with(1), BAD_HOLD_TIME),
-            refused("2", with(2), BAD_HOLD_TIME),
-            confirmed("0", with(0)),
-            confirmed("3", with(3)),
-            confirmed("65535", with(65535)),
+            refused("1", with_hold_time(1), BAD_HOLD_TIME),
+            refused("2", with_hold_time(2), BAD_HOLD_TIME),
+            confirmed("0", with_hold_time(0)),
+            confirmed("3", with_hold_time(3)),
+            confirmed("65535", with_hold_time(65535)),
         ],
     )
 }
 
+fn with_hold_time(seconds: u16) -> Vec<u8> {
+    open_with(AS, seconds, &capabilities(AS.into()))
+}
+
 /// An OPEN in the extended format of RFC 9072, with `first` as the original one-octet length field.
-pub(in super::super) fn form(first: u8, length: usize, list: &[u8]) -> Result<Vec<u8>> {
-    Ok(open_raw(4, AS, HOLD, ID, &[&[first, 255], length_prefixed(length, list)?.as_slice()].concat()))
+pub(in super::super) fn extended_open(first: u8, length: usize, list: &[u8]) -> Result<Vec<u8>> {
+    let parameters = length_prefixed(length, list)?;
+    Ok(raw_open(&[&[first, 255], parameters.as_slice()].concat()))
 }
 
 fn length_prefixed(length: usize, bytes: &[u8]) -> Result<Vec<u8>> {
     Ok([u16::try_from(length)?.to_be_bytes().as_slice(), bytes].concat())
 }
 
+/// A capabilities parameter with a two-octet length.
+fn extended_parameter(value: &[u8]) -> Result<Vec<u8>> {
+    let value = length_prefixed(value.len(), value)?;
+    Ok([&[2], value.as_slice()].concat())
+}
+
 /// RFC 9072 §2: length 255 and type 255 are followed by a two-octet length, and by parameters with two-octet lengths.
 pub(in super::super) fn extended_parameters(site: &mut Site) -> Result<()> {
-    let raw = |rest: &[u8]| open_raw(4, AS, HOLD, ID, rest);
-    let good = capabilities(AS.into());
-    let list = |value: &[u8]| length_prefixed(value.len(), value).map(|value| [&[2], value.as_slice()].concat());
-    let short = list(&good)?;
-    let many: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
-    let long = [list(&[good.clone(), many.repeat(3)].concat())?, list(&good)?].concat();
+    let valid = capabilities(AS.into());
+    let short = extended_parameter(&valid)?;
+    let unknown: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
+    let oversized = extended_parameter(&[valid, unknown.repeat(3)].concat())?;
+    let long = [oversized, short.clone()].concat();
+
     let cases = [
-        confirmed("with a short list", form(255, short.len(), &short)?),
-        confirmed("with a list that needs it", form(255, long.len(), &long)?),
-        confirmed("recognized by its type, regardless of the first length", form(7, short.len(), &short)?),
-        confirmed("with an empty list", form(255, 0, &[])?),
-        refused("its length beyond the message", form(255, short.len() + 1, &short)?, UNSPECIFIC),
-        refused("its length short of the message", form(255, short.len() - 1, &short)?, UNSPECIFIC),
-        refused("a parameter beyond its end", form(255, 3, &[2, 0, 9])?, UNSPECIFIC),
-        refused("a parameter with a length of one octet", form(255, 2, &[2, 0])?, UNSPECIFIC),
-        refused("cut off in its length", raw(&[255, 255, 0]), UNSPECIFIC),
-        refused("cut off after its type", raw(&[255, 255]), UNSPECIFIC),
-        refused("an unknown parameter in it", form(255, 3, &[77, 0, 0])?, UNSUPPORTED_PARAMETER),
-        refused("a first length of 0", form(0, short.len(), &short)?, UNSPECIFIC),
+        confirmed("with a short list", extended_open(255, short.len(), &short)?),
+        confirmed("with a list that needs it", extended_open(255, long.len(), &long)?),
+        confirmed("recognized by its type, regardless of the first length", extended_open(7, short.len(), &short)?),
+        confirmed("with an empty list", extended_open(255, 0, &[])?),
+        refused("its length beyond the message", extended_open(255, short.len() + 1, &short)?, UNSPECIFIC),
+        refused("its length short of the message", extended_open(255, short.len() - 1, &short)?, UNSPECIFIC),
+        refused("a parameter beyond its end", extended_open(255, 3, &[2, 0, 9])?, UNSPECIFIC),
+        refused("a parameter with a length of one octet", extended_open(255, 2, &[2, 0])?, UNSPECIFIC),
+        refused("cut off in its length", raw_open(&[255, 255, 0]), UNSPECIFIC),
+        refused("cut off after its type", raw_open(&[255, 255]), UNSPECIFIC),
+        refused("an unknown parameter in it", extended_open(255, 3, &[77, 0, 0])?, UNSUPPORTED_PARAMETER),
+        refused("a first length of 0", extended_open(0, short.len(), &short)?, UNSPECIFIC),
     ];
     run_cases(site, &cases)
 }
 
 /// In each state, every message type that is not allowed is rejected, whether it is well formed or not.
 pub(in super::super) fn unexpected(site: &mut Site) -> Result<()> {
-    let mut cases = Vec::new();
-    let mut add = |state, subcode, name, bytes: &[u8], kind| {
-        cases.push(Case::refused(name, state, bytes.to_vec(), (5, subcode), &[kind]));
-    };
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
     let route = update(&[], &[], &[33]);
     let refresh = route_refresh(1, 1);
-    for (state, subcode) in [(SessionState::OpenSent, 1), (SessionState::OpenConfirm, 2)] {
-        add(state, subcode, "UPDATE", &broken_update, 2);
-        add(state, subcode, "UPDATE that is malformed", &route, 2);
-        add(state, subcode, "ROUTE-REFRESH", &refresh, 5);
+
+    let mut cases = Vec::new();
+    for state in [SessionState::OpenSent, SessionState::OpenConfirm] {
+        cases.extend([
+            fsm_error(state, "UPDATE", &broken_update, UPDATE),
+            fsm_error(state, "UPDATE that is malformed", &route, UPDATE),
+            fsm_error(state, "ROUTE-REFRESH", &refresh, ROUTE_REFRESH),
+        ]);
     }
-    add(SessionState::OpenSent, 1, "KEEPALIVE", KEEPALIVE, 4);
-    add(SessionState::OpenConfirm, 2, "OPEN", &good_open(AS), 1);
-    add(SessionState::Established, 3, "OPEN", &good_open(AS), 1);
-    add(SessionState::Established, 3, "OPEN that is malformed", &open_raw(9, 0, 1, ID, &[9]), 1);
+    cases.extend([
+        fsm_error(SessionState::OpenSent, "KEEPALIVE", KEEPALIVE, KEEPALIVE_TYPE),
+        fsm_error(SessionState::OpenConfirm, "OPEN", &good_open(AS), OPEN),
+        fsm_error(SessionState::Established, "OPEN", &good_open(AS), OPEN),
+        fsm_error(SessionState::Established, "OPEN that is malformed", &open_raw(9, 0, 1, ID, &[9]), OPEN),
+    ]);
     run_cases(site, &cases)
+}
+
+/// The NOTIFICATION must quote the type of the unexpected message (RFC 6608 §4).
+fn fsm_error(state: SessionState, name: &'static str, bytes: &[u8], message_type: u8) -> Case {
+    Case::refused(name, state, bytes.to_vec(), unexpected_in(state), &[message_type])
+}
+
+/// The error for a message that is not allowed in `state`.
+fn unexpected_in(state: SessionState) -> ErrorCode {
+    match state {
+        SessionState::OpenSent => UNEXPECTED_IN_OPEN_SENT,
+        SessionState::OpenConfirm => UNEXPECTED_IN_OPEN_CONFIRM,
+        SessionState::Established => UNEXPECTED_IN_ESTABLISHED,
+    }
 }

@@ -4,20 +4,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
+use super::errors::{COLLISION, ErrorCode, REJECTED, UNSUPPORTED_CAPABILITY};
+use super::open::confirmed;
 use super::{
-    AS, Case, ConformanceFixture, Expected, FIRST_PORT, HOLD, NUMBER, OUR_ID, SessionState, good_open, peer,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, NUMBER, OUR_ID, SessionState, good_open, open_with, peer,
     read_routes, run_with, spec,
 };
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities, capability, open, parameter};
+use crate::parts::scripted::wire::{KEEPALIVE, capabilities, capability, open, parameter};
 use crate::parts::scripted::{End, Session, TIMEOUT};
 use crate::scenarios::expect::Undo;
 use crate::site::Site;
 use crate::wait;
 
-const COLLISION: (u8, u8) = (6, 7);
-const REJECTED: (u8, u8) = (6, 5);
 /// An address that is not a configured peer. No other host uses it, so no node has a stale neighbor entry for it.
 const UNKNOWN_PEER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 62);
 
@@ -31,16 +31,12 @@ fn open_as(id: Ipv4Addr) -> Vec<u8> {
     open(AS, HOLD, id, &parameter(2, &capabilities(AS.into())))
 }
 
-/// Checks that the session ends with the NOTIFICATION `error` (code, subcode), ignoring KEEPALIVEs.
-fn ends_with(session: &mut Session, error: (u8, u8)) -> Result<()> {
+/// Checks that the session ends with the NOTIFICATION `error`, ignoring KEEPALIVEs.
+fn ends_with(session: &mut Session, error: ErrorCode) -> Result<()> {
     let (messages, end) = session.read_to_end(TIMEOUT)?;
     let received: Vec<_> =
         messages.into_iter().map(|message| message.bytes).filter(|bytes| bytes != KEEPALIVE).collect();
-    let (code, subcode) = error;
-    ensure!(
-        received == [wire::notification(code, subcode, &[])] && end == End::Closed,
-        "{received:02x?}, then {end:?}"
-    );
+    ensure!(received == [error.notification(&[])] && end == End::Closed, "{received:02x?}, then {end:?}");
     Ok(())
 }
 
@@ -85,6 +81,7 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
         // The first OPEN may already resolve the collision, in which case the second connection is closed.
         let _ = session.send(&open_as(id));
     }
+
     let (winner, loser) = match survivor {
         Initiator::Vipcast => (&mut outgoing, &mut incoming),
         Initiator::Peer => (&mut incoming, &mut outgoing),
@@ -110,22 +107,35 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
 pub(in super::super) fn required_capability(site: &mut Site) -> Result<()> {
     let ipv6 = capability(1, &[0, 2, 0, 1]);
     let ipv4 = capability(1, &[0, 1, 0, 1]);
-    let with = |list: &[u8]| super::open_with(AS, HOLD, &[list, &capability(65, &[0, 0, 253, 252])].concat());
-    let refused =
-        |name, list: &[u8], missing: &[u8]| Case::refused(name, SessionState::OpenSent, with(list), (2, 7), missing);
+    let unsupported = capability(1, &[0, 25, 0, 70]);
+    let both = [ipv4.clone(), ipv6.clone()].concat();
+
     let required = [
-        refused("IPv4 alone", &ipv4, &ipv6),
-        refused("IPv6 alone", &ipv6, &ipv4),
-        refused("no family, which implies IPv4", &[], &ipv6),
-        refused("others", &capability(1, &[0, 25, 0, 70]), &[ipv4.clone(), ipv6.clone()].concat()),
-        Case::new("both", SessionState::OpenSent, good_open(AS), Expected::Confirmed),
+        lacks_family("IPv4 alone", &ipv4, &ipv6),
+        lacks_family("IPv6 alone", &ipv6, &ipv4),
+        lacks_family("no family, which implies IPv4", &[], &ipv6),
+        lacks_family("others", &unsupported, &both),
+        confirmed("both", good_open(AS)),
     ];
     run_with(site, &required, |spec| spec.flag("bgpPeerOptions", "*;require-families"))?;
     site.reset()?;
 
-    let confirmed = |name, list: &[u8]| Case::new(name, SessionState::OpenSent, with(list), Expected::Confirmed);
-    let optional = [confirmed("not required: IPv4 alone", &ipv4), confirmed("not required: IPv6 alone", &ipv6)];
+    let optional = [
+        confirmed("not required: IPv4 alone", open_offering(&ipv4)),
+        confirmed("not required: IPv6 alone", open_offering(&ipv6)),
+    ];
     run_with(site, &optional, |spec| spec)
+}
+
+/// An OPEN with these multiprotocol capabilities and four-octet AS numbers.
+fn open_offering(families: &[u8]) -> Vec<u8> {
+    let four_octet_as = capability(65, &[0, 0, 253, 252]);
+    open_with(AS, HOLD, &[families, four_octet_as.as_slice()].concat())
+}
+
+/// A peer that offers too few families. The NOTIFICATION must list the `missing` capabilities.
+fn lacks_family(name: &'static str, offered: &[u8], missing: &[u8]) -> Case {
+    Case::refused(name, SessionState::OpenSent, open_offering(offered), UNSUPPORTED_CAPABILITY, missing)
 }
 
 /// The address that vipcast listens on.

@@ -1,15 +1,19 @@
 //! Conformance of the messages that vipcast originates.
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 
+use super::errors::{BAD_LENGTH, SHUTDOWN};
+use super::update::{EXTENDED_LENGTH, MP_REACH, MP_UNREACH, stays_up};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, ID, SessionState, good_open, open_with, peer, read_routes,
-    run_cases, spec, still_up,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, ID, NUMBER, OUR_AS, good_open, open_with, peer, read_routes,
+    run_cases, spec, still_up, update,
 };
-use super::{Expected, update};
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
@@ -18,6 +22,10 @@ use crate::process::Process;
 use crate::scenarios::expect::{Undo, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
+
+const AFI_IPV4: u16 = 1;
+const AFI_IPV6: u16 = 2;
+const SAFI_UNICAST: u8 = 1;
 
 /// The UPDATE for an eBGP peer: ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, prefix 10.88.0.40/32.
 const EXTERNAL: &[u8] =
@@ -37,11 +45,11 @@ const TRANSLATED: &[u8] = b"\x00\x00\x00\x1b\x40\x01\x01\x00\x40\x02\x04\x02\x01
 /// The complete messages that withdraw the IPv4 and the IPv6 VIP.
 fn withdrawals() -> [Vec<u8>; 2] {
     let ipv6 = b"\x00\x00\x00\x17\x80\x0f\x14\x00\x02\x01\x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40";
-    [message(2, b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00"), message(2, ipv6)]
+    [message(wire::UPDATE, b"\x00\x05\x20\x0a\x58\x00\x28\x00\x00"), message(wire::UPDATE, ipv6)]
 }
 
 /// Starts vipcast with one peer for each AS in `peers`, and waits for the VIPs. No OPEN has been answered yet.
-fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(std::rc::Rc<Process>, Vec<Session>)> {
+fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(Rc<Process>, Vec<Session>)> {
     let fixture = ConformanceFixture::new(site, peers.len())?;
     let mut spec = spec(site);
     for (asn, port) in peers.iter().zip(FIRST_PORT..) {
@@ -52,8 +60,8 @@ fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(std::rc::Rc<P
 
     let node = site.node(1)?;
     wait::until("the VIPs on lo", TIMEOUT, || {
-        node.expect_address("lo", VIP.into(), true)?;
-        node.expect_address("lo", VIP6.into(), true)
+        node.expect_bound("lo", VIP.into())?;
+        node.expect_bound("lo", VIP6.into())
     })?;
     Ok((vipcast, sessions))
 }
@@ -75,18 +83,29 @@ fn shape(body: &[u8]) -> Result<Shape> {
 
     let mut types = Vec::new();
     while let [flags, kind, more @ ..] = rest {
-        let (size, value) = match (flags & 0x10, more) {
-            (0, [length, value @ ..]) => (usize::from(*length), value),
-            (_, [high, low, value @ ..]) => (usize::from(u16::from_be_bytes([*high, *low])), value),
-            _ => anyhow::bail!("an attribute without its length"),
-        };
+        let (size, value) = split_length(*flags, more).context("an attribute without its length")?;
         types.push(*kind);
         rest = value.get(size..).context("an attribute beyond the block")?;
     }
 
-    let sections = [withdrawn > 0, body.len() > end, types.contains(&14), types.contains(&15)];
+    let sections = [withdrawn > 0, body.len() > end, types.contains(&MP_REACH), types.contains(&MP_UNREACH)];
     let route_sections = sections.into_iter().filter(|present| *present).count();
     Ok(Shape { types, route_sections })
+}
+
+/// Splits the length field off the start of `bytes`.
+fn split_length(flags: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    if flags & EXTENDED_LENGTH == 0 {
+        let (length, value) = bytes.split_first()?;
+        Some((usize::from(*length), value))
+    } else {
+        let (length, value) = bytes.split_first_chunk()?;
+        Some((usize::from(u16::from_be_bytes(*length)), value))
+    }
+}
+
+fn is_multiprotocol(kind: u8) -> bool {
+    matches!(kind, MP_REACH | MP_UNREACH)
 }
 
 /// An UPDATE has at most one route section, multiprotocol attributes first (RFC 7606 §5.1), and the other attributes in
@@ -95,23 +114,17 @@ fn check_shape(body: &[u8]) -> Result<()> {
     let Shape { types, route_sections } = shape(body)?;
     ensure!(route_sections <= 1, "an UPDATE with several route sections: {body:02x?}");
 
-    let mp_first = types.iter().skip(1).all(|kind| !matches!(kind, 14 | 15));
-    let rest: Vec<_> = types.iter().filter(|kind| !matches!(kind, 14 | 15)).collect();
+    let mp_first = types.iter().skip(1).all(|kind| !is_multiprotocol(*kind));
+    let rest: Vec<_> = types.iter().filter(|kind| !is_multiprotocol(**kind)).collect();
     ensure!(mp_first && rest.is_sorted(), "attributes in the order {types:?}");
     Ok(())
 }
 
 pub(in super::super) fn attributes(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), NODE_AS], NODE_AS)?;
-    let [external, internal] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
-    for (session, asn, expected) in [(external, AS, [EXTERNAL, EXTERNAL6]), (internal, 65000, [INTERNAL, INTERNAL6])] {
-        session.establish(&good_open(asn))?;
-        let routes = read_routes(session)?;
-        ensure!(routes == expected, "to AS {asn}: {routes:02x?}");
-        for body in &routes {
-            check_shape(body)?;
-        }
-    }
+    let [external, internal] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
+    expect_routes(external, AS, [EXTERNAL, EXTERNAL6])?;
+    expect_routes(internal, OUR_AS, [INTERNAL, INTERNAL6])?;
     site.reset()?;
 
     let (_vipcast, mut sessions) = start(site, &[AS.into()], 4_200_000_001)?;
@@ -119,6 +132,14 @@ pub(in super::super) fn attributes(site: &mut Site) -> Result<()> {
     session.establish(&update::two_octet_open())?;
     let routes = read_routes(session)?;
     ensure!(routes.first().map(Vec::as_slice) == Some(TRANSLATED), "without four octets: {routes:02x?}");
+    routes.iter().try_for_each(|body| check_shape(body))
+}
+
+/// Establishes the session from `asn`, and checks the bodies of the UPDATEs for both VIPs.
+fn expect_routes(session: &mut Session, asn: u16, expected: [&[u8]; 2]) -> Result<()> {
+    session.establish(&good_open(asn))?;
+    let routes = read_routes(session)?;
+    ensure!(routes == expected, "to AS {asn}: {routes:02x?}");
     routes.iter().try_for_each(|body| check_shape(body))
 }
 
@@ -130,9 +151,9 @@ pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
         vipcast.wait_log(&event("address_bound").vip(vip), TIMEOUT)?;
     }
 
-    let [both, ipv4] = sessions.as_mut_slice() else { anyhow::bail!("two sessions are needed") };
+    let [both, ipv4] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
     both.establish(&good_open(AS))?;
-    for expected in [&message(2, EXTERNAL), &message(2, EXTERNAL6), END_OF_RIB, END_OF_RIB6] {
+    for expected in [&message(wire::UPDATE, EXTERNAL), &message(wire::UPDATE, EXTERNAL6), END_OF_RIB, END_OF_RIB6] {
         both.expect(expected)?;
     }
 
@@ -162,29 +183,30 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
     read_routes(session)?;
 
     for _ in 0..2 {
-        session.send(&route_refresh(2, 1))?;
-        session.expect(&message(2, EXTERNAL6))?;
+        session.send(&route_refresh(AFI_IPV6, SAFI_UNICAST))?;
+        session.expect(&message(wire::UPDATE, EXTERNAL6))?;
         session.expect(END_OF_RIB6)?;
-        session.send(&route_refresh(1, 1))?;
-        session.expect(&message(2, EXTERNAL))?;
+        session.send(&route_refresh(AFI_IPV4, SAFI_UNICAST))?;
+        session.expect(&message(wire::UPDATE, EXTERNAL))?;
         session.expect(END_OF_RIB)?;
     }
     site.reset()?;
 
-    let stays_up = |name, send| Case::new(name, SessionState::Established, send, Expected::StaysUp);
-    let refused = |name, length: u16, body: &[u8]| {
-        let send = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
-        Case::refused(name, SessionState::Established, send, (1, 2), &length.to_be_bytes())
-    };
     let cases = [
         stays_up("an unknown family", route_refresh(25, 70)),
-        stays_up("another SAFI", route_refresh(1, 128)),
+        stays_up("another SAFI", route_refresh(AFI_IPV4, 128)),
         stays_up("AFI 0", route_refresh(0, 0)),
         stays_up("an RFC 7313 subtype that was not negotiated", message(wire::ROUTE_REFRESH, &[0, 2, 1, 9])),
-        refused("length 19", 19, &[]),
-        refused("length 22", 22, &[0, 1, 0]),
+        short_refresh("length 19", 19, &[]),
+        short_refresh("length 22", 22, &[0, 1, 0]),
     ];
     run_cases(site, &cases)
+}
+
+/// A ROUTE-REFRESH below the minimum length. The NOTIFICATION must quote that length.
+fn short_refresh(name: &'static str, length: u16, body: &[u8]) -> Case {
+    let send = wire::header(usize::from(length), wire::ROUTE_REFRESH, body);
+    update::refused(name, send, BAD_LENGTH, &length.to_be_bytes())
 }
 
 /// On SIGTERM, vipcast withdraws its routes if the session is up, sends Cease 6/2 with a message, and closes.
@@ -193,7 +215,7 @@ pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
 /// 6/6 by the unit tests of the state machine. This scenario does not cover 6/1, 6/3, 6/4, 6/8 and 6/9.
 pub(in super::super) fn cease(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(); 3], NODE_AS)?;
-    let [established, confirmed, opened] = sessions.as_mut_slice() else { anyhow::bail!("three sessions are needed") };
+    let [established, confirmed, opened] = sessions.as_mut_slice() else { bail!("three sessions are needed") };
     established.establish(&good_open(AS))?;
     read_routes(established)?;
     confirmed.confirm(&good_open(AS))?;
@@ -202,16 +224,20 @@ pub(in super::super) fn cease(site: &mut Site) -> Result<()> {
     vipcast.term()?;
     let text = b"vipcast is shutting down on this node";
     let data = [&[u8::try_from(text.len())?], text.as_slice()].concat();
-    let cease = wire::notification(6, 2, &data);
+    let cease = SHUTDOWN.notification(&data);
     let [ipv4, ipv6] = withdrawals();
-    let cases =
-        [(established, vec![ipv4, ipv6, cease.clone()]), (confirmed, vec![cease.clone()]), (opened, vec![cease])];
-    for (session, expected) in cases {
-        let (messages, end) = session.read_to_end(TIMEOUT)?;
-        let received: Vec<_> = messages.into_iter().map(|message| message.bytes).collect();
-        ensure!(received == expected && end == End::Closed, "{received:02x?}, then {end:?}");
-        session.half_close()?;
-    }
+    expect_last_messages(established, &[ipv4, ipv6, cease.clone()])?;
+    let only_cease = [cease];
+    expect_last_messages(confirmed, &only_cease)?;
+    expect_last_messages(opened, &only_cease)
+}
+
+/// vipcast sends exactly these messages and closes the connection.
+fn expect_last_messages(session: &mut Session, expected: &[Vec<u8>]) -> Result<()> {
+    let (messages, end) = session.read_to_end(TIMEOUT)?;
+    let received: Vec<Vec<u8>> = messages.into_iter().map(|message| message.bytes).collect();
+    ensure!(received == expected && end == End::Closed, "{received:02x?}, then {end:?}");
+    session.half_close()?;
     Ok(())
 }
 
@@ -235,15 +261,13 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
 pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), AS.into(), NODE_AS], NODE_AS)?;
     let mut routes = Vec::new();
-    for (session, asn) in sessions.iter_mut().zip([AS, AS, 65000]) {
+    for (session, asn) in sessions.iter_mut().zip([AS, AS, OUR_AS]) {
         session.establish(&good_open(asn))?;
         routes.push(read_routes(session)?);
     }
 
     let node = site.node(1)?;
-    let tables =
-        || -> Result<[String; 2]> { Ok([node.ip("route show table all")?, node.ip("-6 route show table all")?]) };
-    let before = tables()?;
+    let before = kernel_routes(node)?;
     let sender = sessions.first_mut().context("no session")?;
     sender.send(&update::route(&[]))?;
     sender.send(&update::route6())?;
@@ -254,48 +278,54 @@ pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
         still_up(session, routes)?;
     }
 
-    let after = tables()?;
+    let after = kernel_routes(node)?;
     ensure!(before == after, "the kernel's routes were {before:#?} and are {after:#?}");
     Ok(())
 }
 
+fn kernel_routes(node: &Host) -> Result<[String; 2]> {
+    Ok([node.ip("route show table all")?, node.ip("-6 route show table all")?])
+}
+
 /// The TTL is 1 for single-hop eBGP, and higher for iBGP and multihop peers.
 pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
-    let host = site.host("scripted", super::NUMBER)?;
+    let host = site.host("scripted", NUMBER)?;
     let expected_ttls = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
-    let counters: Vec<String> = expected_ttls
-        .iter()
-        .map(|(port, ttl)| {
-            format!(
-                "counter right{port} {{}}; counter wrong{port} {{}}; chain from{port} {{ type filter hook input priority 0; \
-                 tcp dport {port} ip ttl {ttl} counter name right{port}; \
-                 tcp dport {port} ip ttl != {ttl} counter name wrong{port}; }}"
-            )
-        })
-        .collect();
+    let counters = expected_ttls.map(|(port, ttl)| ttl_counters(port, ttl));
     let _table = Undo::table(&host, &counters.join("; "))?;
 
     let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
-    let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(super::NUMBER), FIRST_PORT + 2);
+    let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(NUMBER), FIRST_PORT + 2);
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(NODE_AS, FIRST_PORT + 1));
     let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
-    for (listener, asn) in fixture.listeners.iter().zip([AS, 65000, AS]) {
+    for (listener, asn) in fixture.listeners.iter().zip([AS, OUR_AS, AS]) {
         let mut session = listener.accept(TIMEOUT)?;
         session.establish(&open_with(asn, HOLD, &wire::capabilities(asn.into())))?;
         read_routes(&mut session)?;
     }
 
     for (port, ttl) in expected_ttls {
-        let count = |name: String| -> Result<u64> {
-            let output: serde_json::Value =
-                serde_json::from_str(&host.exec("nft", &["-j", "list", "counter", "inet", "scenario", &name])?)?;
-            let all = output.get("nftables").and_then(serde_json::Value::as_array).into_iter().flatten();
-            all.filter_map(|object| object.pointer("/counter/packets")?.as_u64()).next().context("no counter")
-        };
-        let right = count(format!("right{port}"))?;
-        let wrong = count(format!("wrong{port}"))?;
+        let right = packet_count(&host, &format!("right{port}"))?;
+        let wrong = packet_count(&host, &format!("wrong{port}"))?;
         println!("    port {port}: {right} packets with TTL {ttl}, {wrong} with another");
         ensure!(right > 3 && wrong == 0, "unexpected TTLs on port {port}");
     }
     Ok(())
+}
+
+/// The nftables objects that count the packets to `port` with `ttl`, and those with any other TTL.
+fn ttl_counters(port: u16, ttl: u8) -> String {
+    format!(
+        "counter right{port} {{}}; counter wrong{port} {{}}; chain from{port} {{ type filter hook input priority 0; \
+         tcp dport {port} ip ttl {ttl} counter name right{port}; \
+         tcp dport {port} ip ttl != {ttl} counter name wrong{port}; }}"
+    )
+}
+
+/// Reads a named nftables counter.
+fn packet_count(host: &Host, name: &str) -> Result<u64> {
+    let output = host.exec("nft", &["-j", "list", "counter", "inet", "scenario", name])?;
+    let document: Value = serde_json::from_str(&output)?;
+    let mut objects = document.get("nftables").and_then(Value::as_array).into_iter().flatten();
+    objects.find_map(|object| object.pointer("/counter/packets")?.as_u64()).context("no counter")
 }

@@ -1,13 +1,19 @@
 //! Conformance of timers, measured in real time with all peers of a case in parallel.
 
+use std::net::SocketAddr;
+use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-use super::{AS, ConformanceFixture, FIRST_PORT, good_open, open_with, peer, read_routes, spec, still_up, update};
+use super::errors::HOLD_TIMER_EXPIRED;
+use super::{
+    AS, ConformanceFixture, FIRST_PORT, NUMBER, good_open, open_with, peer, read_routes, spec, still_up, update,
+};
 use crate::clock;
 use crate::events::{event, field};
+use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{End, Event, Listener, Session, TIMEOUT};
@@ -26,7 +32,7 @@ const fn millis(millis: u64) -> Duration {
 }
 
 /// Starts vipcast with `peers` scripted peers.
-fn start(site: &mut Site, peers: usize) -> Result<(std::rc::Rc<Process>, ConformanceFixture)> {
+fn start(site: &mut Site, peers: usize) -> Result<(Rc<Process>, ConformanceFixture)> {
     start_with(site, peers, |spec| spec)
 }
 
@@ -35,7 +41,7 @@ fn start_with(
     site: &mut Site,
     peers: usize,
     configure: impl FnOnce(Spec) -> Spec,
-) -> Result<(std::rc::Rc<Process>, ConformanceFixture)> {
+) -> Result<(Rc<Process>, ConformanceFixture)> {
     let fixture = ConformanceFixture::new(site, peers)?;
     let mut spec = spec(site);
     for port in (FIRST_PORT..).take(peers) {
@@ -44,13 +50,20 @@ fn start_with(
     Ok((site.vipcast(1, &configure(spec))?, fixture))
 }
 
-/// Runs `work` for every listener, each on its own thread.
-fn in_parallel<T: Send>(listeners: &[Listener], work: impl Fn(usize, &Listener) -> Result<T> + Sync) -> Result<Vec<T>> {
+/// Runs `work` for each listener and its case, each on its own thread.
+fn in_parallel<C: Sync, T: Send>(
+    listeners: &[Listener],
+    cases: &[C],
+    work: impl Fn(&Listener, &C) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
     thread::scope(|scope| {
         let work = &work;
-        let each = |(index, listener)| scope.spawn(move || work(index, listener));
-        let threads: Vec<_> = listeners.iter().enumerate().map(each).collect();
-        threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a peer panicked"))?).collect()
+        let mut threads = Vec::new();
+        for (listener, case) in listeners.iter().zip(cases) {
+            threads.push(scope.spawn(move || work(listener, case)));
+        }
+        let results = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a peer panicked"))?);
+        results.collect()
     })
 }
 
@@ -60,43 +73,64 @@ fn open_with_hold_time(seconds: u16) -> Vec<u8> {
 
 /// The complete Hold Timer Expired NOTIFICATION.
 fn hold_timer_expired() -> Vec<u8> {
-    wire::notification(4, 0, &[])
+    HOLD_TIMER_EXPIRED.notification(&[])
+}
+
+/// The point at which a peer stops sending.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LastMessage {
+    Open,
+    Keepalive,
+    LateUpdate,
+}
+
+impl LastMessage {
+    const ALL: [Self; 3] = [Self::Open, Self::Keepalive, Self::LateUpdate];
+
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Open => "in OpenConfirm",
+            Self::Keepalive => "in Established",
+            Self::LateUpdate => "in Established, after an UPDATE at 2 s",
+        }
+    }
 }
 
 pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
-    const NAMES: [&str; 3] = ["in OpenConfirm", "in Established", "in Established, after an UPDATE at 2 s"];
-    let (_vipcast, fixture) = start(site, NAMES.len())?;
-    let took = in_parallel(&fixture.listeners, |index, listener| {
-        let mut session = listener.accept(TIMEOUT)?;
-        if index == 0 {
-            session.confirm(&open_with_hold_time(3))?;
-        } else {
-            session.establish(&open_with_hold_time(3))?;
-        }
+    let (_vipcast, fixture) = start(site, LastMessage::ALL.len())?;
+    let times = in_parallel(&fixture.listeners, &LastMessage::ALL, |listener, last| time_to_expiry(listener, *last))?;
 
-        let mut last = clock::now();
-        if index == 2 {
-            thread::sleep(Duration::from_secs(2));
-            session.send(&update::route(&[]))?;
-            last = clock::now();
-        }
-
-        let (messages, end) = session.read_to_end(TIMEOUT * 2)?;
-        let Some(notification_message) = messages.last().filter(|message| message.bytes == hold_timer_expired()) else {
-            bail!("the last messages are {messages:?}");
-        };
-        ensure!(end == End::Closed, "the connection ended with {end:?}");
-        let took = notification_message.at.saturating_sub(last);
-        drop(session);
-        listener.accept(TIMEOUT)?;
-        Ok(took)
-    })?;
-
-    for (name, took) in NAMES.into_iter().zip(took) {
-        print_timing(&format!("hold time 3, silent {name}: 4/0 after"), took);
+    for (last, took) in LastMessage::ALL.into_iter().zip(times) {
+        print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), took);
         timing!(took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK, "{took:?}");
     }
     Ok(())
+}
+
+/// Returns the time from the peer's last message to the NOTIFICATION. vipcast must then connect again.
+fn time_to_expiry(listener: &Listener, last: LastMessage) -> Result<Duration> {
+    let mut session = listener.accept(TIMEOUT)?;
+    if last == LastMessage::Open {
+        session.confirm(&open_with_hold_time(3))?;
+    } else {
+        session.establish(&open_with_hold_time(3))?;
+    }
+    if last == LastMessage::LateUpdate {
+        thread::sleep(Duration::from_secs(2));
+        session.send(&update::route(&[]))?;
+    }
+    let last_sent = clock::now();
+
+    let (messages, end) = session.read_to_end(TIMEOUT * 2)?;
+    let Some(notification) = messages.last().filter(|message| message.bytes == hold_timer_expired()) else {
+        bail!("the last messages are {messages:?}");
+    };
+    ensure!(end == End::Closed, "the connection ended with {end:?}");
+    let took = notification.at.saturating_sub(last_sent);
+
+    drop(session);
+    listener.accept(TIMEOUT)?;
+    Ok(took)
 }
 
 /// Collects the intervals between vipcast's KEEPALIVEs for `duration`, while sending a KEEPALIVE every second.
@@ -115,7 +149,9 @@ fn intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>>
             session.send(KEEPALIVE)?;
         }
     }
-    Ok(received.windows(2).filter_map(|pair| Some(pair.last()?.saturating_sub(*pair.first()?))).collect())
+
+    let pairs = received.iter().zip(received.iter().skip(1));
+    Ok(pairs.map(|(earlier, later)| later.saturating_sub(*earlier)).collect())
 }
 
 /// Prints and returns the shortest and the longest interval.
@@ -126,29 +162,38 @@ fn range(what: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
     Ok((*shortest, *longest))
 }
 
+/// The hold time that each peer of [`keepalive`] offers.
+const HOLD_TIMES: [u16; 9] = [3, 3, 3, 9, 9, 9, 30, 30, 0];
+
+/// Offers a hold time, and returns the intervals between vipcast's KEEPALIVEs over 10 s.
+fn keepalive_intervals(listener: &Listener, hold: u16) -> Result<Vec<Duration>> {
+    let mut session = listener.accept(TIMEOUT)?;
+    session.establish(&open_with_hold_time(hold))?;
+    let routes = read_routes(&mut session)?;
+    let intervals = intervals(&mut session, Duration::from_secs(10))?;
+    still_up(&mut session, &routes)?;
+    Ok(intervals)
+}
+
+/// The intervals of all peers that offered `hold`, given those of each peer in [`HOLD_TIMES`].
+fn with_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
+    let mut selected = Vec::new();
+    for (offered, intervals) in HOLD_TIMES.into_iter().zip(by_peer) {
+        if offered == hold {
+            selected.extend_from_slice(intervals);
+        }
+    }
+    selected
+}
+
 /// The KEEPALIVE interval is 1 s for hold time 3, 3 s for hold time 9, and the configured 4 s for hold time 30. Jitter
 /// shortens the last two by up to a quarter. No KEEPALIVEs are sent for hold time 0.
 pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
-    const HOLD_TIMES: [u16; 9] = [3, 3, 3, 9, 9, 9, 30, 30, 0];
     let configured = |spec: Spec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
     let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
-    let received = in_parallel(&fixture.listeners, |index, listener| {
-        let mut session = listener.accept(TIMEOUT)?;
-        session.establish(&open_with_hold_time(*HOLD_TIMES.get(index).unwrap_or(&0)))?;
-        let routes = read_routes(&mut session)?;
-        let intervals = intervals(&mut session, Duration::from_secs(10))?;
-        still_up(&mut session, &routes)?;
-        Ok(intervals)
-    })?;
+    let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
+    let for_hold_time = |hold| with_hold_time(&received, hold);
 
-    let for_hold_time = |hold: u16| -> Vec<Duration> {
-        HOLD_TIMES
-            .iter()
-            .zip(&received)
-            .filter(|(offered, _)| **offered == hold)
-            .flat_map(|(_, intervals)| intervals.clone())
-            .collect()
-    };
     let (shortest, longest) = range("hold time 3, times between KEEPALIVEs", &for_hold_time(3))?;
     timing!(shortest + EARLY > millis(1000) && longest < millis(1000) + SLACK, "not every second");
 
@@ -164,7 +209,8 @@ pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
 
 /// All sessions are reset at once, as by a router restart. Jitter must spread the reconnects.
 pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
-    let (_vipcast, fixture) = start(site, 12)?;
+    const PEERS: usize = 12;
+    let (_vipcast, fixture) = start(site, PEERS)?;
     let mut sessions = Vec::new();
     for listener in &fixture.listeners {
         let mut session = listener.accept(TIMEOUT)?;
@@ -177,7 +223,7 @@ pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
     for session in sessions {
         session.reset()?;
     }
-    let delays = in_parallel(&fixture.listeners, |_, listener| {
+    let delays = in_parallel(&fixture.listeners, &[(); PEERS], |listener, ()| {
         listener.accept(TIMEOUT)?;
         Ok(clock::since(cut))
     })?;
@@ -188,46 +234,60 @@ pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The retry delay doubles for a peer that resets every connection. A session that lasts 10 s resets the backoff.
-pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
-    const DELAYS: [u64; 5] = [250, 500, 1000, 2000, 4000];
-    let (_vipcast, fixture) = start(site, 2)?;
-    let delays = in_parallel(&fixture.listeners, |index, listener| {
-        let mut delays = Vec::new();
-        if index == 0 {
-            let mut refused = listener.accept(TIMEOUT)?;
-            for _ in DELAYS {
-                refused.reset()?;
-                let ended = clock::now();
-                refused = listener.accept(TIMEOUT * 2)?;
-                delays.push(clock::since(ended));
-            }
-            return Ok(delays);
-        }
+/// The reconnect delays without jitter, in milliseconds.
+const RETRY_DELAYS: [u64; 5] = [250, 500, 1000, 2000, 4000];
 
-        // Two attempts fail, and then the session stays up.
-        listener.accept(TIMEOUT)?.reset()?;
-        listener.accept(TIMEOUT)?.reset()?;
-        let mut session = listener.accept(TIMEOUT)?;
-        session.establish(&good_open(AS))?;
-        intervals(&mut session, millis(10_300))?;
+/// How a peer treats vipcast's connections.
+#[derive(Clone, Copy)]
+enum PeerBehavior {
+    AlwaysResets,
+    Recovers,
+}
+
+/// Resets each connection, and returns the delays until the next.
+fn delays_while_resetting(listener: &Listener) -> Result<Vec<Duration>> {
+    let mut delays = Vec::new();
+    let mut session = listener.accept(TIMEOUT)?;
+    for _ in RETRY_DELAYS {
         session.reset()?;
         let ended = clock::now();
-        listener.accept(TIMEOUT)?;
-        Ok(vec![clock::since(ended)])
-    })?;
-
-    let [refused, stable] = delays.as_slice() else { bail!("two peers are needed") };
-    println!(
-        "    figure: reconnect delays for a refusing peer: {:?} ms",
-        refused.iter().map(Duration::as_millis).collect::<Vec<_>>()
-    );
-    for (delay, full) in refused.iter().zip(DELAYS.map(millis)) {
-        timing!(
-            *delay + EARLY > full * 3 / 4 && *delay < full + SLACK,
-            "{delay:?} instead of {full:?} or up to a quarter less"
-        );
+        session = listener.accept(TIMEOUT * 2)?;
+        delays.push(clock::since(ended));
     }
+    Ok(delays)
+}
+
+/// Resets two connections and keeps the third session up for 10 s. Returns the delay after resetting that one.
+fn delay_after_stable_session(listener: &Listener) -> Result<Duration> {
+    listener.accept(TIMEOUT)?.reset()?;
+    listener.accept(TIMEOUT)?.reset()?;
+    let mut session = listener.accept(TIMEOUT)?;
+    session.establish(&good_open(AS))?;
+    intervals(&mut session, millis(10_300))?;
+
+    session.reset()?;
+    let ended = clock::now();
+    listener.accept(TIMEOUT)?;
+    Ok(clock::since(ended))
+}
+
+/// The retry delay doubles for a peer that resets every connection. A session that lasts 10 s resets the backoff.
+pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
+    let peers = [PeerBehavior::AlwaysResets, PeerBehavior::Recovers];
+    let (_vipcast, fixture) = start(site, peers.len())?;
+    let delays = in_parallel(&fixture.listeners, &peers, |listener, behavior| match behavior {
+        PeerBehavior::AlwaysResets => delays_while_resetting(listener),
+        PeerBehavior::Recovers => Ok(vec![delay_after_stable_session(listener)?]),
+    })?;
+    let [refused, stable] = delays.as_slice() else { bail!("two peers are needed") };
+
+    let in_millis: Vec<u128> = refused.iter().map(Duration::as_millis).collect();
+    println!("    figure: reconnect delays for a refusing peer: {in_millis:?} ms");
+    for (delay, full) in refused.iter().zip(RETRY_DELAYS.map(millis)) {
+        let is_in_range = *delay + EARLY > full * 3 / 4 && *delay < full + SLACK;
+        timing!(is_in_range, "{delay:?} instead of {full:?} or up to a quarter less");
+    }
+
     for delay in stable {
         print_timing("reconnect delay after a 10 s session", *delay);
         timing!(*delay < millis(250) + SLACK, "{delay:?}");
@@ -238,9 +298,9 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
 /// The peer keeps requesting routes and sending KEEPALIVEs, but never reads. vipcast closes the session one hold time
 /// after the buffers have filled up.
 pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
-    let host = site.host("scripted", super::NUMBER)?;
-    let address = |port| std::net::SocketAddr::from((crate::lab::Net::Data.v4(super::NUMBER), port));
-    let listener = Listener::with_small_buffer(&host, address(FIRST_PORT))?;
+    let host = site.host("scripted", NUMBER)?;
+    let address = SocketAddr::from((Net::Data.v4(NUMBER), FIRST_PORT));
+    let listener = Listener::with_small_buffer(&host, address)?;
     let vipcast = site.vipcast(1, &spec(site).peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;
     session.establish(&open_with_hold_time(3))?;

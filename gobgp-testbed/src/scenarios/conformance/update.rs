@@ -6,46 +6,66 @@ use anyhow::Result;
 
 pub(in super::super) use attributes::attribute_errors;
 
+use super::errors::{ErrorCode, INVALID_NETWORK, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNKNOWN_WELL_KNOWN};
 use super::{AS, Case, Expected, HOLD, Outcome, SessionState, open_with, run_cases};
-use crate::parts::scripted::wire::{attribute, capability, message, update};
+use crate::parts::scripted::wire::{UPDATE, attribute, capability, message, update};
 use crate::site::Site;
-
-const MALFORMED_LIST: (u8, u8) = (3, 1);
-const UNKNOWN_WELL_KNOWN: (u8, u8) = (3, 2);
-const OPTIONAL_ATTRIBUTE: (u8, u8) = (3, 9);
-const INVALID_NETWORK: (u8, u8) = (3, 10);
 
 /// 203.0.113.0/24.
 const PREFIX: &[u8] = &[24, 203, 0, 113];
 /// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with next hop fd77::20.
 const REACH6: &[u8] = b"\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x20\x00\x20\x20\x01\x0d\xb8";
-const MP_REACH: u8 = 14;
-const MP_UNREACH: u8 = 15;
+
+// Attribute flags (RFC 4271 §4.3). A well-known attribute has only the transitive bit.
+const WELL_KNOWN: u8 = 0x40;
+const OPTIONAL: u8 = 0x80;
+const OPTIONAL_TRANSITIVE: u8 = 0xc0;
+const PARTIAL: u8 = 0x20;
+pub(super) const EXTENDED_LENGTH: u8 = 0x10;
+
+// Attribute type codes.
+const ORIGIN: u8 = 1;
+const AS_PATH: u8 = 2;
+const NEXT_HOP: u8 = 3;
+const LOCAL_PREF: u8 = 5;
+pub(super) const MP_REACH: u8 = 14;
+pub(super) const MP_UNREACH: u8 = 15;
+const UNKNOWN_TYPE: u8 = 77;
 
 pub(in super::super) fn origin() -> Vec<u8> {
-    attribute(0x40, 1, &[0])
+    attribute(WELL_KNOWN, ORIGIN, &[0])
 }
 
 /// An `AS_PATH` that consists of AS 65020, encoded in four octets.
 pub(in super::super) fn as_path() -> Vec<u8> {
-    attribute(0x40, 2, b"\x02\x01\x00\x00\xfd\xfc")
+    attribute(WELL_KNOWN, AS_PATH, b"\x02\x01\x00\x00\xfd\xfc")
 }
 
 pub(in super::super) fn next_hop() -> Vec<u8> {
-    attribute(0x40, 3, &[10, 77, 0, 20])
+    attribute(WELL_KNOWN, NEXT_HOP, &[10, 77, 0, 20])
 }
 
 fn local_pref() -> Vec<u8> {
-    attribute(0x40, 5, &[0, 0, 0, 100])
+    attribute(WELL_KNOWN, LOCAL_PREF, &[0, 0, 0, 100])
 }
 
 fn reach6() -> Vec<u8> {
-    attribute(0x80, MP_REACH, REACH6)
+    attribute(OPTIONAL, MP_REACH, REACH6)
+}
+
+/// An UPDATE for [`PREFIX`] with exactly these attributes.
+fn route_with(attributes: &[Vec<u8>]) -> Vec<u8> {
+    update(&[], &attributes.concat(), PREFIX)
+}
+
+/// An UPDATE with these attributes and no IPv4 prefix.
+fn without_nlri(attributes: &[Vec<u8>]) -> Vec<u8> {
+    update(&[], &attributes.concat(), &[])
 }
 
 /// An UPDATE for [`PREFIX`] with the mandatory attributes followed by `extra`.
 pub(in super::super) fn route(extra: &[u8]) -> Vec<u8> {
-    update(&[], &[origin(), as_path(), next_hop(), extra.to_vec()].concat(), PREFIX)
+    route_with(&[origin(), as_path(), next_hop(), extra.to_vec()])
 }
 
 /// An UPDATE for `prefix` with only the mandatory attributes.
@@ -55,11 +75,11 @@ pub(in super::super) fn route_to(prefix: &[u8]) -> Vec<u8> {
 
 /// An UPDATE with one IPv6 route.
 pub(in super::super) fn route6() -> Vec<u8> {
-    update(&[], &[origin(), as_path(), reach6()].concat(), &[])
+    without_nlri(&[origin(), as_path(), reach6()])
 }
 
 /// A case in which vipcast ends the established session with a NOTIFICATION.
-pub(in super::super) fn refused(name: &'static str, send: Vec<u8>, error: (u8, u8), data: &[u8]) -> Case {
+pub(in super::super) fn refused(name: &'static str, send: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
     Case::refused(name, SessionState::Established, send, error, data)
 }
 
@@ -80,8 +100,8 @@ pub(in super::super) fn discarded(name: &'static str, send: Vec<u8>, text: &'sta
 
 /// An UPDATE from a peer without four-octet AS numbers. `first` precedes `AS_PATH` and must include ORIGIN.
 pub(in super::super) fn two_octet_route(first: &[u8]) -> Vec<u8> {
-    let path = attribute(0x40, 2, &[2, 1, 253, 252]);
-    update(&[], &[first.to_vec(), path, next_hop()].concat(), PREFIX)
+    let path = attribute(WELL_KNOWN, AS_PATH, &[2, 1, 253, 252]);
+    route_with(&[first.to_vec(), path, next_hop()])
 }
 
 /// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with this next hop.
@@ -97,12 +117,12 @@ pub(in super::super) fn two_octet_open() -> Vec<u8> {
 
 pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
     let cases = [
-        refused("withdrawn routes longer than the message", message(2, &[0, 9, 0, 0]), MALFORMED_LIST, &[]),
-        refused("withdrawn routes over the attributes' length", message(2, &[0, 1, 0, 0]), MALFORMED_LIST, &[]),
-        refused("withdrawn routes of 65535", message(2, &[255, 255, 0, 0]), MALFORMED_LIST, &[]),
-        refused("attributes longer than the message", message(2, &[0, 0, 0, 1]), MALFORMED_LIST, &[]),
-        refused("attributes of 65535", message(2, &[0, 0, 255, 255, 0]), MALFORMED_LIST, &[]),
-        refused("both", message(2, &[0, 2, 8, 10, 0, 9]), MALFORMED_LIST, &[]),
+        refused("withdrawn routes longer than the message", message(UPDATE, &[0, 9, 0, 0]), MALFORMED_LIST, &[]),
+        refused("withdrawn routes over the attributes' length", message(UPDATE, &[0, 1, 0, 0]), MALFORMED_LIST, &[]),
+        refused("withdrawn routes of 65535", message(UPDATE, &[255, 255, 0, 0]), MALFORMED_LIST, &[]),
+        refused("attributes longer than the message", message(UPDATE, &[0, 0, 0, 1]), MALFORMED_LIST, &[]),
+        refused("attributes of 65535", message(UPDATE, &[0, 0, 255, 255, 0]), MALFORMED_LIST, &[]),
+        refused("both", message(UPDATE, &[0, 2, 8, 10, 0, 9]), MALFORMED_LIST, &[]),
         stays_up("a route", route(&[])),
         stays_up("a withdrawal", update(PREFIX, &[], &[])),
         stays_up("both in one", update(PREFIX, &[origin(), as_path(), next_hop()].concat(), PREFIX)),
@@ -113,25 +133,20 @@ pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
 }
 
 pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
-    let with = |attributes: &[Vec<u8>]| update(&[], &attributes.concat(), PREFIX);
     let cases = [
-        withdrawn("no attributes at all", with(&[]), "ORIGIN (1) is missing"),
-        withdrawn("no ORIGIN", with(&[as_path(), next_hop()]), "ORIGIN (1) is missing"),
-        withdrawn("no AS_PATH", with(&[origin(), next_hop()]), "AS_PATH (2) is missing"),
-        withdrawn("no NEXT_HOP", with(&[origin(), as_path()]), "NEXT_HOP (3) is missing"),
-        withdrawn("no LOCAL_PREF over iBGP", with(&[origin(), as_path(), next_hop()]), "LOCAL_PREF (5) is missing")
-            .internal(),
-        stays_up("all attributes over iBGP", with(&[origin(), as_path(), next_hop(), local_pref()])).internal(),
+        withdrawn("no attributes at all", route_with(&[]), "ORIGIN (1) is missing"),
+        withdrawn("no ORIGIN", route_with(&[as_path(), next_hop()]), "ORIGIN (1) is missing"),
+        withdrawn("no AS_PATH", route_with(&[origin(), next_hop()]), "AS_PATH (2) is missing"),
+        withdrawn("no NEXT_HOP", route_with(&[origin(), as_path()]), "NEXT_HOP (3) is missing"),
         withdrawn(
-            "no ORIGIN of an IPv6 route",
-            update(&[], &[as_path(), reach6()].concat(), &[]),
-            "ORIGIN (1) is missing",
-        ),
-        withdrawn(
-            "no AS_PATH of an IPv6 route",
-            update(&[], &[origin(), reach6()].concat(), &[]),
-            "AS_PATH (2) is missing",
-        ),
+            "no LOCAL_PREF over iBGP",
+            route_with(&[origin(), as_path(), next_hop()]),
+            "LOCAL_PREF (5) is missing",
+        )
+        .internal(),
+        stays_up("all attributes over iBGP", route_with(&[origin(), as_path(), next_hop(), local_pref()])).internal(),
+        withdrawn("no ORIGIN of an IPv6 route", without_nlri(&[as_path(), reach6()]), "ORIGIN (1) is missing"),
+        withdrawn("no AS_PATH of an IPv6 route", without_nlri(&[origin(), reach6()]), "AS_PATH (2) is missing"),
         stays_up("no NEXT_HOP of an IPv6 route", route6()),
         stays_up("no attributes in a withdrawal", update(PREFIX, &[], &[])),
     ];
@@ -139,59 +154,81 @@ pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
 }
 
 pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
-    let unreach = attribute(0x80, MP_UNREACH, b"\x00\x02\x01\x20\x20\x01\x0d\xb8");
-    let mp = |attributes: &[Vec<u8>]| update(&[], &attributes.concat(), &[]);
+    let withdrawal = unreach(b"\x20\x20\x01\x0d\xb8");
     let cases = [
         discarded("ORIGIN", route(&origin()), "ORIGIN (1) appears twice"),
         discarded(
             "ORIGIN, and the second one is malformed",
-            route(&attribute(0x40, 1, &[9])),
+            route(&attribute(WELL_KNOWN, ORIGIN, &[9])),
             "ORIGIN (1) appears twice",
         ),
         discarded("AS_PATH", route(&as_path()), "AS_PATH (2) appears twice"),
-        discarded("an unknown one", route(&attribute(0xc0, 77, &[1]).repeat(2)), "attribute 77 appears twice"),
-        refused("MP_REACH_NLRI", mp(&[origin(), as_path(), reach6(), reach6()]), MALFORMED_LIST, &[]),
-        refused("MP_UNREACH_NLRI", mp(&[unreach.clone(), unreach]), MALFORMED_LIST, &[]),
+        discarded(
+            "an unknown one",
+            route(&attribute(OPTIONAL_TRANSITIVE, UNKNOWN_TYPE, &[1]).repeat(2)),
+            "attribute 77 appears twice",
+        ),
+        refused("MP_REACH_NLRI", without_nlri(&[origin(), as_path(), reach6(), reach6()]), MALFORMED_LIST, &[]),
+        refused("MP_UNREACH_NLRI", without_nlri(&[withdrawal.clone(), withdrawal]), MALFORMED_LIST, &[]),
     ];
     run_cases(site, &cases)
 }
 
 pub(in super::super) fn unknown_well_known(site: &mut Site) -> Result<()> {
-    let with = |name, flags, value: &[u8]| {
-        let unknown = attribute(flags, 77, value);
-        refused(name, route(&unknown), UNKNOWN_WELL_KNOWN, &unknown)
-    };
     let cases = [
-        with("transitive, as well-known ones are", 0x40, &[1, 2, 3]),
-        with("without any flag", 0, &[]),
-        with("with an extended length", 0x50, &[0; 300]),
-        stays_up("an optional one", route(&attribute(0x80, 77, &[1, 2, 3]))),
-        stays_up("an optional transitive one", route(&attribute(0xc0, 77, &[1, 2, 3]))),
-        stays_up("an optional transitive one that is partial", route(&attribute(0xe0, 77, &[]))),
+        unknown_refused("transitive, as well-known ones are", WELL_KNOWN, &[1, 2, 3]),
+        unknown_refused("without any flag", 0, &[]),
+        unknown_refused("with an extended length", WELL_KNOWN | EXTENDED_LENGTH, &[0; 300]),
+        stays_up("an optional one", route(&attribute(OPTIONAL, UNKNOWN_TYPE, &[1, 2, 3]))),
+        stays_up("an optional transitive one", route(&attribute(OPTIONAL_TRANSITIVE, UNKNOWN_TYPE, &[1, 2, 3]))),
+        stays_up(
+            "an optional transitive one that is partial",
+            route(&attribute(OPTIONAL_TRANSITIVE | PARTIAL, UNKNOWN_TYPE, &[])),
+        ),
     ];
     run_cases(site, &cases)
 }
 
+/// The NOTIFICATION must quote the unknown attribute.
+fn unknown_refused(name: &'static str, flags: u8, value: &[u8]) -> Case {
+    let unknown = attribute(flags, UNKNOWN_TYPE, value);
+    refused(name, route(&unknown), UNKNOWN_WELL_KNOWN, &unknown)
+}
+
 pub(in super::super) fn nlri(site: &mut Site) -> Result<()> {
-    let nlri = |nlri: &[u8]| update(&[], &[origin(), as_path(), next_hop()].concat(), nlri);
-    let reach = |prefixes: &[u8]| attribute(0x80, MP_REACH, &[REACH6.get(..21).unwrap_or_default(), prefixes].concat());
-    let unreach = |prefixes: &[u8]| attribute(0x80, MP_UNREACH, &[&[0, 2, 1], prefixes].concat());
-    let mp = |attribute: Vec<u8>| update(&[], &[origin(), as_path(), attribute].concat(), &[]);
-    let refused_mp = |name, attribute: Vec<u8>| refused(name, mp(attribute.clone()), OPTIONAL_ATTRIBUTE, &attribute);
     let cases = [
-        refused("33 bits", nlri(&[33, 10, 0, 0, 0, 0]), INVALID_NETWORK, &[]),
-        refused("255 bits", nlri(&[255]), INVALID_NETWORK, &[]),
-        refused("cut off", nlri(&[24, 10, 0]), INVALID_NETWORK, &[]),
-        refused("the second cut off", nlri(&[8, 10, 32, 10]), INVALID_NETWORK, &[]),
+        refused("33 bits", route_to(&[33, 10, 0, 0, 0, 0]), INVALID_NETWORK, &[]),
+        refused("255 bits", route_to(&[255]), INVALID_NETWORK, &[]),
+        refused("cut off", route_to(&[24, 10, 0]), INVALID_NETWORK, &[]),
+        refused("the second cut off", route_to(&[8, 10, 32, 10]), INVALID_NETWORK, &[]),
         refused("33 bits withdrawn", update(&[33, 10, 0, 0, 0, 0], &[], &[]), INVALID_NETWORK, &[]),
         refused("cut off withdrawn", update(&[32, 10, 0], &[], &[]), INVALID_NETWORK, &[]),
-        refused_mp("129 bits of IPv6", reach(&[129])),
-        refused_mp("IPv6 cut off", reach(&[64, 0x20, 1])),
-        refused_mp("129 bits of IPv6 withdrawn", unreach(&[129])),
-        refused_mp("IPv6 withdrawn cut off", unreach(&[64, 0x20, 1])),
-        stays_up("0 bits", nlri(&[0])),
-        stays_up("host bits set", nlri(&[7, 11])),
-        stays_up("0 bits of IPv6", mp(reach(&[0]))),
+        multiprotocol_refused("129 bits of IPv6", &reach(&[129])),
+        multiprotocol_refused("IPv6 cut off", &reach(&[64, 0x20, 1])),
+        multiprotocol_refused("129 bits of IPv6 withdrawn", &unreach(&[129])),
+        multiprotocol_refused("IPv6 withdrawn cut off", &unreach(&[64, 0x20, 1])),
+        stays_up("0 bits", route_to(&[0])),
+        stays_up("host bits set", route_to(&[7, 11])),
+        stays_up("0 bits of IPv6", without_nlri(&[origin(), as_path(), reach(&[0])])),
     ];
     run_cases(site, &cases)
+}
+
+/// An `MP_REACH_NLRI` for these IPv6 prefixes, with the next hop of [`REACH6`].
+fn reach(prefixes: &[u8]) -> Vec<u8> {
+    // AFI, SAFI, the next hop with its length, and a reserved octet.
+    const FIXED_LENGTH: usize = 21;
+    let fixed = REACH6.get(..FIXED_LENGTH).unwrap_or_default();
+    attribute(OPTIONAL, MP_REACH, &[fixed, prefixes].concat())
+}
+
+/// An `MP_UNREACH_NLRI` for these IPv6 prefixes.
+fn unreach(prefixes: &[u8]) -> Vec<u8> {
+    attribute(OPTIONAL, MP_UNREACH, &[&[0, 2, 1], prefixes].concat())
+}
+
+/// The NOTIFICATION must quote the malformed multiprotocol attribute.
+fn multiprotocol_refused(name: &'static str, malformed: &[u8]) -> Case {
+    let send = without_nlri(&[origin(), as_path(), malformed.to_vec()]);
+    refused(name, send, OPTIONAL_ATTRIBUTE, malformed)
 }

@@ -26,9 +26,15 @@ pub(super) const IDENTITY: &str = "go";
 struct Change {
     /// Unix time in milliseconds, which is the resolution of client-go's log.
     millis: u128,
-    /// `false` sorts first, so that a stop and a start in the same millisecond do not count as an overlap.
-    leads: bool,
+    transition: Transition,
     candidate: String,
+}
+
+/// `Stopped` sorts first, so that a stop and a start in the same millisecond do not count as an overlap.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Transition {
+    Stopped,
+    Started,
 }
 
 /// vipcast and a client-go contender on one node, competing for one Lease.
@@ -159,7 +165,7 @@ impl Contest {
 
     pub(super) fn kill_contender(&mut self) -> Result<()> {
         self.contender()?.process().kill();
-        self.change(IDENTITY, false, clock::wall());
+        self.record(IDENTITY, Transition::Stopped, clock::wall());
         Ok(())
     }
 
@@ -167,13 +173,13 @@ impl Contest {
     pub(super) fn term_contender(&mut self) -> Result<Duration> {
         self.contender()?.process().term()?;
         let terminated = clock::wall();
-        self.change(IDENTITY, false, terminated);
+        self.record(IDENTITY, Transition::Stopped, terminated);
         Ok(terminated)
     }
 
     pub(super) fn kill_vipcast(&mut self) -> Result<()> {
         self.vipcast()?.kill();
-        self.change(&self.node_name(), false, clock::wall());
+        self.record(&self.node_name(), Transition::Stopped, clock::wall());
         Ok(())
     }
 
@@ -188,16 +194,16 @@ impl Contest {
         clock::parse(text(&self.vipcast_line(&event("lease_released"))?, "timestamp"))
     }
 
-    fn change(&mut self, candidate: &str, leads: bool, at: Duration) {
-        self.changes.push(Change { millis: at.as_millis(), leads, candidate: candidate.to_owned() });
+    fn record(&mut self, candidate: &str, transition: Transition, at: Duration) {
+        self.changes.push(Change { millis: at.as_millis(), transition, candidate: candidate.to_owned() });
     }
 
     fn collect_contender_changes(&mut self) {
         let events: Vec<_> = self.contender.iter().flat_map(Contender::events).collect();
         for (time, message) in events {
             match message.as_str() {
-                "started leading" => self.change(IDENTITY, true, time),
-                "stopped leading" => self.change(IDENTITY, false, time),
+                "started leading" => self.record(IDENTITY, Transition::Started, time),
+                "stopped leading" => self.record(IDENTITY, Transition::Stopped, time),
                 _ => {}
             }
         }
@@ -207,11 +213,17 @@ impl Contest {
         if self.vipcast.is_none() {
             return Ok(());
         }
+
         let node = self.node_name();
-        for (name, leads) in [("lease_acquired", true), ("lease_lost", false), ("lease_leaving", false)] {
+        let events = [
+            ("lease_acquired", Transition::Started),
+            ("lease_lost", Transition::Stopped),
+            ("lease_leaving", Transition::Stopped),
+        ];
+        for (name, transition) in events {
             for line in self.vipcast()?.logged(&event(name)) {
                 let timestamp = field(&line, "timestamp").context("no timestamp")?;
-                self.change(&node, leads, clock::parse(&timestamp)?);
+                self.record(&node, transition, clock::parse(&timestamp)?);
             }
         }
         Ok(())
@@ -233,14 +245,17 @@ fn terms(changes: &[Change]) -> Result<usize> {
     let mut leader: Option<&str> = None;
     let mut terms = 0;
     for change in changes {
-        match (leader, change.leads) {
-            (None, true) => {
+        match change.transition {
+            Transition::Started => {
+                if let Some(other) = leader {
+                    anyhow::bail!("{} led while {other} did: {changes:?}", change.candidate);
+                }
                 leader = Some(change.candidate.as_str());
                 terms += 1;
             }
-            (Some(other), true) => anyhow::bail!("{} led while {other} did: {changes:?}", change.candidate),
-            (Some(candidate), false) if candidate == change.candidate => leader = None,
-            (_, false) => {}
+            Transition::Stopped if leader == Some(change.candidate.as_str()) => leader = None,
+            // A stop can be recorded twice, or for a candidate that did not lead.
+            Transition::Stopped => {}
         }
     }
     Ok(terms)
@@ -286,21 +301,24 @@ pub(super) fn text<'a>(line: &'a Value, field: &str) -> &'a str {
 mod tests {
     use super::*;
 
-    fn count(changes: &[(u128, bool, &str)]) -> Option<usize> {
-        let change = |&(millis, leads, candidate): &(u128, bool, &str)| Change {
-            millis,
-            leads,
-            candidate: candidate.to_owned(),
-        };
-        let mut changes: Vec<Change> = changes.iter().map(change).collect();
+    fn start(millis: u128, candidate: &str) -> Change {
+        Change { millis, transition: Transition::Started, candidate: candidate.to_owned() }
+    }
+
+    fn stop(millis: u128, candidate: &str) -> Change {
+        Change { millis, transition: Transition::Stopped, candidate: candidate.to_owned() }
+    }
+
+    fn count(changes: &[Change]) -> Option<usize> {
+        let mut changes = changes.to_vec();
         changes.sort();
         terms(&changes).ok()
     }
 
     #[test]
     fn detects_overlapping_terms_to_the_millisecond() {
-        assert_eq!(count(&[(1, true, "a"), (5, true, "b"), (5, false, "a"), (6, false, "a")]), Some(2));
-        assert_eq!(count(&[(1, true, "a"), (5, true, "b"), (6, false, "a")]), None);
-        assert_eq!(count(&[(1, true, "a"), (2, false, "b"), (3, true, "b")]), None);
+        assert_eq!(count(&[start(1, "a"), start(5, "b"), stop(5, "a"), stop(6, "a")]), Some(2));
+        assert_eq!(count(&[start(1, "a"), start(5, "b"), stop(6, "a")]), None);
+        assert_eq!(count(&[start(1, "a"), stop(2, "b"), start(3, "b")]), None);
     }
 }

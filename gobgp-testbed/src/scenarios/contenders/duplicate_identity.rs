@@ -107,7 +107,7 @@ fn watch_addresses(cluster: &Cluster) -> Result<Process> {
 
 fn expect_address_untouched(cluster: &Cluster, monitor: &Process) -> Result<()> {
     monitor.alive()?;
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), true)?;
+    cluster.site.node(1)?.expect_bound("lo", IpAddr::V4(VIP))?;
     let output = monitor.output();
     let changes: Vec<&str> = output.lines().filter(|line| line.contains(&VIP.to_string())).collect();
     ensure!(changes.is_empty(), "the address was changed: {changes:?}");

@@ -12,6 +12,7 @@ use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, Watch, external, print_timing, wait_paths};
@@ -69,7 +70,7 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
     for router in [&frr, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&n2_path))?;
     }
-    site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     expect_drained_status(&control, started)?;
 
@@ -127,22 +128,17 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(1)?);
     let path = external(node_address(1), None);
     let spec = site.spec(1, &[&frr]);
-    let restart_vipcast = |site: &mut Site, previous: &Process| -> Result<Rc<Process>> {
-        previous.term()?;
-        previous.wait_exit(TIMEOUT)?;
-        site.vipcast(1, &spec)
-    };
 
     let started = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
     control.drain()?;
     wait_paths(&frr, PREFIX, &[])?;
-    let vipcast = restart_vipcast(site, &vipcast)?;
+    let vipcast = restart_vipcast(site, &vipcast, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
 
     control.run_ok(&["drain", "--persistent"])?;
-    let vipcast = restart_vipcast(site, &vipcast)?;
+    let vipcast = restart_vipcast(site, &vipcast, &spec)?;
     frr.wait_established(node_address(1), TIMEOUT)?;
     let persistent = json!({
         "drained": true, "by_hand": true, "persistent": true, "cordoned": false, "since": MASKED, "done": true,
@@ -155,6 +151,12 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     // An undrain also applies to the next process.
     control.undrain()?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    restart_vipcast(site, &vipcast)?;
+    restart_vipcast(site, &vipcast, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))
+}
+
+fn restart_vipcast(site: &mut Site, previous: &Process, spec: &Spec) -> Result<Rc<Process>> {
+    previous.term()?;
+    previous.wait_exit(TIMEOUT)?;
+    site.vipcast(1, spec)
 }

@@ -56,7 +56,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     print_timing("drain duration on the leader", clock::since(drain_start));
     cluster.wait_holder("n2", TIMEOUT)?;
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     let mut document = n1.wait(started, "/leadership/holder", &json!("n2"))?;
     let events = take_events(&mut document)?;
@@ -116,12 +116,6 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
     // The leader counts the follower as a candidate once the follower's session is up.
     n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
     let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
-    let part = |document: &Value, name: &str| document.get(name).cloned().unwrap_or_default();
-    let expect_part = |document: &Value, name: &str, expected: Value| {
-        let found = part(document, name);
-        ensure!(found == expected, "{name}: {found:#} instead of {expected:#}");
-        Ok(())
-    };
     expect_part(&document, "mode", json!("lease"))?;
     expect_part(&document, "leadership", leadership("holder", "n1"))?;
     expect_part(&document, "peers", json!([peer(Kind::Bird, &[PREFIX])]))?;
@@ -135,6 +129,12 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
     expect_part(&document, "leadership", leadership("follower", "n1"))?;
     let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
     expect_part(&document, "fitness", health)
+}
+
+fn expect_part(document: &Value, name: &str, expected: Value) -> Result<()> {
+    let found = document.get(name).unwrap_or(&Value::Null);
+    ensure!(*found == expected, "{name}: {found:#} instead of {expected:#}");
+    Ok(())
 }
 
 const NODES: &str = "/api/v1/nodes";
@@ -153,12 +153,9 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     // The Node does not exist yet. vipcast logs a warning and continues.
     vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), TIMEOUT)?;
 
-    let node = |unschedulable: bool| {
-        json!({
-            "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": unschedulable},
-        })
-    };
-    cluster.api(1)?.create(NODES, &node(true))?;
+    let cordoned_node =
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": true}});
+    cluster.api(1)?.create(NODES, &cordoned_node)?;
     let cordoned = json!({
         "drained": true, "by_hand": false, "persistent": false, "cordoned": true, "since": MASKED, "done": true,
     });
@@ -171,7 +168,8 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     control.wait(started, "/drain", &cordoned)?;
 
     cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
-    cluster.api(1)?.create(NODES, &node(false))?;
+    let schedulable_node = with(cordoned_node, json!({"spec": {"unschedulable": false}}));
+    cluster.api(1)?.create(NODES, &schedulable_node)?;
     wait_paths(&bird, PREFIX, std::slice::from_ref(&path))?;
     control.wait(started, "/drain/drained", &json!(false))?;
     cluster.api(1)?.delete(&format!("{NODES}/n1"))

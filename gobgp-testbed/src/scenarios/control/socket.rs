@@ -7,16 +7,20 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 use serde_json::json;
 
 use super::{CommandOutput, Control, vip};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Path};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{Watch, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
+
+/// The number of idle connections that `bad_clients` attempts.
+const IDLE_CONNECTIONS: usize = 200;
 
 fn failure(message: &str) -> CommandOutput {
     CommandOutput { code: 1, out: String::new(), err: format!("vipcast: {message}\n") }
@@ -56,8 +60,9 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     let second = site.vipcast(2, &second)?;
     let in_use = event("control_socket_failed").level("WARN").field_has("reason", &path).mentions("--controlSocket");
     second.wait_log(&in_use, TIMEOUT)?;
+
     let best = external(node_address(1), None);
-    let other = crate::parts::router::Path { best: false, ..external(node_address(2), None) };
+    let other = Path { best: false, ..external(node_address(2), None) };
     wait_paths(&bird, PREFIX, &[best, other])?;
     control.wait(started, "/node", &json!("n1"))?;
 
@@ -93,21 +98,19 @@ fn unprivileged_user(path: &str) -> Result<()> {
         .args(["status", "--controlSocket", path])
         .output();
     std::fs::remove_file(&vipcast)?;
+
     let output = output?;
     let result = CommandOutput {
         code: output.status.code().unwrap_or_default(),
         out: String::from_utf8(output.stdout)?,
         err: String::from_utf8(output.stderr)?,
     };
-    expect_output(
-        result,
-        &failure(&format!("failed to connect to {path}: permission denied; run this command as root")),
-    )
+    let denied = format!("failed to connect to {path}: permission denied; run this command as root");
+    expect_output(result, &failure(&denied))
 }
 
 /// Malformed requests and idle connections affect neither the session nor the route.
 pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
-    const CONNECTIONS: usize = 200;
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let started = clock::now();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
@@ -126,19 +129,11 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
         &long,
     ];
     for request in requests {
-        let mut stream = UnixStream::connect(&control.socket)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        let _ = stream.write_all(request);
-        let mut reply = String::new();
-        let _ = stream.read_to_string(&mut reply);
-        ensure!(
-            reply.starts_with("{\"error\":\"") || reply.is_empty(),
-            "unexpected reply to a malformed request: {reply:?}"
-        );
+        expect_rejected(&control, request)?;
     }
 
     // Open many idle connections. The kernel refuses those beyond the backlog, and vipcast times out the rest.
-    let connections: Vec<UnixStream> = (0..CONNECTIONS).filter_map(|_| connect_nonblocking(&control)).collect();
+    let connections: Vec<UnixStream> = (0..IDLE_CONNECTIONS).filter_map(|_| connect_nonblocking(&control)).collect();
     let request_start = clock::now();
     wait::until("a response despite the idle clients", Duration::from_secs(60), || {
         let output = control.run(&["status", "--json"])?;
@@ -154,10 +149,25 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])
 }
 
+/// vipcast must answer a malformed request with an error, or close the connection.
+fn expect_rejected(control: &Control, request: &[u8]) -> Result<()> {
+    let mut stream = UnixStream::connect(&control.socket)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+
+    // Both calls fail if vipcast closes the connection early.
+    let mut reply = String::new();
+    let _ = stream.write_all(request);
+    let _ = stream.read_to_string(&mut reply);
+
+    let is_error = reply.starts_with("{\"error\":\"");
+    ensure!(is_error || reply.is_empty(), "unexpected reply to a malformed request: {reply:?}");
+    Ok(())
+}
+
 /// Connects without blocking. Returns `None` if the listen queue is full.
 fn connect_nonblocking(control: &Control) -> Option<UnixStream> {
-    use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
     let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::NONBLOCK, None).ok()?;
-    connect(&socket, &SocketAddrUnix::new(&control.socket).ok()?).ok()?;
+    let address = SocketAddrUnix::new(&control.socket).ok()?;
+    connect(&socket, &address).ok()?;
     Some(UnixStream::from(socket))
 }

@@ -1,9 +1,10 @@
 //! The AS-path fence across successive leaders.
 
 use std::rc::Rc;
+use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::{CONVERGENCE, LONG_HOLD};
 use crate::cluster::Cluster;
@@ -24,50 +25,56 @@ use crate::{clock, wait};
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// The number of takeovers that the fence allows for.
 const MARGIN: u8 = 4;
+/// The value of `--bgpASPathFence`: each successor's path is this many ASes shorter.
+const FENCE_STEP: u8 = 3;
+/// How many ASes the first leader prepends.
+const FULL_PREPEND: u8 = MARGIN * FENCE_STEP;
 
 /// Partitions one leader after another, all within one hold time.
 pub(super) fn fence(cluster: &mut Cluster, kind: Kind, takeovers: u8) -> Result<()> {
     let fabric = Fabric::build(&mut cluster.site, kind, LONG_HOLD, None)?;
     let mut vipcasts = Vec::new();
     for node in 1..=3 {
-        let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpASPathFence", 3);
+        let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpASPathFence", FENCE_STEP);
         vipcasts.push(cluster.site.vipcast(node, &spec.flag("bgpHoldTimer", LONG_HOLD))?);
         if node == 1 {
             cluster.wait_holder("n1", TIMEOUT)?;
         }
         fabric.leaf_of(node).wait_established(node_address(node), TIMEOUT)?;
     }
-    wait_lengths(&fabric, 1, 13)?;
+    wait_lengths(&fabric, 1, usize::from(FULL_PREPEND) + 1)?;
 
     let started = clock::now();
     let mut holder = 1;
     for count in 1..=takeovers {
+        let successor = take_over(cluster, &fabric, holder, count)?;
+        let elapsed = clock::since(started);
+        println!("    take-over {count}: n{holder} -> n{successor}, {elapsed:.1?} since the first began");
+
         let is_exhausted = count > MARGIN;
-        let successor = take_over(cluster, &fabric, holder, 12_u8.saturating_sub(3 * count), is_exhausted)?;
-        println!(
-            "    take-over {count}: n{holder} -> n{successor}, {:.1?} since the first began",
-            clock::since(started)
-        );
         let vipcast = vipcasts.get(usize::from(successor - 1)).context("no such node")?;
         let reported = !vipcast.logged(&event("path_fence_exhausted")).is_empty();
         ensure!(reported == is_exhausted, "takeover {count}: n{successor} reported an exhausted fence: {reported}");
         holder = successor;
     }
-    timing!(
-        clock::since(started) < Duration::from_secs(LONG_HOLD.into()),
-        "the takeovers took longer than one hold time"
-    );
+
+    let hold_time = Duration::from_secs(LONG_HOLD.into());
+    timing!(clock::since(started) < hold_time, "the takeovers took longer than one hold time");
     Ok(())
 }
 
-/// Partitions the leader, waits for the successor's route, and heals the partition. Returns the successor.
-fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, prepend: u8, is_exhausted: bool) -> Result<u8> {
+/// Partitions the leader, waits for the successor's route, and heals the partition. `count` numbers the takeovers
+/// from 1. Returns the successor.
+fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Result<u8> {
+    let is_exhausted = count > MARGIN;
+    let prepend = FULL_PREPEND.saturating_sub(FENCE_STEP * count);
     let probe = Probe::start(&cluster.site.lab.client, VIP.into(), Duration::from_millis(5))?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
     let cut = clock::now();
     cut_off(cluster, holder)?;
     let (successor, lease) = wait_successor(cluster, holder)?;
+
     if is_exhausted {
         // The path is as short as the dead node's, so only the successor's own leaf is certain to switch.
         fabric.leaf_of(successor).wait_best(PREFIX, node_address(successor), TIMEOUT)?;
@@ -76,7 +83,7 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, prepend: u8, is_exh
         print_timing("outage", probe.longest_gap(cut, first_reply)?);
         wait_lengths(fabric, successor, usize::from(prepend) + 1)?;
         fabric.expect_leaf_route(holder, false)?;
-        std::thread::sleep(OBSERVATION);
+        sleep(OBSERVATION);
         let responders: Vec<_> = probe.replies_by_node(first_reply)?.into_keys().collect();
         ensure!(responders == [Some(successor)], "after the move, replies came from {responders:?}");
     }
@@ -114,7 +121,7 @@ fn wait_successor(cluster: &Cluster, node: u8) -> Result<(u8, Lease)> {
         let number: Option<u8> = lease.holder().strip_prefix('n').and_then(|number| number.parse().ok());
         match number {
             Some(holder) if holder != node => Ok((holder, lease)),
-            _ => anyhow::bail!("the Lease is held by {:?}", lease.holder()),
+            _ => bail!("the Lease is held by {:?}", lease.holder()),
         }
     })
 }
@@ -125,13 +132,9 @@ const SHORT_HOLD: u16 = 3;
 /// After one takeover, the full margin is restored first in the advertised path and then in the Lease.
 pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     let router = cluster.site.router(Kind::Bird, Conf { hold: SHORT_HOLD, ..Conf::new(Kind::Bird) })?;
-    let start = |cluster: &mut Cluster, node| {
-        let spec = cluster.spec(node, &[&router])?.flag("bgpASPathFence", 3);
-        cluster.site.vipcast(node, &spec.flag("bgpHoldTimer", SHORT_HOLD).flag("bgpKeepAliveInterval", 1))
-    };
-    let one = start(cluster, 1)?;
+    let one = start_with_short_hold_time(cluster, &router, 1)?;
     wait_length(&router, 1, 13)?;
-    start(cluster, 2)?;
+    start_with_short_hold_time(cluster, &router, 2)?;
     router.wait_established(node_address(2), TIMEOUT)?;
 
     one.kill();
@@ -142,19 +145,29 @@ pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
 
     let before = recorded_prepend(cluster)?;
     ensure!(before.as_deref() == Some("9"), "the Lease records {before:?} while the short path may still be installed");
-    wait::until("the Lease to record the long path", TIMEOUT, || {
-        let prepend = recorded_prepend(cluster)?;
-        ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
-        Ok(())
-    })?;
+    wait_full_prepend_recorded(cluster)?;
     print_timing("from the take-over to the long path in the record", clock::since(taken_over));
     Ok(())
+}
+
+fn start_with_short_hold_time(cluster: &mut Cluster, router: &Router, node: u8) -> Result<Rc<Process>> {
+    let spec = cluster.spec(node, &[router])?.flag("bgpASPathFence", FENCE_STEP);
+    let spec = spec.flag("bgpHoldTimer", SHORT_HOLD).flag("bgpKeepAliveInterval", 1);
+    cluster.site.vipcast(node, &spec)
 }
 
 /// Returns the prepend count in the Lease, which is that of the shortest path that may still be installed.
 fn recorded_prepend(cluster: &Cluster) -> Result<Option<String>> {
     let lease = cluster.lease()?.context("there is no Lease")?;
     Ok(lease.annotation("vipcast.io/prepend").map(str::to_owned))
+}
+
+fn wait_full_prepend_recorded(cluster: &Cluster) -> Result<()> {
+    wait::until("the Lease to record the long path", TIMEOUT, || {
+        let prepend = recorded_prepend(cluster)?;
+        ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
+        Ok(())
+    })
 }
 
 /// Waits until the best path leads to `node` and has `length` ASes.
@@ -174,9 +187,17 @@ fn as_of(node: u8) -> u32 {
     NODE_AS + 10 * u32::from(node)
 }
 
+/// The value of `--bgpASPathFence`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FenceSetting {
+    Off,
+    Default,
+    Configured,
+}
+
 /// The leader is partitioned and its successor is in another AS. Runs with the fence off, by default and configured.
 pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
-    for fence in [Some("off"), None, Some("3")] {
+    for fence in [FenceSetting::Off, FenceSetting::Default, FenceSetting::Configured] {
         cluster.reset()?;
         let mut routers = Vec::new();
         for kind in [Kind::Bird, Kind::Frr] {
@@ -186,18 +207,14 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
         }
 
         let second = two_ases(cluster, &routers, fence)?;
-        if fence.is_none() {
+        if fence == FenceSetting::Default {
             second.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
-            wait::until("the Lease to record the long path", TIMEOUT, || {
-                let prepend = recorded_prepend(cluster)?;
-                ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
-                Ok(())
-            })?;
+            wait_full_prepend_recorded(cluster)?;
         }
 
         cut_off(cluster, 1)?;
         wait_successor(cluster, 1)?;
-        if fence == Some("off") {
+        if fence == FenceSetting::Off {
             wait::holds("both routers on the dead path", CONVERGENCE, || {
                 routers.iter().try_for_each(|router| expect_length(router, 1, 1))
             })?;
@@ -213,15 +230,18 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Starts vipcast on n1, which leads, and on n2. Returns the process on n2.
-fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: Option<&str>) -> Result<Rc<Process>> {
+fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: FenceSetting) -> Result<Rc<Process>> {
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
     for node in [1, 2] {
-        let mut spec = cluster.spec(node, &peers)?.flag("localAS", as_of(node)).flag("bgpHoldTimer", LONG_HOLD);
-        if let Some(step) = fence {
-            spec = spec.flag("bgpASPathFence", step);
-        }
+        let spec = cluster.spec(node, &peers)?.flag("localAS", as_of(node)).flag("bgpHoldTimer", LONG_HOLD);
+        let spec = match fence {
+            FenceSetting::Off => spec.flag("bgpASPathFence", "off"),
+            FenceSetting::Default => spec,
+            FenceSetting::Configured => spec.flag("bgpASPathFence", FENCE_STEP),
+        };
         vipcasts.push(cluster.site.vipcast(node, &spec)?);
+
         for router in routers {
             router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
             router.wait_established(node_address(node), TIMEOUT)?;

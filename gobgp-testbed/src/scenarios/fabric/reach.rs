@@ -18,9 +18,15 @@ const VIPCAST: &str = "med=2499687482;local-pref=1795279813";
 const SUCCESSOR: &str = "med=2499687476;local-pref=1795279819";
 const KUBE_VIP: &str = "";
 
+/// How the routers peer with the nodes.
+#[derive(Debug, Clone, Copy)]
+enum Peering {
+    Ebgp,
+    Ibgp,
+}
+
 struct Case {
-    /// Whether the routers are in the nodes' AS.
-    internal: bool,
+    peering: Peering,
     /// The metrics of the leader that is partitioned.
     first: &'static str,
     /// The metrics of its successor.
@@ -30,18 +36,18 @@ struct Case {
 }
 
 const CASES: &[Case] = &[
-    Case { internal: false, first: VIPCAST, second: SUCCESSOR, switches: true },
-    Case { internal: true, first: VIPCAST, second: SUCCESSOR, switches: true },
-    Case { internal: false, first: KUBE_VIP, second: SUCCESSOR, switches: false },
-    Case { internal: false, first: VIPCAST, second: KUBE_VIP, switches: true },
-    Case { internal: true, first: KUBE_VIP, second: SUCCESSOR, switches: true },
-    Case { internal: true, first: VIPCAST, second: KUBE_VIP, switches: false },
+    Case { peering: Peering::Ebgp, first: VIPCAST, second: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ibgp, first: VIPCAST, second: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ebgp, first: KUBE_VIP, second: SUCCESSOR, switches: false },
+    Case { peering: Peering::Ebgp, first: VIPCAST, second: KUBE_VIP, switches: true },
+    Case { peering: Peering::Ibgp, first: KUBE_VIP, second: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ibgp, first: VIPCAST, second: KUBE_VIP, switches: false },
 ];
 
 pub(super) fn reach(site: &mut Site) -> Result<()> {
-    for &Case { internal, first, second, switches } in CASES {
+    for &Case { peering, first, second, switches } in CASES {
         site.reset()?;
-        let routers = routers(site, internal)?;
+        let routers = routers(site, peering)?;
         start(site, 1, &routers, first)?;
         for router in &routers {
             router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -60,7 +66,7 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
 
         let best = if switches { 2 } else { 1 };
         let expect = || routers.iter().try_for_each(|router| expect_single_path(router, best));
-        let what = format!("internal {internal}, {second:?} after {first:?}: a single path through n{best}");
+        let what = format!("{peering:?}, {second:?} after {first:?}: a single path through n{best}");
         wait::until(&what, TIMEOUT, expect)?;
         if !switches {
             wait::holds(&what, CONVERGENCE, expect)?;
@@ -70,18 +76,22 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
 }
 
 /// Starts BIRD and FRR with ECMP, so that equal paths would share the load.
-fn routers(site: &mut Site, internal: bool) -> Result<Vec<Rc<Router>>> {
-    let start = |kind| {
-        let asn = if internal { NODE_AS } else { Kind::asn(kind) };
-        site.router(kind, Conf { asn, hold: LONG_HOLD, multipath: true, ..Conf::new(kind) })
-    };
-    [Kind::Bird, Kind::Frr].into_iter().map(start).collect()
+fn routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
+    let mut routers = Vec::new();
+    for kind in [Kind::Bird, Kind::Frr] {
+        let asn = match peering {
+            Peering::Ebgp => kind.asn(),
+            Peering::Ibgp => NODE_AS,
+        };
+        routers.push(site.router(kind, Conf { asn, hold: LONG_HOLD, multipath: true, ..Conf::new(kind) })?);
+    }
+    Ok(routers)
 }
 
 fn start(site: &mut Site, node: u8, routers: &[Rc<Router>], metrics: &str) -> Result<()> {
     let mut spec = site.spec(node, &[]).flag("bgpHoldTimer", LONG_HOLD);
     for router in routers {
-        spec = spec.peer(router.kind().address(), router.asn(), "", false);
+        spec = spec.plain_peer(router.kind().address(), router.asn());
     }
     if !metrics.is_empty() {
         spec = spec.flag("vipOptions", format!("*;{metrics}"));

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6};
 use crate::outcome::timing;
-use crate::parts::probe::Probe;
+use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Kind;
 use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TrafficPattern};
@@ -69,15 +69,17 @@ impl Client {
     /// Waits for a new reply in each family, and returns the node that sent it.
     pub(super) fn owner(&self) -> Result<u8> {
         let from = clock::now();
-        let wait_reply = |probe: &Probe| {
-            wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
-                probe.replies()?.pop().filter(|reply| reply.sent >= from).context("none yet")
-            })
-        };
         if let Some(probe6) = &self.probe6 {
-            wait_reply(probe6)?;
+            self.wait_reply_since(probe6, from)?;
         }
-        wait_reply(&self.probe)?.node.context("the reply is not from a node")
+        self.wait_reply_since(&self.probe, from)?.node.context("the reply is not from a node")
+    }
+
+    fn wait_reply_since(&self, probe: &Probe, from: Duration) -> Result<Reply> {
+        wait::until(&format!("a reply to the client of {}", self.address), TIMEOUT, || {
+            let latest = probe.replies()?.pop();
+            latest.filter(|reply| reply.sent >= from).context("none yet")
+        })
     }
 
     /// Waits for the first reply since `from` that is not from `old`. Returns its node and time.

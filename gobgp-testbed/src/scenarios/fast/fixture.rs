@@ -10,6 +10,7 @@ use super::client::Client;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
 use crate::parts::tcp_traffic::serve;
@@ -53,14 +54,16 @@ impl FailoverFixture {
             for vipcast in self.nodes.all() {
                 vipcast.alive()?;
             }
+
             let owner = client.owner()?;
             heartbeats::wait_ready(self.nodes.vipcast(owner)?, self.role, 2, Duration::ZERO)?;
             for node in &site.lab.nodes {
                 Control::of(node).expect_ready()?;
                 if client.is_routed() {
                     let peers = status(node, "/peers")?;
-                    let is_up = |peer: &Value| peer.get("state").is_some_and(|state| state == "Established");
-                    ensure!(peers.as_array().is_some_and(|all| all.iter().all(is_up)), "{}: {peers}", node.name());
+                    let sessions = peers.as_array().with_context(|| format!("{}: {peers}", node.name()))?;
+                    let are_up = sessions.iter().all(|peer| peer.text_at("/state") == "Established");
+                    ensure!(are_up, "{}: {peers}", node.name());
                 }
             }
             Ok(owner)

@@ -14,6 +14,7 @@ use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
+use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 
@@ -68,9 +69,9 @@ fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     let lab = &cluster.site.lab;
     let node = cluster.site.node(owner)?;
     let from = clock::now();
-    lab.carrier(node, Net::Data, false)?;
+    lab.drop_carrier(node, Net::Data)?;
     sleep(FLAP);
-    lab.carrier(node, Net::Data, true)?;
+    lab.restore_carrier(node, Net::Data)?;
 
     // The kernel reports the restored carrier up to 1 s late.
     sleep(Duration::from_millis(1500));
@@ -120,6 +121,8 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
 
     // By BGP, the control-plane VIP has no holdover.
     bird.wait_gone(&control_plane, None, TIMEOUT)?;
+    let scraped = [cluster.site.node(owner)?.clone()];
+    wait_alert(&scraped, "VipcastHoldover", "instance", &[&format!("n{owner}:2112")], TIMEOUT)?;
     end_outage(cluster, &fixture, owner, from + Duration::from_secs(12))?;
     service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
 }

@@ -37,12 +37,17 @@ enum Exit {
     Killed,
 }
 
-/// Each restart with the daemon's downtime.
-const RESTARTS: [(Exit, Duration); 4] = [
-    (Exit::Stopped, Duration::ZERO),
-    (Exit::Killed, Duration::ZERO),
-    (Exit::Stopped, Duration::from_secs(1)),
-    (Exit::Killed, Duration::from_secs(4)),
+/// A restart of the router's daemon.
+struct Restart {
+    exit: Exit,
+    downtime: Duration,
+}
+
+const RESTARTS: [Restart; 4] = [
+    Restart { exit: Exit::Stopped, downtime: Duration::ZERO },
+    Restart { exit: Exit::Killed, downtime: Duration::ZERO },
+    Restart { exit: Exit::Stopped, downtime: Duration::from_secs(1) },
+    Restart { exit: Exit::Killed, downtime: Duration::from_secs(4) },
 ];
 
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
@@ -52,12 +57,13 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let control_plane = Client::routed(&cluster.site)?;
     fixture.wait_ready(&cluster.site, &control_plane)?;
+
     let services = setups::elected_services(cluster, &fixture)?;
     let clients: Vec<&Client> = std::iter::once(&control_plane).chain(&services).collect();
     let owners = clients.iter().map(|client| client.owner()).collect::<Result<Vec<u8>>>()?;
     let transitions = transitions(cluster)?;
 
-    for (exit, downtime) in RESTARTS {
+    for Restart { exit, downtime } in RESTARTS {
         let what = format!("BIRD {exit:?} for {downtime:?}");
         let from = clock::now();
         match exit {
@@ -79,24 +85,46 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Injects a fault, given the leader, and returns when it is over.
-type Disruption = fn(&mut Cluster, &Racks, u8) -> Result<()>;
+/// A fault that is shorter than the lease.
+#[derive(Debug, Clone, Copy)]
+enum Disruption {
+    NodeLinks,
+    SpineLinks,
+    BothNetworks,
+    LeaderPause,
+}
+
+impl Disruption {
+    fn description(self) -> &'static str {
+        match self {
+            Self::NodeLinks => "the nodes' links drop everything for 5 s",
+            Self::SpineLinks => "the spine's links drop everything for 5 s",
+            Self::BothNetworks => "both networks drop everything for 5 s",
+            Self::LeaderPause => "the leader's VM pauses for 0.8 s",
+        }
+    }
+
+    /// Injects the fault, and returns when it is over.
+    fn run(self, cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
+        match self {
+            Self::NodeLinks => cut_nodes(cluster, &[Net::Data]),
+            Self::SpineLinks => cut_spine(cluster, racks),
+            Self::BothNetworks => cut_nodes(cluster, &[Net::Data, Net::Management]),
+            Self::LeaderPause => pause_node(cluster, racks, leader),
+        }
+    }
+}
 
 pub(super) fn blackout(cluster: &mut Cluster) -> Result<()> {
-    let disruptions: [(&str, Disruption); 3] = [
-        ("the nodes' links drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data])),
-        ("the spine's links drop everything for 5 s", cut_spine),
-        ("both networks drop everything for 5 s", |cluster, _, _| cut_nodes(cluster, &[Net::Data, Net::Management])),
-    ];
-    within_a_long_lease(cluster, &disruptions)
+    expect_no_move(cluster, &[Disruption::NodeLinks, Disruption::SpineLinks, Disruption::BothNetworks])
 }
 
 pub(super) fn pause(cluster: &mut Cluster) -> Result<()> {
-    let disrupt: (&str, Disruption) = ("the leader's VM pauses for 0.8 s", pause_node);
-    within_a_long_lease(cluster, &[disrupt; 3])
+    expect_no_move(cluster, &[Disruption::LeaderPause; 3])
 }
 
-fn within_a_long_lease(cluster: &mut Cluster, disruptions: &[(&'static str, Disruption)]) -> Result<()> {
+/// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
+fn expect_no_move(cluster: &mut Cluster, disruptions: &[Disruption]) -> Result<()> {
     let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
         let spec = spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2);
         spec.flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
@@ -104,12 +132,14 @@ fn within_a_long_lease(cluster: &mut Cluster, disruptions: &[(&'static str, Disr
     let leader = racks.wait_ready(cluster)?;
     let transitions = transitions(cluster)?;
 
-    for (what, disrupt) in disruptions {
+    for disruption in disruptions {
+        let what = disruption.description();
         let mut connection = Echo::connect(&cluster.site.lab.client)?;
         let from = clock::now();
-        disrupt(cluster, &racks, leader)?;
-        racks.wait_ready(cluster).context(*what)?;
+        disruption.run(cluster, &racks, leader)?;
+        racks.wait_ready(cluster).context(what)?;
         sleep(OBSERVATION);
+
         racks.client.outage(what, from)?;
         racks.client.expect_only(what, leader, from)?;
         expect_transitions(cluster, what, transitions)?;
@@ -126,7 +156,7 @@ fn cut_nodes(cluster: &Cluster, nets: &[Net]) -> Result<()> {
 }
 
 /// Every node still reaches its leaf and the API.
-fn cut_spine(cluster: &mut Cluster, racks: &Racks, _: u8) -> Result<()> {
+fn cut_spine(cluster: &mut Cluster, racks: &Racks) -> Result<()> {
     Fabric::cut_uplinks(&cluster.site.lab, &racks.fabric.layout.leaves())?;
     sleep(BLACKOUT);
     cluster.site.lab.heal_all()

@@ -16,17 +16,16 @@ use crate::nodes::Fault;
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::api::all_servers_listed;
 use crate::{clock, wait};
 
 /// The longest outage when a node or a rack loses power.
-const POWER_LOSS: Duration = Duration::from_secs(1);
+const MAX_POWER_LOSS_OUTAGE: Duration = Duration::from_secs(1);
 /// The longest outage when the leader's leaf loses its uplink.
-const UPLINK_LOSS: Duration = Duration::from_secs(5);
+const MAX_UPLINK_LOSS_OUTAGE: Duration = Duration::from_secs(5);
 /// How long the client watches the new leader, for traffic that returns to a stale route.
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// How long the nodes run with one leaf before the leader fails.
-const DEGRADED: Duration = Duration::from_secs(4);
+const DEGRADED_PERIOD: Duration = Duration::from_secs(4);
 
 /// A control-plane VIP on a fabric.
 pub(super) struct Racks {
@@ -39,7 +38,7 @@ impl Racks {
     /// Starts a new cluster that n1 leads. Routers prefer n1's route to an equal one, because its leaf has the lowest
     /// router ID, so only a fence displaces it.
     pub(super) fn start(cluster: &mut Cluster, layout: Layout, configure: impl Fn(Spec) -> Spec) -> Result<Self> {
-        all_servers_listed(cluster)?;
+        cluster.wait_all_servers_listed()?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
         let spec = |cluster: &Cluster, node| anyhow::Ok(configure(fabric.peered(cluster.spec(node, &[])?, node)));
         let first = spec(cluster, 1)?;
@@ -72,6 +71,7 @@ impl Racks {
         inject()?;
         let (successor, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
         sleep(OBSERVATION);
+
         let outage = self.client.outage(what, from)?;
         timing!(outage < bound, "{what}: the outage lasted {outage:?}; the bound is {bound:?}");
         self.client.expect_only(what, successor, moved)?;
@@ -82,11 +82,11 @@ impl Racks {
     fn lose_power(&self, cluster: &Cluster, what: &str, leader: u8) -> Result<()> {
         let what = format!("{what}, n{leader} loses power");
         let inject = || self.fixture.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
-        let successor = self.measure(&what, leader, POWER_LOSS, inject)?;
-        self.expect_early(&what, successor)
+        let successor = self.measure(&what, leader, MAX_POWER_LOSS_OUTAGE, inject)?;
+        self.expect_early_takeover(&what, successor)
     }
 
-    fn expect_early(&self, what: &str, successor: u8) -> Result<()> {
+    fn expect_early_takeover(&self, what: &str, successor: u8) -> Result<()> {
         let takeovers = self.fixture.nodes.vipcast(successor)?.logged(&event("early_takeover"));
         ensure!(!takeovers.is_empty(), "{what}: n{successor} took over only by the lease timer");
         Ok(())
@@ -104,16 +104,19 @@ impl Racks {
 }
 
 pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
-    let one_as_per_node = Layout { racks: &[1, 1, 1], node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
     let first = racks.wait_ready(cluster)?;
     racks.lose_power(cluster, "three racks", first)?;
     racks.fixture.nodes.heal(&mut cluster.site, first, Fault::PowerLoss)?;
-    racks.lose_power(cluster, "three racks, second failover", racks.wait_ready(cluster)?)?;
+
+    let second = racks.wait_ready(cluster)?;
+    racks.lose_power(cluster, "three racks, second failover", second)?;
     racks.remove(cluster)?;
 
+    let one_as_per_node = Layout { racks: &[1, 1, 1], node_as: NodeAs::PerNode, ..Layout::THREE_RACKS };
     let racks = Racks::start(cluster, one_as_per_node, |spec| spec)?;
-    racks.lose_power(cluster, "one AS per node", racks.wait_ready(cluster)?)
+    let leader = racks.wait_ready(cluster)?;
+    racks.lose_power(cluster, "one AS per node", leader)
 }
 
 fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
@@ -131,10 +134,11 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
     let what = "one of two leaves loses power";
     let from = clock::now();
     racks.fabric.power_off(&cluster.site.lab, leaf)?;
-    sleep(DEGRADED);
+    sleep(DEGRADED_PERIOD);
+
     let outage = racks.client.outage(what, from)?;
     racks.client.expect_only(what, leader, from)?;
-    timing!(outage < POWER_LOSS, "{what}: the outage lasted {outage:?}");
+    timing!(outage < MAX_POWER_LOSS_OUTAGE, "{what}: the outage lasted {outage:?}");
     racks.lose_power(cluster, "one of two leaves is down", leader)
 }
 
@@ -143,6 +147,7 @@ fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> 
     let reported = status(cluster.site.node(node)?, "/failover/address")?;
     let reported = reported.as_str().context("the status has no heartbeat address")?;
     let address: IpAddr = reported.split(':').next().unwrap_or_default().parse()?;
+
     let rack = layout.rack_of(node);
     let leaf = layout.leaves_in(rack).into_iter().find(|leaf| layout.link(node, *leaf).address == address);
     Ok(leaf.unwrap_or(Leaf::first(rack)))
@@ -167,12 +172,12 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     racks.wait_ready(cluster)?;
 
     let what = "the rack of n1 and n2 loses power";
-    let next = racks.measure(what, leader, POWER_LOSS, || {
+    let next = racks.measure(what, leader, MAX_POWER_LOSS_OUTAGE, || {
         let failed: Vec<u8> = layout.nodes_in(1).collect();
         racks.fixture.nodes.power_off_together(&cluster.site, &failed)?;
         racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
     })?;
-    racks.expect_early(what, next)
+    racks.expect_early_takeover(what, next)
 }
 
 /// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
@@ -183,15 +188,17 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
 
     let leader = racks.wait_ready(cluster)?;
     let what = format!("the uplink of n{leader}'s leaf loses carrier");
-    let next = racks.measure(&what, leader, UPLINK_LOSS, || Fabric::uplink_carrier(lab, leaf_of(leader), false))?;
+    let next =
+        racks.measure(&what, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf_of(leader)))?;
+
     let healed = clock::now();
-    Fabric::uplink_carrier(lab, leaf_of(leader), true)?;
+    Fabric::restore_uplink_carrier(lab, leaf_of(leader))?;
     racks.fabric.wait_uplinks()?;
     racks.wait_ready(cluster)?;
     racks.client.expect_only("the uplink returns", next, healed)?;
 
     let what = format!("the uplink of n{next}'s leaf drops all frames");
-    racks.measure(&what, next, UPLINK_LOSS, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
+    racks.measure(&what, next, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
 }
 
 /// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The
@@ -203,6 +210,7 @@ pub(super) fn host_router(cluster: &mut Cluster) -> Result<()> {
         let racks = Racks::start(cluster, layout, |spec| spec).context(name)?;
         let leader = racks.wait_ready(cluster).context(name)?;
         wait_failover(cluster.site.node(leader)?, "mode", "heartbeat")?;
+
         racks.expect_pods(cluster)?;
         racks.lose_power(cluster, &format!("a BIRD on the host with {name}"), leader)?;
         racks.remove(cluster)?;

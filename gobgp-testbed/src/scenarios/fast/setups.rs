@@ -12,7 +12,7 @@ use crate::heartbeats::{self, Role};
 use crate::lab::{Net, VIP, VIP6};
 use crate::lan;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
 
@@ -35,7 +35,7 @@ fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Resul
 }
 
 fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints("a", &[("n3", true, true)])
+    Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints("a", &[ready_on("n3")])
 }
 
 /// A dual-stack control-plane VIP, advertised to BIRD.
@@ -90,7 +90,7 @@ pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> 
     let mut clients = Vec::new();
     for (address, number) in ELECTED.into_iter().zip(1..) {
         let service = Service::at(&cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
-        service.set_endpoints("a", &[("n3", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n3")])?;
         clients.push(Client::routed_to(&cluster.site, address.into())?);
     }
     for client in &clients {

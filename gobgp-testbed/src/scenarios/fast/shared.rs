@@ -30,10 +30,12 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let filter = Undo::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     sleep(DETECTION_TIME);
     bird.restart()?;
+
     let other = owner % 3 + 1;
     bird.wait_established(node_address(other), TIMEOUT)?;
     sleep(DETECTION_TIME);
     drop(filter);
+
     bird.wait_established(node_address(owner), TIMEOUT)?;
     fixture.wait_ready(&cluster.site, &client)?;
     client.expect_only("the router restarts", owner, from)?;

@@ -19,6 +19,7 @@ use crate::host::Host;
 use crate::lab::{Cut, Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
+use crate::parts::prometheus::wait_alert;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 use crate::site::Site;
@@ -28,16 +29,22 @@ use crate::wait;
 const FAULT_DURATION: Duration = Duration::from_secs(2);
 
 /// Injects a fault, given the leader, and returns when it is over.
-type Disruption = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
+type Inject = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
 
-/// Each disruption with its outage bound. A leader that loses its successors may fence itself until its next write.
-const DISRUPTIONS: [(&str, Disruption, Duration); 6] = [
-    ("a follower's link is dead", dead_follower_link, MAX_GAP),
-    ("datagrams from an unknown host", unknown_host, MAX_GAP),
-    ("saturated CPUs", saturate, EARLY),
-    ("5% packet loss", lossy, MAX_GAP),
-    ("a firewall drops heartbeats", firewall, EARLY),
-    ("all followers die", no_followers, EARLY),
+struct Disruption {
+    name: &'static str,
+    inject: Inject,
+    max_outage: Duration,
+}
+
+/// A leader that loses its successors may fence itself until its next write, so those cases allow a longer outage.
+const DISRUPTIONS: [Disruption; 6] = [
+    Disruption { name: "a follower's link is dead", inject: dead_follower_link, max_outage: MAX_GAP },
+    Disruption { name: "datagrams from an unknown host", inject: unknown_host, max_outage: MAX_GAP },
+    Disruption { name: "saturated CPUs", inject: saturate, max_outage: EARLY },
+    Disruption { name: "5% packet loss", inject: lossy, max_outage: MAX_GAP },
+    Disruption { name: "a firewall drops heartbeats", inject: firewall, max_outage: EARLY },
+    Disruption { name: "all followers die", inject: no_followers, max_outage: EARLY },
 ];
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -55,20 +62,25 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &FailoverFixture, client: &Client) -> Result<()> {
     let leader = fixture.wait_ready(&cluster.site, client)?;
     let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
-    for (name, disrupt, bound) in DISRUPTIONS {
+    for Disruption { name, inject, max_outage } in DISRUPTIONS {
         let what = format!("{mode}, {name}");
         fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {what:?}"))?;
         let connection = client.connect()?;
-        disrupt(&mut cluster.site, fixture, leader).context(what.clone())?;
-        connection.expect_undisturbed(&what, bound)?;
+        inject(&mut cluster.site, fixture, leader).context(what.clone())?;
+        connection.expect_undisturbed(&what, max_outage)?;
         let lease = cluster.lease()?.context("there is no Lease")?;
         ensure!(lease.transitions() == transitions, "{what}: the Lease changed hands: {:#}", lease.0);
     }
     fixture.nodes.all().try_for_each(|vipcast| vipcast.never_logged(&event("early_takeover")))
 }
 
+/// The next of the three nodes, which are numbered from 1.
+fn follower_of(leader: u8) -> u8 {
+    leader % 3 + 1
+}
+
 fn dead_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
-    fixture.nodes.inject(site, leader % 3 + 1, Fault::SilentLink(Cut::Both))?;
+    fixture.nodes.inject(site, follower_of(leader), Fault::SilentLink(Cut::Both))?;
     sleep(FAULT_DURATION);
     site.lab.heal_all()
 }
@@ -76,7 +88,7 @@ fn dead_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) ->
 /// Sends every node copies of a real heartbeat: unchanged, truncated at each length, and with each byte inverted.
 fn unknown_host(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> {
     let mut datagrams = Vec::new();
-    for number in [leader, leader % 3 + 1] {
+    for number in [leader, follower_of(leader)] {
         let real = receive_heartbeat(site.node(number)?)?;
         for index in 0..real.len() {
             let truncated = real.iter().take(index).copied().collect();
@@ -112,12 +124,13 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
 }
 
 fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
-    let spin = |_| {
-        site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
+    let mut loops = Vec::new();
+    for _ in 0..2 * available_parallelism()?.get() {
+        let process = site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
             command.args(["-c", "while :; do :; done"]);
-        })
-    };
-    let loops = (0..2 * available_parallelism()?.get()).map(spin).collect::<Result<Vec<_>>>()?;
+        })?;
+        loops.push(process);
+    }
     wait::holds("the busy loops", FAULT_DURATION, || loops.iter().try_for_each(|process| process.alive()))
 }
 
@@ -134,6 +147,7 @@ fn firewall(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()
     let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
     sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
+    wait_alert(&site.lab.nodes, "VipcastFailoverDegraded", "instance", &[&format!("n{leader}:2112")], TIMEOUT)?;
     expect_lease_timer(site.node(leader)?)
 }
 

@@ -15,7 +15,6 @@ use crate::outcome::{SetupFailed, timing};
 use crate::parts::etcd::Etcd;
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::api::all_servers_listed;
 use crate::scenarios::expect::{Undo, Watch, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, lan};
@@ -70,7 +69,8 @@ pub(super) fn stores(site: &mut Site) -> Result<()> {
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
     site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
     let specs = [1, 2, 3].map(|number| {
-        site.spec(number, &[]).peer(Kind::Bird.address6(), Kind::Bird.asn(), "", false).etcd_election(&etcd)
+        let spec = site.spec(number, &[]).etcd_election(&etcd);
+        spec.plain_peer(Kind::Bird.address6(), Kind::Bird.asn())
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     let client = Client::routed(site)?;
@@ -85,7 +85,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf { hold: 3, ..Conf::new(Kind::Gobgpd) })?;
     let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
-    all_servers_listed(cluster)?;
+    cluster.wait_all_servers_listed()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let client = Client::routed(&cluster.site)?;
     let first = fixture.wait_ready(&cluster.site, &client)?;

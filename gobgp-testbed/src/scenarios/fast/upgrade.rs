@@ -1,5 +1,7 @@
 //! Rolling upgrades from earlier releases in BGP mode, and their rollbacks.
 
+use std::path::PathBuf;
+use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::lab::{Cut, VIP, VIP6, node_address};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASES;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
 
@@ -34,51 +36,64 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let start = |cluster: &mut Cluster, nodes: &mut Nodes, number, release: Release| {
-        let mut spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
-        if release == Release::Previous {
-            spec = spec.program(previous.clone());
-        }
-        nodes.start(&mut cluster.site, number, spec)?;
-        bird.wait_established(node_address(number), TIMEOUT)?;
-        wait_candidate(cluster, number)
-    };
-    let replace = |cluster: &mut Cluster, nodes: &mut Nodes, number, release| {
-        nodes.vipcast(number)?.terminate(TIMEOUT)?;
-        start(cluster, nodes, number, release)
-    };
+    let fixture = Fixture { bird, previous };
 
     let mut nodes = Nodes::default();
     for number in 1..=3 {
-        start(cluster, &mut nodes, number, Release::Previous)?;
+        fixture.start(cluster, &mut nodes, number, Release::Previous)?;
     }
     let client = Client::routed(&cluster.site)?.dual_stack()?;
     let leader = client.owner()?;
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    let expect_no_outage = |what: &str, from| {
-        let outage = client.outage(what, from)?;
-        timing!(outage < MAX_GAP, "{what}: the outage lasted {outage:?}");
-        anyhow::Ok(())
-    };
 
     let from = clock::now();
     for number in followers {
-        replace(cluster, &mut nodes, number, Release::Current)?;
+        fixture.replace(cluster, &mut nodes, number, Release::Current)?;
     }
-    expect_no_outage("upgrade of the followers", from)?;
+    expect_no_outage(&client, "upgrade of the followers", from)?;
     expect_not_preempted(cluster, &mut nodes, leader)?;
     client.owner()?;
 
     let from = clock::now();
-    replace(cluster, &mut nodes, leader, Release::Current)?;
+    fixture.replace(cluster, &mut nodes, leader, Release::Current)?;
     nodes.vipcast(cluster.wait_leader(TIMEOUT)?)?.wait_log(&event("fast_failover_ready"), TIMEOUT)?;
-    expect_no_outage("upgrade of the leader", from)?;
+    expect_no_outage(&client, "upgrade of the leader", from)?;
 
     let from = clock::now();
     for number in followers.into_iter().chain([leader]) {
-        replace(cluster, &mut nodes, number, Release::Previous)?;
+        fixture.replace(cluster, &mut nodes, number, Release::Previous)?;
     }
-    expect_no_outage("rollback", from)
+    expect_no_outage(&client, "rollback", from)
+}
+
+struct Fixture {
+    bird: Rc<Router>,
+    /// The binary of the previous release.
+    previous: PathBuf,
+}
+
+impl Fixture {
+    /// Starts a node, and waits until it could take over.
+    fn start(&self, cluster: &mut Cluster, nodes: &mut Nodes, number: u8, release: Release) -> Result<()> {
+        let mut spec = cluster.spec(number, &[&self.bird])?.flag("address", format!("{VIP},{VIP6}"));
+        if release == Release::Previous {
+            spec = spec.program(self.previous.clone());
+        }
+        nodes.start(&mut cluster.site, number, spec)?;
+        self.bird.wait_established(node_address(number), TIMEOUT)?;
+        wait_candidate(cluster, number)
+    }
+
+    fn replace(&self, cluster: &mut Cluster, nodes: &mut Nodes, number: u8, release: Release) -> Result<()> {
+        nodes.vipcast(number)?.terminate(TIMEOUT)?;
+        self.start(cluster, nodes, number, release)
+    }
+}
+
+fn expect_no_outage(client: &Client, what: &str, from: Duration) -> Result<()> {
+    let outage = client.outage(what, from)?;
+    timing!(outage < MAX_GAP, "{what}: the outage lasted {outage:?}");
+    Ok(())
 }
 
 /// With the AS-path fence, the whole fabric prefers the successor's route before the old one is withdrawn.
@@ -129,13 +144,14 @@ fn on_fabric(cluster: &mut Cluster, configure: Configure, limit: usize) -> Resul
 
 /// Waits until a node is a healthy candidate, and the others have had time to notice.
 fn wait_candidate(cluster: &Cluster, number: u8) -> Result<()> {
-    let is_healthy = || {
-        let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
-        ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "not healthy yet");
-        Ok(())
-    };
     let what = format!("n{number} to be a healthy candidate");
-    wait::until(&what, TIMEOUT, || wait::holds(&what, Duration::from_secs(1), is_healthy))
+    wait::until(&what, TIMEOUT, || wait::holds(&what, Duration::from_secs(1), || expect_healthy(cluster, number)))
+}
+
+fn expect_healthy(cluster: &Cluster, number: u8) -> Result<()> {
+    let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
+    ensure!(lease.is_some_and(|lease| lease.annotation("vipcast.io/fitness") == Some("fit")), "not healthy yet");
+    Ok(())
 }
 
 /// A leader of the previous release does not fence itself, so it must keep its Lease when its data link fails.

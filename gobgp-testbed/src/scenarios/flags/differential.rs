@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::kubevip::{self, Environment};
 use crate::parts::router::{Conf, Kind};
@@ -31,6 +32,29 @@ const ARP_CASES: [&str; 2] = [
 const BGP_CASE: &str = "bgp_keepalive_interval=0 bgp_peeras=0 bgp_sourceif=enp0s31f6 mpbgp_ipv4=none \
                         control_plane_health_check_timeout_seconds=9";
 
+/// The programs under comparison.
+#[derive(Debug, Clone, Copy)]
+enum Program {
+    KubeVip,
+    Vipcast,
+}
+
+impl Program {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::KubeVip => "kube-vip",
+            Self::Vipcast => "vipcast",
+        }
+    }
+}
+
+/// The state of the program when an expectation is checked.
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Running,
+    Stopped,
+}
+
 pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = cluster.site.node(1)?.clone();
@@ -41,22 +65,17 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
 
     let arp = kubevip::arp_environment(cluster, 1)?;
     let bgp = kubevip::bgp_environment(cluster, 1, &bird)?;
-    let wait_bound = |device: &str, vip: IpAddr, is_bound: bool| {
-        wait::until("the VIP to be added or removed", TIMEOUT, || node.expect_address(device, vip, is_bound))
-    };
-
     for case in ARP_CASES {
-        run_both(cluster, &arp, case, |is_running| wait_bound(device, lan::vip(), is_running))?;
+        run_both(cluster, &arp, case, |phase| wait_binding(&node, device, lan::vip(), phase))?;
     }
-    run_both(cluster, &arp, "vip_interface=lo", |is_running| wait_bound("lo", lan::vip(), is_running))?;
+    run_both(cluster, &arp, "vip_interface=lo", |phase| wait_binding(&node, "lo", lan::vip(), phase))?;
 
     let any_as = format!("{BGP_CASE} bgp_peers={}:0::false:0", bird.kind().address());
-    run_both(cluster, &bgp, &any_as, |is_running| {
-        wait_bound("lo", VIP.into(), is_running)?;
-        if is_running {
-            bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
-        } else {
-            bird.wait_gone(PREFIX, None, TIMEOUT)
+    run_both(cluster, &bgp, &any_as, |phase| {
+        wait_binding(&node, "lo", VIP.into(), phase)?;
+        match phase {
+            Phase::Running => bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop),
+            Phase::Stopped => bird.wait_gone(PREFIX, None, TIMEOUT),
         }
     })?;
 
@@ -65,9 +84,17 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     hands_over_between_underscore_names(cluster)
 }
 
+/// Waits until the VIP is bound while the program runs, or unbound after it has stopped.
+fn wait_binding(node: &Host, device: &str, vip: IpAddr, phase: Phase) -> Result<()> {
+    wait::until("the VIP to be added or removed", TIMEOUT, || match phase {
+        Phase::Running => node.expect_bound(device, vip),
+        Phase::Stopped => node.expect_unbound(device, vip),
+    })
+}
+
 /// A deliberate difference from kube-vip: with a substitute Lease, both programs would announce the Services.
 fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<()> {
-    let process = start(cluster, 1, "vipcast", base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
+    let process = start(cluster, 1, Program::Vipcast, base, "svc_enable=true vip_leasename=both svc_leasename=both")?;
     let status = process.wait_exit(TIMEOUT)?;
     let output = process.output();
     ensure!(!status.success() && output.contains("is the control plane's Lease"), "{status}: {output}");
@@ -75,21 +102,31 @@ fn rejects_one_lease_for_both(cluster: &Cluster, base: &Environment) -> Result<(
 }
 
 /// Runs each program on node 1, and calls `expect` while it runs and after it has stopped.
-fn run_both(cluster: &Cluster, base: &Environment, case: &str, expect: impl Fn(bool) -> Result<()>) -> Result<()> {
-    for program in ["kube-vip", "vipcast"] {
+fn run_both(cluster: &Cluster, base: &Environment, case: &str, expect: impl Fn(Phase) -> Result<()>) -> Result<()> {
+    for program in [Program::KubeVip, Program::Vipcast] {
         let process = start(cluster, 1, program, base, case)?;
-        let outcome = expect(true).and_then(|()| process.terminate(TIMEOUT)).and_then(|()| expect(false));
-        outcome.with_context(|| format!("{program} with {case}:\n{}", process.log().tail(15)))?;
+        let outcome = check_and_stop(&process, &expect);
+        outcome.with_context(|| format!("{} with {case}:\n{}", program.name(), process.log().tail(15)))?;
     }
     Ok(())
 }
 
-fn start(cluster: &Cluster, number: u8, program: &str, base: &Environment, case: &str) -> Result<Process> {
+fn check_and_stop(process: &Process, expect: &impl Fn(Phase) -> Result<()>) -> Result<()> {
+    expect(Phase::Running)?;
+    process.terminate(TIMEOUT)?;
+    expect(Phase::Stopped)
+}
+
+fn start(cluster: &Cluster, number: u8, program: Program, base: &Environment, case: &str) -> Result<Process> {
     let node = cluster.site.node(number)?;
-    let path = if program == "vipcast" { paths::vipcast()? } else { paths::cached(program)? };
-    node.spawn(program, &path, |command| {
+    let path = match program {
+        Program::KubeVip => paths::cached("kube-vip")?,
+        Program::Vipcast => paths::vipcast()?,
+    };
+
+    node.spawn(program.name(), &path, |command| {
         command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(base.clone());
-        command.env("control_socket", socket(program, node)).env("log_format", "json");
+        command.env("control_socket", socket(program.name(), node)).env("log_format", "json");
         for setting in case.split_whitespace() {
             match setting.split_once('=') {
                 Some((name, value)) => command.env(name, value),
@@ -101,17 +138,17 @@ fn start(cluster: &Cluster, number: u8, program: &str, base: &Environment, case:
 
 /// The leader learns of a successor only through its candidate Lease, whose name the API server must accept.
 fn hands_over_between_underscore_names(cluster: &Cluster) -> Result<()> {
-    let start = |number| {
-        let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
-        start(cluster, number, "vipcast", &kubevip::arp_environment(cluster, number)?, &case)
-    };
-
-    let leader = start(1)?;
+    let leader = start_with_underscore_name(cluster, 1)?;
     cluster.wait_holder("cp_1", TIMEOUT)?;
     let mark = leader.log().mark();
-    let successor = start(2)?;
+    let successor = start_with_underscore_name(cluster, 2)?;
     leader.wait_log_since(mark, &event("candidates_changed").field("nodes", "cp_2"), TIMEOUT)?;
     leader.terminate(TIMEOUT)?;
     cluster.wait_holder("cp_2", TIMEOUT)?;
     successor.terminate(TIMEOUT)
+}
+
+fn start_with_underscore_name(cluster: &Cluster, number: u8) -> Result<Process> {
+    let case = format!("vip_nodename=cp_{number} vip_loglevel=5");
+    start(cluster, number, Program::Vipcast, &kubevip::arp_environment(cluster, number)?, &case)
 }

@@ -22,17 +22,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long both routes are present, as in a handover.
 const OVERLAP: Duration = Duration::from_millis(500);
 
+/// The scheduling policy of the routers and the traffic generators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scheduling {
+    Normal,
+    Realtime,
+}
+
 /// Each router receives a better route, and the withdrawal of the old one half a second later.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
     for kind in [Kind::Bird, Kind::Frr] {
-        let impacts = replace(site, kind, ROUNDS, false)?;
+        let impacts = replace(site, kind, ROUNDS, Scheduling::Normal)?;
         report(kind, &impacts);
     }
     Ok(())
 }
 
-/// Moves the routes `rounds` times on one router. With `realtime`, all processes use real-time scheduling.
-pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, realtime: bool) -> Result<Vec<Impact>> {
+/// Moves the routes `rounds` times on one router.
+pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Scheduling) -> Result<Vec<Impact>> {
     let router = site.router(kind, Conf::new(kind))?;
     let speakers = [speaker(site, kind, 1)?, speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
@@ -40,10 +47,11 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, realtime: bool) 
         router.wait_established(node_address(number), CONNECT_TIMEOUT)?;
     }
 
-    announce(&speakers[0], 1, rounds + 1)?;
+    let [first, second] = &speakers;
+    announce(first, 1, rounds + 1)?;
     wait_best(&router, 1)?;
     let traffic = Traffic::start(&site.lab, 1)?;
-    if realtime {
+    if scheduling == Scheduling::Realtime {
         traffic.set_realtime()?;
         for router in speakers.iter().chain([&router]) {
             router.set_realtime()?;
@@ -55,7 +63,7 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, realtime: bool) 
     for round in 0..rounds {
         let next = if round % 2 == 0 { 2 } else { 1 };
         let med = rounds - round;
-        let [old, new] = if next == 2 { [&speakers[0], &speakers[1]] } else { [&speakers[1], &speakers[0]] };
+        let [old, new] = if next == 2 { [first, second] } else { [second, first] };
 
         let from = clock::now();
         announce(new, next, med)?;
@@ -78,6 +86,7 @@ fn speaker(site: &mut Site, kind: Kind, number: u8) -> Result<Rc<Router>> {
     let node = site.node(number)?.clone();
     node.ip(&format!("address replace {VIP}/32 dev lo"))?;
     node.ip(&format!("address replace {VIP6}/128 dev lo nodad"))?;
+
     let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
     let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(10 + number), neighbors, ..Conf::new(Kind::Gobgpd) };
     site.router_on(&node, Kind::Gobgpd, conf)
@@ -107,12 +116,12 @@ fn monitor_kernel_routes(router: &Router) -> Result<[Process; 2]> {
 fn report_changes(kind: Kind, rounds: u32, changes: &[Process; 2]) {
     for (monitor, (family, vip)) in changes.iter().zip([("IPv4", VIP.to_string()), ("IPv6", VIP6.to_string())]) {
         let output = monitor.output();
-        let (deleted, added): (Vec<&str>, Vec<&str>) =
-            output.lines().filter(|line| line.contains(&vip)).partition(|line| line.starts_with("Deleted"));
+        let events: Vec<&str> = output.lines().filter(|line| line.contains(&vip)).collect();
+        let deleted = events.iter().filter(|line| line.starts_with("Deleted")).count();
+        let added = events.len() - deleted;
         println!(
-            "    figure: {kind} {family}: {rounds} changes, the kernel's route was added {} times and deleted {} times",
-            added.len(),
-            deleted.len()
+            "    figure: {kind} {family}: {rounds} changes, the kernel's route was added {added} times and deleted \
+             {deleted} times"
         );
     }
 }

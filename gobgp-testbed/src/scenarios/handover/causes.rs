@@ -36,35 +36,10 @@ impl Cause {
     /// Triggers a handover, waits until another node serves, and restores the old leader as a candidate. Returns the
     /// impact on clients.
     pub(super) fn run(self, fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
-        let leader = fixture.leader;
         let impacts = match self {
-            Self::Sigterm => {
-                let impacts = fixture.move_by("SIGTERM", |fixture| stop(fixture, leader))?;
-                fixture.start(leader)?;
-                impacts
-            }
-            Self::Drain => {
-                let control = Control::of(fixture.cluster.site.node(leader)?);
-                let impacts = fixture.move_by("drain", |_| control.drain())?;
-                expect_idle(fixture, leader, "drained")?;
-                run_command(fixture, leader, "undrain")?;
-                impacts
-            }
-            Self::Unhealthy => {
-                fixture.wait_dwell_time()?;
-                let server = usize::from(leader).saturating_sub(1);
-                let impacts = fixture.move_by("its API server killed", |fixture| {
-                    fixture.cluster.servers.get_mut(server).context("no API server")?.kill();
-                    Ok(())
-                })?;
-
-                // The old leader is now a follower with an established session, but not a candidate.
-                expect_idle(fixture, leader, "unfit")?;
-                let server = fixture.cluster.servers.get_mut(server).context("no API server")?;
-                server.restart()?;
-                server.wait_ready(API_START)?;
-                impacts
-            }
+            Self::Sigterm => hand_over_by_sigterm(fixture)?,
+            Self::Drain => hand_over_by_drain(fixture)?,
+            Self::Unhealthy => hand_over_by_api_failure(fixture)?,
         };
         fixture.settle()?;
         Ok(impacts)
@@ -81,6 +56,41 @@ impl fmt::Display for Cause {
     }
 }
 
+fn hand_over_by_sigterm(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
+    let leader = fixture.leader;
+    let impacts = fixture.move_by("SIGTERM", |fixture| stop(fixture, leader))?;
+    fixture.start(leader)?;
+    Ok(impacts)
+}
+
+fn hand_over_by_drain(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
+    let leader = fixture.leader;
+    let control = Control::of(fixture.cluster.site.node(leader)?);
+    let impacts = fixture.move_by("drain", |_| control.drain())?;
+
+    expect_idle(fixture, leader, "drained")?;
+    run_command(fixture, leader, "undrain")?;
+    Ok(impacts)
+}
+
+fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
+    let leader = fixture.leader;
+    fixture.wait_dwell_time()?;
+    let index = usize::from(leader).saturating_sub(1);
+    let impacts = fixture.move_by("its API server killed", |fixture| {
+        fixture.cluster.servers.get_mut(index).context("no API server")?.kill();
+        Ok(())
+    })?;
+
+    // The old leader is now a follower with an established session, but not a candidate.
+    expect_idle(fixture, leader, "unfit")?;
+
+    let server = fixture.cluster.servers.get_mut(index).context("no API server")?;
+    server.restart()?;
+    server.wait_ready(API_START)?;
+    Ok(impacts)
+}
+
 /// Sends SIGTERM and waits for a successful exit.
 fn stop(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     let vipcast = fixture.vipcast(leader)?;
@@ -88,6 +98,7 @@ fn stop(fixture: &HandoverFixture<'_>, leader: u8) -> Result<()> {
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
     print_timing("SIGTERM to exit", clock::since(terminated));
+
     ensure!(status.code() == Some(0), "vipcast on n{leader} exited with {status}");
     for release in [event("lease_released"), event("lease_yielded")] {
         vipcast.never_logged(&release).context("the Lease was released instead of handed over")?;
@@ -116,9 +127,11 @@ fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result
     wait::until(&format!("n{number}'s candidate Lease to report {expected}"), TIMEOUT, || {
         let lease = cluster.api(observer)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
         let lease = lease.context("there is no candidate Lease")?;
+
         let annotations =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
         let [Some(reported), Some(reason), Some(instance)] = annotations else { anyhow::bail!("got {annotations:?}") };
+
         let is_expected = reported == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
         ensure!(is_expected && lease.holder().is_empty(), "got {annotations:?}, held by {:?}", lease.holder());
         Ok(())
@@ -143,6 +156,6 @@ pub(super) fn drained(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The leader's API server is killed. The leader renews through another one until a healthy node has the VIPs.
-pub(super) fn own_server_dead(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
     run_on_both_routers(cluster, Cause::Unhealthy)
 }

@@ -39,25 +39,29 @@ pub(super) struct Sample {
 }
 
 fn write_row(text: &mut String, name: &str, samples: &[&Sample]) {
-    let sum = |count: fn(&Sample) -> usize| samples.iter().map(|sample| count(sample)).sum::<usize>();
-    let worst = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
+    let worst_lost = samples.iter().map(|sample| sample.lost).max().unwrap_or_default();
     let outage = samples.iter().map(|sample| sample.outage).max().unwrap_or_default();
-    let times =
-        |metric: fn(&Sample) -> Option<Duration>| spread(samples.iter().filter_map(|sample| metric(sample)).collect());
-    let _ = writeln!(
-        text,
-        "| {name} | {} | {} ({worst}) | {} | {} | {} | {} | {} | {} | {} | {} |",
-        samples.len(),
-        sum(|sample| sample.lost),
+    let busy: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.busy).collect();
+    let idle: Vec<Reconnect> = samples.iter().filter_map(|sample| sample.idle).collect();
+
+    let columns = [
+        name.to_owned(),
+        samples.len().to_string(),
+        format!("{} ({worst_lost})", total(samples, |sample| sample.lost)),
         millis(outage),
-        sum(|sample| sample.attempted),
-        sum(|sample| sample.failed - sample.unreachable),
-        sum(|sample| sample.unreachable),
-        sum(|sample| sample.reset),
-        times(|sample| sample.busy.map(|busy| busy.reset_after)),
-        times(|sample| sample.busy.map(|busy| busy.back_after)),
-        times(|sample| sample.idle.map(|idle| idle.reset_after)),
-    );
+        total(samples, |sample| sample.attempted).to_string(),
+        total(samples, |sample| sample.failed - sample.unreachable).to_string(),
+        total(samples, |sample| sample.unreachable).to_string(),
+        total(samples, |sample| sample.reset).to_string(),
+        spread(busy.iter().map(|reconnect| reconnect.reset_after).collect()),
+        spread(busy.iter().map(|reconnect| reconnect.back_after).collect()),
+        spread(idle.iter().map(|reconnect| reconnect.reset_after).collect()),
+    ];
+    let _ = writeln!(text, "| {} |", columns.join(" | "));
+}
+
+fn total(samples: &[&Sample], count: fn(&Sample) -> usize) -> usize {
+    samples.iter().map(|sample| count(sample)).sum()
 }
 
 /// Formats the upper median and the maximum.
@@ -95,6 +99,7 @@ pub(super) fn tables(samples: &[Sample]) -> String {
             "## {cause}\n\n| router | moves | pings lost | longest gap | new connections | failed | no route | reset | \
              busy reset after | busy back after | idle reset after |\n|---|---|---|---|---|---|---|---|---|---|---|"
         );
+
         let of_cause = || samples.iter().filter(|sample| sample.cause == cause);
         for router in distinct(of_cause().map(|sample| sample.router.as_str())) {
             for family in distinct(of_cause().map(|sample| sample.family.as_str())) {
@@ -115,15 +120,10 @@ fn csv(samples: &[Sample]) -> String {
                     idle_reset_ms,idle_back_ms\n"
         .to_owned();
     for sample in samples {
-        let time = |time: Duration| format!("{:.1}", time.as_secs_f64() * 1000.0);
-        let reconnect = |reconnect: Option<Reconnect>| match reconnect {
-            Some(Reconnect { reset_after, back_after }) => format!("{},{}", time(reset_after), time(back_after)),
-            None => ",".to_owned(),
-        };
         let Sample { cause, router, family, run, lost, attempted, failed, unreachable, reset, .. } = sample;
-        let outage = time(sample.outage);
-        let busy = reconnect(sample.busy);
-        let idle = reconnect(sample.idle);
+        let outage = csv_millis(sample.outage);
+        let busy = csv_reconnect(sample.busy);
+        let idle = csv_reconnect(sample.idle);
         let _ = writeln!(
             text,
             "{cause},{router},{family},{run},{lost},{outage},{attempted},{failed},{unreachable},{reset},{busy},{idle}"
@@ -132,13 +132,27 @@ fn csv(samples: &[Sample]) -> String {
     text
 }
 
+fn csv_millis(time: Duration) -> String {
+    format!("{:.1}", time.as_secs_f64() * 1000.0)
+}
+
+/// Two columns, which are empty if the connection was not reset.
+fn csv_reconnect(reconnect: Option<Reconnect>) -> String {
+    match reconnect {
+        Some(Reconnect { reset_after, back_after }) => {
+            format!("{},{}", csv_millis(reset_after), csv_millis(back_after))
+        }
+        None => ",".to_owned(),
+    }
+}
+
 /// Writes the report and the samples.
 pub(super) fn write(description: &str, samples: &[Sample]) -> Result<()> {
     let measured = format!("Measured with {description}. Every move: [handover.csv](handover.csv).\n\n");
     let document = format!("{INTRODUCTION}{measured}{}", tables(samples));
-    for (name, text) in [("handover.md", format!("{}\n", document.trim_end())), ("handover.csv", csv(samples))] {
-        report::write(name, &text)?;
-    }
+
+    report::write("handover.md", &format!("{}\n", document.trim_end()))?;
+    report::write("handover.csv", &csv(samples))?;
     Ok(())
 }
 

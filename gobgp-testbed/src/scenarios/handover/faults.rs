@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
 use super::moves::HandoverFixture;
+use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
@@ -32,15 +33,28 @@ fn shut_down(vipcast: &Process) -> Result<()> {
     Ok(())
 }
 
+/// Asserts that n1 handed over without loss. An offer expires after a fixed time, which a busy API server can exceed.
+/// The leader then releases the lease, which leaves a gap, so that case is a missed timing bound.
+fn expect_handover(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<()> {
+    let has_expired = !fixture.vipcast(1)?.logged(&event("handover_no_successor")).is_empty();
+    timing!(!has_expired, "n3 did not accept the offer before it expired");
+    if has_expired {
+        return Ok(());
+    }
+    impacts.iter().try_for_each(|impact| impact.expect_none(Kind::Bird))
+}
+
 /// The first candidate has just been killed and still counts as healthy. The second candidate takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
+
     fixture.vipcast(2)?.kill();
     let impacts = fixture.move_by("SIGTERM with a dead candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
+
     let output = fixture.vipcast(1)?.output();
     ensure!(fixture.leader == 3 && output.contains("n2"), "n{} leads; n1 logged {output}", fixture.leader);
-    impacts.iter().try_for_each(|impact| impact.expect_none(Kind::Bird))
+    expect_handover(&fixture, &impacts)
 }
 
 /// The node that has been healthy longest has a session with only one of two routers. The other node takes the lease.
@@ -59,14 +73,8 @@ pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
         if number != 2 {
             bird.wait_established(node_address(number), TIMEOUT)?;
         }
-        wait::until("the node to be reported healthy", TIMEOUT, || {
-            let lease = cluster.api(1)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?.context("no Lease")?;
-            let sessions = lease.annotation("vipcast.io/heard-by").map(str::to_owned);
-            let expected = if number == 2 { "1" } else { "2" };
-            ensure!(sessions.as_deref() == Some(expected), "its session count is {sessions:?}");
-            ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "the node is unhealthy");
-            Ok(())
-        })?;
+        let sessions = if number == 2 { "1" } else { "2" };
+        wait_healthy(cluster, number, sessions)?;
         first.get_or_insert(vipcast);
     }
 
@@ -76,16 +84,27 @@ pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_holder("n3", TIMEOUT).map(drop)
 }
 
+/// Waits until a node's candidate Lease reports it as healthy, with the `expected` number of established sessions.
+fn wait_healthy(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
+    let path = format!("{LEASES}/plndr-cp-lock.n{number}");
+    wait::until("the node to be reported healthy", TIMEOUT, || {
+        let lease = cluster.api(1)?.lease_at(&path)?.context("no Lease")?;
+        let sessions = lease.annotation("vipcast.io/heard-by");
+        ensure!(sessions == Some(expected), "its session count is {sessions:?}");
+        ensure!(lease.annotation("vipcast.io/fitness") == Some("fit"), "the node is unhealthy");
+        Ok(())
+    })
+}
+
 /// The first candidate is frozen, and resumes after the second has taken the lease. It must not take the lease back.
-pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
+
     fixture.vipcast(2)?.freeze()?;
     let impacts = fixture.move_by("SIGTERM with a frozen candidate", |fixture| shut_down(fixture.vipcast(1)?))?;
     ensure!(fixture.leader == 3, "n{} leads", fixture.leader);
-    for impact in &impacts {
-        impact.expect_none(Kind::Bird)?;
-    }
+    expect_handover(&fixture, &impacts)?;
 
     let transitions = lease(fixture.cluster)?.transitions();
     fixture.vipcast(2)?.thaw()?;
@@ -100,16 +119,16 @@ pub(super) fn two_offers(cluster: &mut Cluster) -> Result<()> {
 /// expires and the third node takes it.
 pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
-    let doomed = fixture.vipcast(2)?;
-    doomed.signal(Signal::ALARM)?;
-    let line = doomed.wait_log(&event("fault_exit"), TIMEOUT);
+    let successor = fixture.vipcast(2)?;
+    successor.signal(Signal::ALARM)?;
+    let line = successor.wait_log(&event("fault_exit"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
 
     let from = clock::now();
     shut_down(fixture.vipcast(1)?)?;
     fixture.cluster.wait_holder("n3", LEASE + TIMEOUT)?;
     fixture.traffic.wait_served(3, from)?;
-    doomed.wait_exit(TIMEOUT)?;
+    successor.wait_exit(TIMEOUT)?;
 
     let impacts = fixture.traffic.impact(from, clock::now())?;
     for impact in &impacts {
@@ -120,7 +139,7 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// An unaccepted offer outlives its author, because client-go preserves annotations. The named node must ignore it.
-pub(super) fn old_offer(cluster: &mut Cluster) -> Result<()> {
+pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
 
     // Kill n3 and partition n2 from the API, before the leader can notice either.

@@ -117,8 +117,8 @@ impl<'a> HandoverFixture<'a> {
 
         let node = self.cluster.site.node(old)?;
         wait::until("the old leader to unbind the VIPs", TIMEOUT, || {
-            node.expect_address("lo", VIP.into(), false)?;
-            node.expect_address("lo", VIP6.into(), false)
+            node.expect_unbound("lo", VIP.into())?;
+            node.expect_unbound("lo", VIP6.into())
         })?;
 
         let unbound = clock::now();

@@ -2,11 +2,11 @@
 
 use anyhow::Result;
 
-use super::baseline;
+use super::baseline::{self, Scheduling};
 use super::causes::Cause;
 use super::document::{self, Sample};
 use super::moves::HandoverFixture;
-use super::traffic::{Impact, is_unreachable};
+use super::traffic::{Impact, Reconnect, is_unreachable};
 use crate::cluster::Cluster;
 use crate::parts::router::Kind;
 use crate::parts::tcp_traffic::TrafficPattern;
@@ -25,11 +25,12 @@ pub fn handovers(times: u32) -> Result<()> {
     check_tools()?;
     let description = crate::bench::description()?;
     println!("{description}");
+
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
     for kind in [Kind::Bird, Kind::Frr] {
         cluster.reset()?;
-        let impacts = baseline::replace(&mut cluster.site, kind, times, true)?;
+        let impacts = baseline::replace(&mut cluster.site, kind, times, Scheduling::Realtime)?;
 
         // Each change yields one impact per address family.
         for (change, families) in (1..).zip(impacts.chunks(2)) {
@@ -51,15 +52,12 @@ pub fn handovers(times: u32) -> Result<()> {
             }
         }
     }
+
     println!("\n{}", document::tables(&samples));
     Ok(())
 }
 
 fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
-    let reconnect = |wanted| {
-        let found = impact.reconnects.iter().find(|(pattern, _)| *pattern == wanted);
-        found.map(|(_, reconnect)| *reconnect)
-    };
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),
@@ -71,7 +69,13 @@ fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
         failed: impact.failed.len(),
         unreachable: impact.failed.iter().filter(|attempt| is_unreachable(attempt)).count(),
         reset: impact.cut.len(),
-        busy: reconnect(TrafficPattern::Streaming),
-        idle: reconnect(TrafficPattern::Idle),
+        busy: reconnect_of(impact, TrafficPattern::Streaming),
+        idle: reconnect_of(impact, TrafficPattern::Idle),
     }
+}
+
+/// How long the client with this traffic pattern took to reconnect.
+fn reconnect_of(impact: &Impact, wanted: TrafficPattern) -> Option<Reconnect> {
+    let (_, reconnect) = impact.reconnects.iter().find(|(pattern, _)| *pattern == wanted)?;
+    Some(*reconnect)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::lab::{Lab, VIP, VIP6};
 use crate::outcome::timing;
@@ -39,19 +39,8 @@ impl Traffic {
     /// Starts the servers and clients, and waits until `node` serves them.
     pub(super) fn start(lab: &Lab, node: u8) -> Result<Self> {
         let servers = lab.nodes.iter().map(|node| serve(node, node.name())).collect::<Result<_>>()?;
-        let family = |name, vip: IpAddr| -> Result<FamilyTraffic> {
-            let persistent = |pattern| Ok((pattern, PersistentClient::start(&lab.client, vip, pattern)?));
-            Ok(FamilyTraffic {
-                name,
-                probe: Probe::start(&lab.client, vip, PING_INTERVAL)?,
-                tcp_probe: TcpProbe::start(&lab.client, vip, CONNECT_INTERVAL)?,
-                persistent_clients: [TrafficPattern::Streaming, TrafficPattern::Idle]
-                    .into_iter()
-                    .map(persistent)
-                    .collect::<Result<_>>()?,
-            })
-        };
-        let families = [family("IPv4", VIP.into())?, family("IPv6", VIP6.into())?];
+        let families =
+            [FamilyTraffic::start(lab, "IPv4", VIP.into())?, FamilyTraffic::start(lab, "IPv6", VIP6.into())?];
         let traffic = Self { servers, families };
         traffic.wait_served(node, Duration::ZERO)?;
         Ok(traffic)
@@ -75,19 +64,21 @@ impl Traffic {
     /// Waits until `node` serves new connections in both families, and returns when that was first the case.
     pub(super) fn wait_served(&self, node: u8, from: Duration) -> Result<Duration> {
         let name = format!("n{node}");
-        let first = self
-            .families
-            .iter()
-            .map(|family| family.tcp_probe.wait_server(&name, from, TIMEOUT))
-            .collect::<Result<Vec<_>>>()?;
-        first.into_iter().max().context("no address family")
+        let mut served_at = Duration::ZERO;
+        for family in &self.families {
+            let first_reply = family.tcp_probe.wait_server(&name, from, TIMEOUT)?;
+            served_at = served_at.max(first_reply);
+        }
+        Ok(served_at)
     }
 
     /// Waits until the persistent connections have also moved to `node`.
     pub(super) fn wait_persistent(&self, node: u8, from: Duration, within: Duration) -> Result<()> {
         let name = format!("n{node}");
-        let mut persistent_clients = self.families.iter().flat_map(|family| &family.persistent_clients);
-        persistent_clients.try_for_each(|(_, persistent)| persistent.wait_connected(&name, from, within).map(drop))
+        for (_, client) in self.families.iter().flat_map(|family| &family.persistent_clients) {
+            client.wait_connected(&name, from, within)?;
+        }
+        Ok(())
     }
 
     /// Returns the impact on each address family between `from` and `to`.
@@ -126,6 +117,16 @@ pub(super) struct Reconnect {
 }
 
 impl FamilyTraffic {
+    fn start(lab: &Lab, name: &'static str, vip: IpAddr) -> Result<Self> {
+        let probe = Probe::start(&lab.client, vip, PING_INTERVAL)?;
+        let tcp_probe = TcpProbe::start(&lab.client, vip, CONNECT_INTERVAL)?;
+        let mut persistent_clients = Vec::new();
+        for pattern in [TrafficPattern::Streaming, TrafficPattern::Idle] {
+            persistent_clients.push((pattern, PersistentClient::start(&lab.client, vip, pattern)?));
+        }
+        Ok(Self { name, probe, tcp_probe, persistent_clients })
+    }
+
     fn impact(&self, from: Duration, to: Duration) -> Result<Impact> {
         let attempts = self.tcp_probe.between(from, to)?;
         let connected = attempts.iter().filter_map(|attempt| attempt.connected);
@@ -196,9 +197,11 @@ impl fmt::Display for Impact {
         let millis = |time: Duration| time.as_secs_f64() * 1000.0;
         let Self { family, lost, attempted, .. } = self;
         write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", millis(self.outage))?;
+
         let failed = self.failed.len();
         let cut = self.cut.len();
         write!(f, "{attempted} new connections: {failed} failed, {cut} reset, slowest {:.1} ms", millis(self.slowest))?;
+
         for (pattern, Reconnect { reset_after, back_after }) in &self.reconnects {
             let pattern = if *pattern == TrafficPattern::Idle { "silent" } else { "busy" };
             write!(

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
+use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
@@ -58,13 +59,13 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
         let mark = log.mark();
         timed(&format!("{response:?} to no route"), || server.set(response), || bird.wait_gone(PREFIX, None, TIMEOUT))?;
         vipcast.wait_log_since(mark, &event("unhealthy").field_has("reason", reason), TIMEOUT)?;
-        wait::until("the address to be unbound", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+        wait::until("the address to be unbound", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
         timed(
             &format!("recovery from {response:?} to route"),
             || server.set(Response::Healthy),
             || wait_equal(&bird, &[1]),
         )?;
-        node.expect_address(LO, VIP_ADDRESS, true)?;
+        node.expect_bound(LO, VIP_ADDRESS)?;
     }
     session.expect_unchanged()?;
 
@@ -81,6 +82,7 @@ pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
     wait_equal(&bird, &[1])?;
+
     let session = Watch::new(&vipcast, bird.kind().address());
     let mark = vipcast.log().mark();
     site.lab.renew_uplink(&node, 1)?;
@@ -110,16 +112,16 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     second.set(Response::Unhealthy)?;
     for router in routers {
         let healthy = Path { best: true, ..external(node_address(1), None) };
-        wait_paths(router, PREFIX, &[healthy, last_resort(2, false)])?;
+        wait_paths(router, PREFIX, &[healthy, Path { best: false, ..last_resort(2) }])?;
     }
 
     // Both nodes are unhealthy: n1 withdraws its route, and only the fail-open route remains.
     first.set(Response::Unhealthy)?;
     for router in routers {
-        wait_paths(router, PREFIX, &[last_resort(2, true)])?;
+        wait_paths(router, PREFIX, &[Path { best: true, ..last_resort(2) }])?;
     }
-    site.node(1)?.expect_address(LO, VIP_ADDRESS, false)?;
-    site.node(2)?.expect_address(LO, VIP_ADDRESS, true)?;
+    site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
+    site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
 
     // Without the fail-open node, there is no route.
     n2.term()?;
@@ -134,9 +136,9 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
 }
 
 /// The route of an unhealthy node that fails open, with a longer AS path and the highest MED.
-fn last_resort(number: u8, best: bool) -> Path {
+fn last_resort(number: u8) -> Path {
     let as_path = vec![NODE_AS; 7];
-    Path { as_path, best, ..external(node_address(number), Some(u32::MAX)) }
+    Path { as_path, ..external(node_address(number), Some(u32::MAX)) }
 }
 
 /// A configuration with the default health check, which takes its CA from the kubeconfig.
@@ -167,7 +169,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
         || wait_equal(&bird, &[2]),
     )?;
     let node = cluster.site.node(1)?.clone();
-    wait::until("the address to be unbound", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+    wait::until("the address to be unbound", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
     let server = cluster.servers.first().context("no API server")?;
@@ -193,23 +195,25 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
              ip daddr 127.0.0.1 tcp dport {API_PORT} tcp flags & psh == psh counter name used; }}"
         ),
     )?;
-    let packets = |name: &str| -> Result<u64> {
-        let text = node.exec("nft", &["list", "counter", "inet", "scenario", name])?;
-        let mut tokens = text.split_whitespace().skip_while(|token| *token != "packets");
-        Ok(tokens.nth(1).context("no counter")?.parse()?)
-    };
 
     let min_requests = OBSERVATION.as_secs() - 1;
     wait::until("several health checks", TIMEOUT, || {
-        let used = packets("used")?;
+        let used = counted_packets(node, "used")?;
         ensure!(used >= min_requests, "{used} requests");
         Ok(())
     })?;
 
-    let new_connections = packets("made")?;
-    println!("    figure: {} requests on {new_connections} new connections", packets("used")?);
+    let new_connections = counted_packets(node, "made")?;
+    println!("    figure: {} requests on {new_connections} new connections", counted_packets(node, "used")?);
     ensure!(new_connections == 0, "{new_connections} connections were made for {min_requests} checks");
     Ok(())
+}
+
+/// The value of a named nftables counter.
+fn counted_packets(node: &Host, counter: &str) -> Result<u64> {
+    let text = node.exec("nft", &["list", "counter", "inet", "scenario", counter])?;
+    let mut tokens = text.split_whitespace().skip_while(|token| *token != "packets");
+    Ok(tokens.nth(1).context("no counter")?.parse()?)
 }
 
 /// A certificate that cannot be verified is logged as an error, and the node advertises nothing.
@@ -217,13 +221,14 @@ pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let unknown = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
     let valid = with_own_check(cluster, 1, &[&bird])?;
-    let absent = |spec: Spec| spec.flag("k8sConfigPath", "/nowhere/admin.conf");
-    let ca = |spec: Spec, path: &std::path::Path| spec.flag("controlPlaneHealthCheckCAPath", path.display());
+    let without_kubeconfig = valid.clone().flag("k8sConfigPath", "/nowhere/admin.conf");
+    let wrong_ca = valid.clone().flag("controlPlaneHealthCheckCAPath", unknown.ca.display());
+    let wrong_name = valid.flag("controlPlaneHealthCheckServerName", "other.example");
     let cases = [
-        (ca(valid.clone(), &unknown.ca), vec!["invalid peer certificate: ", "CAPath"]),
-        (valid.clone().flag("controlPlaneHealthCheckServerName", "other.example"), vec!["not valid for name", "other"]),
+        (wrong_ca, vec!["invalid peer certificate: ", "CAPath"]),
+        (wrong_name, vec!["not valid for name", "other"]),
         (
-            absent(valid.clone()),
+            without_kubeconfig.clone(),
             vec!["there is no kubeconfig /nowhere/admin.conf", "CAPath", "pki/ca.crt", "Address off"],
         ),
     ];
@@ -238,7 +243,9 @@ pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     }
 
     // Without a kubeconfig, the check works with an explicit CA, or can be turned off.
-    for spec in [ca(absent(valid.clone()), &cluster.pki.ca), absent(valid).flag(CHECK_ADDRESS, "off")] {
+    let explicit_ca = without_kubeconfig.clone().flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
+    let turned_off = without_kubeconfig.flag(CHECK_ADDRESS, "off");
+    for spec in [explicit_ca, turned_off] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         wait_equal(&bird, &[1])?;
         vipcast.kill();

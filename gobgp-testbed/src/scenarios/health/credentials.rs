@@ -30,6 +30,7 @@ pub(in crate::scenarios) fn with_credentials(cluster: &mut Cluster) -> Result<()
     let authenticated =
         json!([{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:authenticated"}]);
     let before = set_subjects(cluster, &authenticated, "false")?;
+
     let server = cluster.servers.first_mut().context("no API server")?;
     let outcome = server.run_with(&["--anonymous-auth=false"]).and_then(|()| check_nodes(cluster, &bird));
 
@@ -40,12 +41,7 @@ pub(in crate::scenarios) fn with_credentials(cluster: &mut Cluster) -> Result<()
 
 fn check_nodes(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     for (number, code) in [(1, "401"), (2, "403")] {
-        let request = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &format!("https://127.0.0.1:{PORT}/readyz")];
-        wait::until(&format!("{code} for anonymous requests to n{number}'s API server"), API_START, || {
-            let output = cluster.site.node(number)?.exec("curl", &request)?;
-            ensure!(output == code, "got {output}");
-            Ok(())
-        })?;
+        wait_anonymous_status(cluster, number, code)?;
 
         // Without credentials the node is unhealthy, and logs the status code.
         let authenticated = with_own_check(cluster, number, &[bird])?;
@@ -55,10 +51,8 @@ fn check_nodes(cluster: &mut Cluster, bird: &Router) -> Result<()> {
 
         // If the API server was too busy to respond at first, that reason is reported for up to a minute.
         vipcast.wait_log(&event("unhealthy").field_has("reason", code), TIMEOUT * 3)?;
-        ensure!(
-            bird.paths(PREFIX)?.iter().all(|path| path.next_hop != node_address(number)),
-            "an unhealthy node advertises"
-        );
+        let is_advertising = bird.paths(PREFIX)?.iter().any(|path| path.next_hop == node_address(number));
+        ensure!(!is_advertising, "an unhealthy node advertises");
         vipcast.kill();
 
         cluster.site.vipcast(number, &authenticated)?;
@@ -68,13 +62,27 @@ fn check_nodes(cluster: &mut Cluster, bird: &Router) -> Result<()> {
     Ok(())
 }
 
+/// Waits until a node's API server answers an anonymous request for `/readyz` with this status code.
+fn wait_anonymous_status(cluster: &Cluster, number: u8, code: &str) -> Result<()> {
+    let url = format!("https://127.0.0.1:{PORT}/readyz");
+    let request = ["-sk", "-o", "/dev/null", "-w", "%{http_code}", &url];
+    wait::until(&format!("{code} for anonymous requests to n{number}'s API server"), API_START, || {
+        let output = cluster.site.node(number)?.exec("curl", &request)?;
+        ensure!(output == code, "got {output}");
+        Ok(())
+    })
+}
+
 /// Replaces the subjects of [`BINDING`], and returns the previous ones.
 fn set_subjects(cluster: &Cluster, subjects: &Value, autoupdate: &str) -> Result<Value> {
     let api = cluster.api(3)?;
     let (code, mut binding) = api.request("GET", BINDING, None)?;
     ensure!(code == 200, "GET {BINDING}: {code} {binding}");
-    let before = std::mem::replace(binding.pointer_mut("/subjects").context("no subjects")?, subjects.clone());
+
+    let current = binding.pointer_mut("/subjects").context("no subjects")?;
+    let before = std::mem::replace(current, subjects.clone());
     *binding.pointer_mut(AUTOUPDATE).context("no autoupdate")? = json!(autoupdate);
+
     let (code, body) = api.request("PUT", BINDING, Some(&binding))?;
     ensure!(code == 200, "PUT {BINDING}: {code} {body}");
     Ok(before)

@@ -13,9 +13,9 @@ use crate::host::capture;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::pki::Pair;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
+use crate::scenarios::{TIMEOUT, services};
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -32,7 +32,8 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let ca = cluster.pki.ca.display().to_string();
     let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
     cluster.pki.kubeconfig(&kubeconfig, &format!("https://{VIP}:{PORT}"), &client)?;
-    fs::write(&kubeconfig, fs::read_to_string(&kubeconfig)?.replace(&ca, "bundle.crt"))?;
+    let text = fs::read_to_string(&kubeconfig)?;
+    fs::write(&kubeconfig, text.replace(&ca, "bundle.crt"))?;
 
     // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
     let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 40).flag("leaseRenewDuration", 30);
@@ -40,7 +41,9 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     let spec = spec.flag("k8sConfigPath", kubeconfig.display()).flag("controlPlaneHealthCheckFailureThreshold", 1);
     let spec = spec.env("kubernetes_addr", format!("https://{address}"));
 
-    for spec in [spec.clone(), spec.flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"))] {
+    let with_documented_url =
+        spec.clone().flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"));
+    for spec in [spec, with_documented_url] {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         expect_no_warning(&vipcast)?;
@@ -48,11 +51,16 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
 
-    // As on a worker, nothing listens on n2's loopback at this port. The kubeconfig's server has no scheme.
-    let spec = crate::scenarios::services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
+    expect_quiet_worker(cluster, &bird, &kubeconfig)
+}
+
+/// As on a worker, nothing listens on n2's loopback at the API port. The kubeconfig's server has no scheme.
+fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) -> Result<()> {
+    let spec = services::spec(cluster, 2, &[bird])?.flag("port", PORT + 1);
     let server = Net::Management.v4(13);
     let admin = cluster.pki.client("worker", Some("system:masters"))?;
-    cluster.pki.kubeconfig(&kubeconfig, &format!("{server}:{PORT}"), &admin)?;
+    cluster.pki.kubeconfig(kubeconfig, &format!("{server}:{PORT}"), &admin)?;
+
     let worker = cluster.site.vipcast(2, &spec.flag("k8sConfigPath", kubeconfig.display()))?;
     worker.wait_log(&event("api_endpoints").field_has("endpoints", format!("[https://{server}:{PORT}")), TIMEOUT)?;
     bird.wait_established(node_address(2), TIMEOUT)?;
@@ -69,6 +77,7 @@ fn expect_no_warning(vipcast: &Process) -> Result<()> {
 fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
     fs::create_dir_all(dir)?;
     fs::write(dir.join("server.ext"), "subjectAltName=DNS:kubernetes")?;
+
     let request = "req -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes";
     let sign = "x509 -req -CA ca.crt -CAkey ca.key -sha512";
     for arguments in [
@@ -80,7 +89,10 @@ fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
     ] {
         capture(Command::new("openssl").current_dir(dir).args(arguments.split(' ')))?;
     }
-    Ok(fs::write(dir.join("bundle.crt"), [fs::read(dir.join("ca.crt"))?, fs::read(cluster_ca)?].concat())?)
+
+    let bundle = [fs::read(dir.join("ca.crt"))?, fs::read(cluster_ca)?].concat();
+    fs::write(dir.join("bundle.crt"), bundle)?;
+    Ok(())
 }
 
 /// Returns the only address at which n1's API server now listens.
@@ -94,6 +106,7 @@ fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
         &format!("--client-ca-file={dir}/bundle.crt"),
         "--anonymous-auth=false",
     ])?;
+
     let certificate = format!("{dir}/client.crt");
     let key = format!("{dir}/client.key");
     let probe = ["-fsSk", "-m", "5", "--cert", &certificate, "--key", &key, &format!("https://{ip}:{PORT}/readyz")];

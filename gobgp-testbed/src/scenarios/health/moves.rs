@@ -128,7 +128,7 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let outage = fixture.probe.longest_gap(start, clock::now())?;
     println!("    figure: longest outage: {outage:.2?}");
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
-    cluster.site.node(1)?.expect_address("lo", IpAddr::V4(VIP), false)?;
+    cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // There is no failback when n1 becomes healthy again.
     cluster.servers.get_mut(0).context("no API server")?.restart()?;
@@ -143,7 +143,7 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     let mark = fixture.vipcasts.first().context("no vipcast")?.log().mark();
 
     let start = clock::now();
-    cluster.site.lab.carrier(&node, Net::Data, false)?;
+    cluster.site.lab.drop_carrier(&node, Net::Data)?;
     let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
     let first = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
     println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
@@ -151,7 +151,7 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
     fixture.expect_leader_stays(cluster, leader)?;
 
-    cluster.site.lab.carrier(&node, Net::Data, true)?;
+    cluster.site.lab.restore_carrier(&node, Net::Data)?;
     vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
     fixture.expect_leader_stays(cluster, leader)?;
 

@@ -37,7 +37,7 @@ pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     })?;
     worker.terminate(TIMEOUT)?;
 
-    let (_, findings) = inspect(&node, &spec, false)?;
+    let findings = inspect(&node, &spec)?.checks;
     let finding = findings.get("health check").context("no health check")?;
     let (result, message) = finding;
     ensure!(result == "warning" && message.contains("loopback"), "{finding:?}");

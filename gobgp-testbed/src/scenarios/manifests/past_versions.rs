@@ -10,10 +10,14 @@ use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan;
 use crate::parts::kubelet::Kubelet;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::Service;
+use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
+
+/// The BGP password of the manifests that also peer with BIRD.
+const PASSWORD: &str = "Sesame";
 
 /// The golden inputs.
 const PAST_VERSIONS: [&str; 8] = [
@@ -32,7 +36,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut conf = Conf::new(Kind::Bird);
     for neighbor in &mut conf.neighbors {
-        neighbor.password = Some("Sesame".to_owned());
+        neighbor.password = Some(PASSWORD.to_owned());
     }
 
     let bird = cluster.site.router(Kind::Bird, conf)?;
@@ -45,20 +49,8 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
         let object = documents(&text)?.into_iter().next().context("an empty file")?;
         let kubelet = node(cluster, &text)?;
         let process = kubelet.start(&object).with_context(|| file.to_owned())?;
-        let check = || -> Result<()> {
-            if text.contains(&lan::vip().to_string()) {
-                process.wait_log(&event("garp_sent"), TIMEOUT)?;
-            } else {
-                gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-            }
-            if text.contains("Sesame") {
-                bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-            }
-            process.terminate(TIMEOUT)?;
-            cluster.site.node(1)?.expect_address(Net::Data.device(), lan::vip(), false)?;
-            gobgpd.wait_gone(PREFIX, None, TIMEOUT)
-        };
-        check().with_context(|| format!("{file}:\n{}", process.output()))?;
+        let outcome = expect_announced_until_exit(cluster, &text, &process, &gobgpd, &bird);
+        outcome.with_context(|| format!("{file}:\n{}", process.output()))?;
     }
 
     println!(
@@ -66,6 +58,29 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
         PAST_VERSIONS.len()
     );
     Ok(())
+}
+
+/// Waits for the announcements that `manifest` configures, stops the process, and checks that it cleaned up.
+fn expect_announced_until_exit(
+    cluster: &Cluster,
+    manifest: &str,
+    process: &Process,
+    gobgpd: &Router,
+    bird: &Router,
+) -> Result<()> {
+    let uses_arp = manifest.contains(&lan::vip().to_string());
+    if uses_arp {
+        process.wait_log(&event("garp_sent"), TIMEOUT)?;
+    } else {
+        gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    }
+    if manifest.contains(PASSWORD) {
+        bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    }
+
+    process.terminate(TIMEOUT)?;
+    cluster.site.node(1)?.expect_address(Net::Data.device(), lan::vip(), false)?;
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)
 }
 
 /// Prepares node 1 with the files that the manifest mounts, or with a service account if it mounts no kubeconfig.

@@ -1,12 +1,11 @@
 //! Validates the golden manifests against the API server.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{collection, documents, golden, make_account, name};
+use super::{chart, collection, documents, golden, make_account, name};
 use crate::cluster::Cluster;
 use crate::parts::api::Api;
 use crate::paths;
@@ -47,25 +46,18 @@ pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
 /// The API server accepts everything that kustomize and Helm render.
 pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
     make_account(&api, "kube-vip")?;
     let node = cluster.site.node(1)?;
-    let base = docs.join("kustomize").display().to_string();
-    let chart = docs.join("chart").display().to_string();
+    let directory = chart::docs("kustomize").display().to_string();
+    let base = documents(&node.exec(paths::cached("kustomize")?, &["build", &directory])?)?;
+    chart::check(node, &base)?;
 
-    let values = ["--set", "config.vips[0]=192.0.2.75", "--set", "nodeSelector.role=edge"];
-    node.exec(paths::cached("helm")?, &["lint", "--strict", &chart])?;
-    let helm = ["template", "vipcast", &chart, "--namespace", "kube-system"].into_iter().chain(values);
-    let misspelt = node.exec(paths::cached("helm")?, &["template", &chart, "--set", "config.vipz[0]=192.0.2.75"]);
-    let error_text = misspelt.err().context("Helm accepted an unknown key")?.to_string();
-    ensure!(error_text.contains("vipz"), "{error_text}");
-
-    for (program, args) in [("kustomize", vec!["build", &base]), ("helm", helm.collect())] {
-        let objects = documents(&node.exec(paths::cached(program)?, &args)?)?;
-        for object in objects.iter().filter(|object| !object.is_null()) {
+    let rendered = chart::render(node, &chart::docs("chart"), chart::ALL_VALUES)?;
+    for (program, objects) in [("kustomize", base), ("helm", rendered)] {
+        // The API server lacks the types of the Prometheus Operator.
+        for object in objects.iter().filter(|object| object.get("kind") != Some(&"PodMonitor".into())) {
             let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(object)?), Some(object))?;
-            let already_exists =
-                code == 409 && (name(object) == "kube-vip" || name(object).starts_with("system:kube-vip"));
+            let already_exists = code == 409 && name(object).contains("kube-");
             ensure!(code == 201 || already_exists, "{program}: the API server answered {code} {response}");
         }
         println!("    figure: {} objects of {program}", objects.len());

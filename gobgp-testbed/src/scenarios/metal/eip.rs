@@ -39,7 +39,7 @@ fn wait_assigned(cluster: &Cluster, metal: &Metal, node: u8, within: Duration) -
         let found = metal.assignment(VIP_ADDRESS)?;
         let (id, assignee) = found.context("the address is unassigned")?;
         ensure!(assignee == node, "the address is assigned to n{assignee}");
-        host.expect_address(LO, VIP_ADDRESS, true)?;
+        host.expect_bound(LO, VIP_ADDRESS)?;
         Ok(id)
     })
 }
@@ -54,7 +54,8 @@ fn expect_assigned(metal: &Metal, node: u8, id: &str) -> Result<()> {
 fn changes(metal: &Metal, node: u8) -> Vec<String> {
     let from = format!("{} ", node_address(node));
     let all = metal.requests().into_iter();
-    all.filter_map(|line| line.strip_prefix(&from).map(str::to_owned)).filter(|line| !line.starts_with("GET")).collect()
+    let of_node = all.filter_map(|line| line.strip_prefix(&from).map(str::to_owned));
+    of_node.filter(|line| !line.starts_with("GET")).collect()
 }
 
 pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
@@ -82,7 +83,7 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     print_timing("from SIGTERM to the assignment at the successor", clock::since(started));
     let status = one.wait_exit(Duration::from_secs(30))?;
     ensure!(status.success(), "vipcast ended with {status}");
-    cluster.site.node(1)?.expect_address(LO, VIP_ADDRESS, false)?;
+    cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     expect_assigned(&metal, 2, &id)?;
     ensure!(changes(&metal, 1).len() == 1, "n1 made a change after handing over: {:?}", changes(&metal, 1));
 
@@ -151,5 +152,5 @@ pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
 
 fn wait_unbound(cluster: &Cluster, node: u8) -> Result<()> {
     let host = cluster.site.node(node)?;
-    wait::until(&format!("n{node} to unbind the address"), TIMEOUT, || host.expect_address(LO, VIP_ADDRESS, false))
+    wait::until(&format!("n{node} to unbind the address"), TIMEOUT, || host.expect_unbound(LO, VIP_ADDRESS))
 }

@@ -17,19 +17,20 @@ use crate::wait;
 /// The request timeout plus a margin.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An API fault, a change to the flags, and the expected log message. `P` stands for the project ID.
+/// An API fault, a change to the flags, and the expected log message. `P` stands for the project ID, `#` for a number.
 struct Case {
     fault: Option<Fault>,
     spec: fn(Spec) -> Spec,
     line: &'static str,
 }
 
-const REFUSED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid authentication token); set a \
-     valid one with --metalKeyFile, --metalKey, --provider-config or PACKET_AUTH_TOKEN";
+const TOKEN_REJECTED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid \
+    authentication token); set a valid one with --metalKeyFile, --metalKey, \
+    --provider-config or PACKET_AUTH_TOKEN";
 
 /// Errors caused by the flags.
 const FLAG_ERRORS: &[Case] = &[
-    Case { fault: None, spec: |spec| spec.env("PACKET_AUTH_TOKEN", WRONG_TOKEN), line: REFUSED },
+    Case { fault: None, spec: |spec| spec.env("PACKET_AUTH_TOKEN", WRONG_TOKEN), line: TOKEN_REJECTED },
     Case {
         fault: None,
         spec: |spec| spec.without("metalProjectID").flag("metalProject", "other"),
@@ -95,10 +96,18 @@ const API_ERRORS: &[Case] = &[
     },
 ];
 
-/// Interrupted responses. Only the prefix is checked, because the rest comes from the HTTP library.
-const INTERRUPTIONS: &[(Effect, &str)] = &[
-    (Effect::Disconnect, "failed to list the devices of project P: "),
-    (Effect::Truncate, "failed to list the devices of project P: failed to read the response: "),
+/// An interrupted response. Only the prefix of the message is checked, because the rest comes from the HTTP library.
+struct Interruption {
+    effect: Effect,
+    prefix: &'static str,
+}
+
+const INTERRUPTIONS: &[Interruption] = &[
+    Interruption { effect: Effect::Disconnect, prefix: "failed to list the devices of project P: " },
+    Interruption {
+        effect: Effect::Truncate,
+        prefix: "failed to list the devices of project P: failed to read the response: ",
+    },
 ];
 
 /// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster.
@@ -117,21 +126,11 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
 
     // Run this first, because it would count a delayed request from another case as a retry.
     honors_retry_after(site, &metal)?;
-    for Case { fault, spec: change, line } in FLAG_ERRORS.iter().chain(API_ERRORS) {
-        let expected = line.replace(" P:", &format!(" {PROJECT}:"));
-        let output = first_error(site, &metal, fault.as_slice(), *change)?;
-
-        // Ignore the response's length and the position of the syntax error.
-        let output = if line.contains('#') { without_numbers(&output, PROJECT) } else { output };
-        let expected = if line.contains('#') { without_numbers(&expected, PROJECT) } else { expected };
-        ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
+    for case in FLAG_ERRORS.iter().chain(API_ERRORS) {
+        expect_error(site, &metal, case)?;
     }
-
-    for (effect, prefix) in INTERRUPTIONS {
-        let expected = prefix.replace(" P:", &format!(" {PROJECT}:"));
-        let output = first_error(site, &metal, &[Fault::always(DEVICES, *effect)], |spec| spec)?;
-        println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
-        ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
+    for interruption in INTERRUPTIONS {
+        expect_interruption(site, &metal, interruption)?;
     }
 
     let output = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
@@ -141,14 +140,43 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+fn expect_error(site: &mut Site, metal: &Metal, case: &Case) -> Result<()> {
+    let mut expected = with_project_id(case.line);
+    let mut output = first_error(site, metal, case.fault.as_slice(), case.spec)?;
+
+    // Ignore the response's length and the position of the syntax error.
+    if case.line.contains('#') {
+        output = without_numbers(&output, PROJECT);
+        expected = without_numbers(&expected, PROJECT);
+    }
+    ensure!(output == expected, "got\n{output:?}\ninstead of\n{expected:?}");
+    Ok(())
+}
+
+fn expect_interruption(site: &mut Site, metal: &Metal, interruption: &Interruption) -> Result<()> {
+    let expected = with_project_id(interruption.prefix);
+    let fault = Fault::always(DEVICES, interruption.effect);
+    let output = first_error(site, metal, &[fault], |spec| spec)?;
+
+    println!("    cut off: {}", output.trim_start_matches("failed to list the devices of project "));
+    ensure!(output.starts_with(&expected) && output.len() > expected.len(), "got {output:?}");
+    Ok(())
+}
+
+fn with_project_id(template: &str) -> String {
+    template.replace(" P:", &format!(" {PROJECT}:"))
+}
+
 /// Starts vipcast and returns the message of its first Elastic IP error.
 fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn(Spec) -> Spec) -> Result<String> {
     metal.set_faults(faults)?;
     let spec = change(spec(site, metal));
     let vipcast = site.vipcast(1, &spec)?;
+
     let line = vipcast.wait_log(&event("elastic_ip_failed").level("ERROR"), ERROR_TIMEOUT)?;
     vipcast.alive()?;
     expect_not_logged(&vipcast, &[TOKEN, WRONG_TOKEN])?;
+
     metal.set_faults(&[])?;
     vipcast.kill();
     field(&line, "message").context(line)
@@ -160,10 +188,11 @@ fn without_numbers(text: &str, keep: &str) -> String {
 
 /// After a 429 with `Retry-After: 3`, vipcast sends no request during that time and then recovers.
 fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
-    metal.set_faults(&[Fault { times: Some(1), ..Fault::always("GET /metal/v1/projects/", Effect::RateLimit(3)) }])?;
+    metal.set_faults(&[Fault { times: Some(1), ..Fault::always(DEVICES, Effect::RateLimit(3)) }])?;
     let earlier_requests = metal.requests().len();
     let vipcast = site.vipcast(1, &spec(site, metal))?;
     vipcast.wait_log(&event("elastic_ip_failed").mentions("429").mentions("3 s"), ERROR_TIMEOUT)?;
+
     let mark = vipcast.log().mark();
     wait::holds("no request before Retry-After", Duration::from_millis(2500), || {
         let requests = metal.requests().split_off(earlier_requests);

@@ -65,16 +65,14 @@ fn serve_on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()>
     // Remove and restore the node's address, as a DHCP client may. It must be primary again and outlive the VIP.
     let node_ip = Net::Data.v4(11);
     node.ip(&format!("address del {node_ip}/24 dev {port}"))?;
-    wait::until("the VIP to remain without the node's address", TIMEOUT, || {
-        node.expect_address(port, lan::vip(), true)
-    })?;
+    wait::until("the VIP to remain without the node's address", TIMEOUT, || node.expect_bound(port, lan::vip()))?;
     node.ip(&format!("address add {node_ip}/24 dev {port}"))?;
     let primary = node.ip(&format!("-4 address show dev {port} primary to {node_ip}"))?;
     ensure!(primary.contains(&node_ip.to_string()), "the node's address is not primary: {primary}");
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    node.expect_address(port, node_ip.into(), true)
+    node.expect_bound(port, node_ip.into())
 }
 
 /// Builds a VLAN on a bridge that holds a pod and a bond of two links to a switch, and pings the VIP from that VLAN.
@@ -108,7 +106,7 @@ ip link add link br1 name br1.100 type vlan id 100
 ip address add 192.168.50.11/24 dev br1.100
 ip link set br1.100 up
 export control_socket=/run/vipcast.sock
-$PROGRAM $WORDS &
+$PROGRAM $ARGS &
 vipcast=$!
 until heard; do :; done
 echo \"seen: $(ip -o -4 address show to 192.168.50.75 | awk '{ print $2, $4 }')\"
@@ -136,7 +134,7 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
 
     let program = paths::vipcast()?.display().to_string();
     let args = spec.args().join(" ");
-    let script = BOND.replace("$WORDS", &args).replace("$PROGRAM", &program);
+    let script = BOND.replace("$ARGS", &args).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
     machine.wait_exit(Duration::from_secs(120))?;
     let expected = [

@@ -31,7 +31,6 @@ impl Attempt {
 
 /// Selects the lines of a scenario's output that explain its failure.
 pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
-    let tail_start = |lines: &[&'_ str]| lines.len().saturating_sub(QUOTED_LINES);
     let mut lines: Vec<&str> = output.lines().map(str::trim).collect();
     match (outcome, output.rsplit_once(ERROR_PREFIX)) {
         (Outcome::Passed | Outcome::Skipped, _) => lines.clear(),
@@ -46,6 +45,11 @@ pub(super) fn cause(outcome: Outcome, output: &str) -> Vec<String> {
     }
 
     lines.into_iter().map(str::to_owned).collect()
+}
+
+/// The index of the first line that is quoted from the end.
+const fn tail_start(lines: &[&str]) -> usize {
+    lines.len().saturating_sub(QUOTED_LINES)
 }
 
 /// All attempts of a test run.
@@ -95,6 +99,15 @@ impl Report {
             .map(|first| self.retry_of(first).filter(|retry| retry.outcome != Outcome::Skipped).unwrap_or(first))
     }
 
+    fn count_results(&self, outcome: Outcome) -> usize {
+        self.results().filter(|attempt| attempt.outcome == outcome).count()
+    }
+
+    /// The number of scenarios that were retried after a first attempt with this outcome.
+    fn count_retried_after(&self, outcome: Outcome) -> usize {
+        self.first.iter().filter(|first| first.outcome == outcome && self.retry_of(first).is_some()).count()
+    }
+
     pub(super) fn is_success(&self) -> bool {
         !self.results().any(|attempt| attempt.outcome.is_failure())
     }
@@ -123,15 +136,12 @@ impl fmt::Display for Report {
         }
         self.describe_repetitions(f)?;
 
-        let retried = || self.first.iter().filter(|first| self.retry_of(first).is_some());
-        let after = |outcome| retried().filter(|first| first.outcome == outcome).count();
-        let setup = after(Outcome::SetupFailed);
-        let timing = after(Outcome::TimingFailed);
+        let setup = self.count_retried_after(Outcome::SetupFailed);
+        let timing = self.count_retried_after(Outcome::TimingFailed);
         writeln!(f, "{} retried ({setup} set-up, {timing} timing)", self.retries.len())?;
 
-        let count = |outcome| self.results().filter(|attempt| attempt.outcome == outcome).count();
-        let passed = count(Outcome::Passed);
-        let skipped = count(Outcome::Skipped);
+        let passed = self.count_results(Outcome::Passed);
+        let skipped = self.count_results(Outcome::Skipped);
         write!(f, "{passed} passed, {} failed, {skipped} skipped", self.first.len() - passed - skipped)
     }
 }

@@ -1,6 +1,9 @@
 //! Services that every node advertises by BGP.
 
 use super::*;
+use crate::json::Lookup as _;
+use crate::parts::prometheus::wait_alert;
+use crate::parts::service::{ready_on, terminating_on};
 
 pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
@@ -10,12 +13,13 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(2)?;
     api.grant_events()?;
     let other = Service::at(&api, "other", TWO)?;
-    other.set_endpoints("a", &[("n3", true, true)])?;
+    other.set_endpoints("a", &[ready_on("n3")])?;
 
-    let on_demand_spec = |number| Ok(spec(cluster, number, &routers)?.switch("perServiceElectionOnDemand"));
-    let specs = (1..=3).map(on_demand_spec).collect::<Result<Vec<Spec>>>()?;
-    let vipcasts = (1..=3).zip(&specs).map(|(number, spec)| cluster.site.vipcast(number, spec));
-    let vipcasts = vipcasts.collect::<Result<Vec<_>>>()?;
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = spec(cluster, number, &routers)?.switch("perServiceElectionOnDemand");
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
     for router in &routers {
         wait_nodes(router, TWO, &[1, 2, 3])?;
     }
@@ -32,20 +36,21 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     })?;
     timed(
         "an endpoint is ready; the route is in both routers",
-        || web.set_endpoints("a", &[("n1", true, true)]),
+        || web.set_endpoints("a", &[ready_on("n1")]),
         || routers.iter().try_for_each(|router| wait_nodes(router, ONE, &[1, 2, 3])),
     )?;
     web.wait_status(&[ONE], TIMEOUT)?;
     web.wait_event(&format!("Normal Served: {ONE} announced by all nodes"), TIMEOUT)?;
 
     // Each EndpointSlice counts on its own, also after the first is recreated.
-    web.set_endpoints("b", &[("n2", true, true)])?;
+    web.set_endpoints("b", &[ready_on("n2")])?;
     web.delete_endpoints("a")?;
     web.set_endpoints("a", &[])?;
     wait_nodes(&gobgpd, ONE, &[1, 2, 3])?;
     web.delete_endpoints("b")?;
     wait_nodes(&gobgpd, ONE, &[])?;
-    web.set_endpoints("b", &[("n2", true, true)])?;
+    wait_alert(&cluster.site.lab.nodes, "VipcastVirtualIPDown", "address", &[ONE, "10.90.0.4"], TIMEOUT)?;
+    web.set_endpoints("b", &[ready_on("n2")])?;
     wait_nodes(&gobgpd, ONE, &[1, 2, 3])?;
 
     change_address(&web, &gobgpd)?;
@@ -65,10 +70,9 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
     pending.wait_event(&format!("Warning NoAddress: no address assigned; {remedy}"), TIMEOUT)?;
 
-    let changes = [("ADDED", 5), ("DELETED", 3)];
-    let changes =
-        changes.map(|(what, count)| format!("kube_vip_manager_all_services_events{{type=\"{what}\"}} {count}"));
-    expect_metrics(cluster.site.node(3)?, &changes.each_ref().map(String::as_str))?;
+    let added = r#"kube_vip_manager_all_services_events{type="ADDED"} 5"#;
+    let deleted = r#"kube_vip_manager_all_services_events{type="DELETED"} 3"#;
+    expect_metrics(cluster.site.node(3)?, &[added, deleted])?;
     [other, idle, pending].iter().try_for_each(Service::delete)
 }
 
@@ -103,13 +107,13 @@ fn expect_routes_follow_families(api: &Api, router: &Router) -> Result<()> {
     let ipv6 = "fd90::5";
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let both = Service::create(api, "both", &[(ADDRESSES, &format!("{ipv4},{ipv6}"))], &families)?;
-    both.set_endpoints("four", &[("n1", true, true)])?;
+    both.set_endpoints("four", &[ready_on("n1")])?;
     wait_nodes(router, ipv4, &[1, 2, 3])?;
     wait::holds("no IPv6 route without an IPv6 endpoint", Duration::from_millis(300), || {
         ensure!(router.paths(&prefix(ipv6))?.is_empty(), "the router has a route");
         Ok(())
     })?;
-    both.set_endpoints6("six", &[("n2", true, true)])?;
+    both.set_endpoints6("six", &[ready_on("n2")])?;
     wait_nodes(router, ipv6, &[1, 2, 3])?;
     both.delete_endpoints("six")?;
     wait_nodes(router, ipv6, &[])?;
@@ -132,7 +136,7 @@ fn expect_ignored(web: &Service, router: &Router) -> Result<()> {
 fn share_address(api: &Api, web: &Service, router: &Router) -> Result<()> {
     let ports = json!({"ports": [{"name": "https", "protocol": "TCP", "port": 443}]});
     let beside = Service::create(api, "beside", &[(ADDRESSES, ONE)], &ports)?;
-    beside.set_endpoints("a", &[("n1", true, true)])?;
+    beside.set_endpoints("a", &[ready_on("n1")])?;
     beside.wait_status(&[ONE], TIMEOUT)?;
     web.set_address(None)?;
     web.wait_status(&[], TIMEOUT)?;
@@ -183,22 +187,22 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let annotation = [(ADDRESSES, ONE)];
     let web = Service::create(&api, "web", &annotation, &json!({"externalTrafficPolicy": "Local"}))?;
-    web.set_endpoints("a", &[("n1", true, true), ("n2", false, false)])?;
+    web.set_endpoints("a", &[ready_on("n1"), ("n2", false, false)])?;
     wait_nodes(&gobgpd, ONE, &[1])?;
-    web.set_endpoints("a", &[("n1", true, true), ("n2", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1"), ready_on("n2")])?;
     wait_nodes(&gobgpd, ONE, &[1, 2])?;
 
     // The endpoint on n1 is terminating, so it gets no new traffic.
-    web.set_endpoints("a", &[("n1", false, true), ("n2", true, true)])?;
+    web.set_endpoints("a", &[terminating_on("n1"), ready_on("n2")])?;
     wait_nodes(&gobgpd, ONE, &[2])?;
 
     // A terminating endpoint keeps serving if it is the last one.
-    web.set_endpoints("a", &[("n2", false, true)])?;
+    web.set_endpoints("a", &[terminating_on("n2")])?;
     wait::holds("the last endpoint to be reached", Duration::from_millis(500), || {
         ensure!(gobgpd.paths(&prefix(ONE))?.len() == 1, "expected exactly one route");
         Ok(())
     })?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
     wait_nodes(&gobgpd, ONE, &[3])?;
 
     let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
@@ -223,12 +227,8 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
     let good = Service::at(&api, "good", ONE)?;
-    good.set_endpoints("a", &[("n1", true, true)])?;
-    let conflict = |name, address: IpAddr, problem: &str| {
-        (name, address.to_string(), format!("{address} {problem}; choose a different address"))
-    };
-    let cluster_ip =
-        good.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
+    good.set_endpoints("a", &[ready_on("n1")])?;
+    let cluster_ip = good.object()?.text_at("/spec/clusterIP").parse().context("no ClusterIP")?;
     let cases = [
         conflict("cluster", cluster_ip, "is a Service's ClusterIP"),
         conflict("twice", ONE.parse()?, "is already used by default/good on port 80/TCP"),
@@ -236,11 +236,14 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
         conflict("another", elsewhere, "belongs to a node"),
         conflict("router", Kind::Bird.address(), "belongs to a router"),
         conflict("plane", crate::lab::VIP.into(), "is a control-plane VIP"),
-        (
-            "long",
-            "x".repeat(200_000),
-            format!("{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40", "x".repeat(64)),
-        ),
+        RefusedAddress {
+            service: "long",
+            address: "x".repeat(200_000),
+            reason: format!(
+                "{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
+                "x".repeat(64)
+            ),
+        },
     ];
 
     let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
@@ -249,24 +252,36 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     let others = json!([{"node": "elsewhere", "state": "unknown", "reason": reason, "page": page}]);
     ensure!(status.get("other_nodes") == Some(&others), "{status:#}");
 
-    for (name, address, why) in &cases {
-        let bad = Service::at(&api, name, address)?;
-        bad.set_endpoints("a", &[("n1", true, true)])?;
-        bad.wait_event(&format!("Warning Refused: {why}"), TIMEOUT)?;
+    for case in &cases {
+        let bad = Service::at(&api, case.service, &case.address)?;
+        bad.set_endpoints("a", &[ready_on("n1")])?;
+        bad.wait_event(&format!("Warning Refused: {}", case.reason), TIMEOUT)?;
     }
 
     wait_nodes(&bird, ONE, &[1])?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     ensure!(bird.count()? == 2, "there are {} routes", bird.count()?);
-    cluster.site.node(1)?.expect_address(Net::Data.device(), node_address(1), true)?;
+    cluster.site.node(1)?.expect_bound(Net::Data.device(), node_address(1))?;
     vipcast.alive()?;
 
-    for (name, ..) in &cases {
-        api.delete(&format!("{}/{name}", crate::parts::service::SERVICES))?;
+    for case in &cases {
+        api.delete(&format!("{}/{}", crate::parts::service::SERVICES, case.service))?;
     }
 
     api.delete(&format!("{NODES}/elsewhere"))?;
     good.delete()
+}
+
+/// A Service that requests an address that it cannot have.
+struct RefusedAddress {
+    service: &'static str,
+    address: String,
+    reason: String,
+}
+
+fn conflict(service: &'static str, address: IpAddr, problem: &str) -> RefusedAddress {
+    let reason = format!("{address} {problem}; choose a different address");
+    RefusedAddress { service, address: address.to_string(), reason }
 }
 
 /// Uses the API servers as backends, and as the Service's address the VIP that their certificates name.
@@ -288,7 +303,7 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
         proxies.push(kubeproxy::start(node, address, &kubeconfig)?);
     }
 
-    web.set_backends("a", 6443, backend_address, &[("n2", true, true), ("n3", true, true)])?;
+    web.set_backends("a", 6443, backend_address, &[ready_on("n2"), ready_on("n3")])?;
     let vipcasts = start(cluster, &[1, 2, 3], &[&bird])?;
     wait_nodes(&bird, &address, &[1, 2, 3])?;
     let mut responders = std::collections::BTreeSet::new();
@@ -321,7 +336,7 @@ pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
     let services = [ONE, TWO].map(|address| Service::at(&api, &format!("web-{}", &address[8..]), address));
     let services = services.into_iter().collect::<Result<Vec<_>>>()?;
     for service in &services {
-        service.set_endpoints("a", &[("n1", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n1")])?;
     }
 
     let vipcasts = start(cluster, &[1, 2], &[&bird])?;

@@ -3,7 +3,8 @@
 use super::lan::{lan_spec, wait_owner};
 use super::pool::POOL;
 use super::*;
-use crate::parts::service::SERVICES as DEFAULT_NAMESPACE;
+use crate::outcome::timing;
+use crate::parts::service::{SERVICES as DEFAULT_NAMESPACE, ready_on};
 use crate::scenarios::expect::Undo;
 
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
@@ -43,6 +44,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     api.grant_events()?;
     let data = json!({"range-global": format!("{}\n{} - {}\n{IPV6_ADDRESS}\n", lan(130), lan(131), lan(139))});
     api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": data}))?;
+
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
     let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
     let first = cluster.site.vipcast(1, &spec)?;
@@ -50,16 +52,17 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
         api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("no Lease")
     })?;
     let elapsed = timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan(130)]))?;
-    crate::outcome::timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
+    timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
 
     let web = Service::create(&api, "web", &[], &json!({}))?;
     let address = lan(131);
-    web.set_endpoints("a", &[("n1", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
     wait_allocated(&web, &[&address])?;
 
     // Sharing web's address frees a lower one, which a new allocation would choose.
     older.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
     wait_allocated(&older, &[&address])?;
+
     first.term()?;
     first.wait_exit(TIMEOUT)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -70,6 +73,7 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let (code, response) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
     ensure!(code == 200, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
+
     older.patch(&json!({"spec": {"ports": ports(80)}}))?;
     wait_refused(&older, &address, "is already used by default/web on port 80/TCP")?;
     web.patch(&json!({"spec": {"ipFamilyPolicy": "PreferDualStack"}}))?;
@@ -89,18 +93,16 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
     Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan(130), "ipMode": "VIP"}]}}});
     api.merge(&format!("{DEFAULT_NAMESPACE}/foreign/status"), &status)?;
-    for (name, address, reason) in [
-        ("taken", lan(130), "is assigned to default/foreign by another load balancer"),
-        ("broadcast", lan(255), "is the broadcast address of a node's subnet"),
-    ] {
-        wait_refused(&Service::at(api, name, &address)?, &address, reason)?;
-    }
+    let taken = Service::at(api, "taken", &lan(130))?;
+    wait_refused(&taken, &lan(130), "is assigned to default/foreign by another load balancer")?;
+    let broadcast = Service::at(api, "broadcast", &lan(255))?;
+    wait_refused(&broadcast, &lan(255), "is the broadcast address of a node's subnet")?;
 
     let neighbor = cluster.site.host("neighbour", 70)?;
     let change = |verb: &str| format!("address {verb} {}/24 dev {}", lan(132), Net::Data.device());
     let _occupied = Undo::ip(&neighbor, &change("add"), &change("del"))?;
     let next = Service::create(api, "next", &[], &json!({}))?;
-    next.set_endpoints("a", &[("n1", true, true)])?;
+    next.set_endpoints("a", &[ready_on("n1")])?;
     wait_allocated(&next, &[&lan(133)])?;
     wait_owner(cluster, lan(133).parse()?).map(drop)
 }
@@ -111,6 +113,7 @@ fn strict(api: &Api) -> Result<()> {
     let existing = Service::at(api, "existing", &outside)?;
     existing.wait_status(&[&outside], TIMEOUT)?;
     api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;
+
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
     existing.wait_event(&format!("Warning Refused: {outside} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
@@ -123,6 +126,7 @@ fn strict(api: &Api) -> Result<()> {
         ensure!(object.pointer("/status/loadBalancer/ingress/0").is_some(), "the status is empty");
         Ok(())
     })?;
+
     let guest = Service::at(api, "guest", &shared)?;
     let reason = "is used by kube-system/owner, which does not list default in vipcast.io/share-with (strict mode)";
     wait_refused(&guest, &shared, reason)?;

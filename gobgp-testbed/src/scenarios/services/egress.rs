@@ -11,7 +11,9 @@ use crate::host::Host;
 use crate::outcome::timing;
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::prometheus::wait_alert;
 use crate::parts::source_server::{self, Flow, PORT, SourceServer};
+use crate::paths;
 use crate::scenarios::expect::Undo;
 
 const PORTS: &str = "kube-vip.io/egress-destination-ports";
@@ -187,6 +189,7 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
     avoids_kubespan_marks([&n2, &n3], &remote_pod, fixture.vips)?;
     restores_removed_state(&n3, &remote_pod, fixture.vips)?;
+    reports_blocked_tunnel(cluster, &web, &remote_pod, fixture.vips)?;
 
     annotate(&web, &json!({SELECTOR: "missing"}))?;
     wait_dropped(&remote_pod, "without an owner")?;
@@ -238,6 +241,31 @@ fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
         .map(|vip| json!({"service": "default/web", "address": vip, "owner": "n2", "state": "forwarded", "pods": 1}));
     ensure!(status.pointer("/service_features/egress") == Some(&json!(expected)), "{status:#}");
     Ok(())
+}
+
+/// Only the owner's firewall drops the tunnel's packets. The forwarding node notices it nevertheless.
+fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let forwarder = cluster.site.node(3)?;
+    let check_readiness =
+        || forwarder.exec(paths::vipcast()?, &["status", "--cluster", "--node", "127.0.0.1", "--ready"]);
+    wait::until("all VIPs to be up", TIMEOUT, check_readiness)?;
+
+    let chain = format!("chain input {{ type filter hook input priority 100; udp dport {TUNNEL_PORT} drop; }}");
+    let firewall = Undo::table(cluster.site.node(2)?, &chain)?;
+    wait_dropped(pod, "by the firewall")?;
+    for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
+        let problem = format!("no egress tunnel packets arrive from node {peer}");
+        let remedy = "allow UDP port 7480 in both directions, and run this version of vipcast on that node";
+        web.wait_event(&format!("Warning NodeProblem: node {node}: {problem}; {remedy}"), TIMEOUT)?;
+    }
+    wait_alert(&cluster.site.lab.nodes, "VipcastEgressBlocked", "instance", &["n3:2112"], TIMEOUT)?;
+    let error = check_readiness().err().context("status --cluster --ready succeeds")?;
+    ensure!(error.to_string().contains("2 of 2 VIPs are not up"), "{error}");
+
+    // The probes alone end the report, without traffic from the pod.
+    drop(firewall);
+    wait::until("the tunnel to be reported as working", TIMEOUT, || expect_status(forwarder, vips))?;
+    wait_sources(pod, vips)
 }
 
 /// KubeSpan would not encrypt a tunnel packet that has one of its marks.
@@ -328,11 +356,17 @@ fn only_nodes_may_forward(cluster: &mut Cluster, fixture: &EgressFixture, member
 /// A VXLAN-GPE payload with an empty UDP datagram for the server.
 fn tunnelled(from: IpAddr, to: IpAddr) -> Result<Vec<u8>> {
     let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) else { anyhow::bail!("{from} or {to} is not IPv4") };
-    let header = |checksum: u16| {
-        [&[0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17][..], &checksum.to_be_bytes(), &from.octets(), &to.octets()].concat()
-    };
-    let sum: u32 = header(0).as_chunks().0.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+
+    // Version, length of 28 bytes, TTL 64 and protocol UDP.
+    let ip_fields = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17];
+    let addresses = [from.octets(), to.octets()].concat();
+    let summed = [&ip_fields[..], &addresses].concat();
+    let (words, _) = summed.as_chunks();
+    let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     let checksum = !u16::try_from((sum & 0xffff) + (sum >> 16))?;
-    Ok([&[0x0c, 0, 0, 1, 0, 0, 118, 0][..], &header(checksum), &[0x30, 0x39], &PORT.to_be_bytes(), &[0, 8, 0, 0]]
-        .concat())
+
+    let vxlan_header = [0x0c, 0, 0, 1, 0, 0, 118, 0];
+    let ip_header = [&ip_fields[..], &checksum.to_be_bytes(), &addresses].concat();
+    let udp_header = [&[0x30, 0x39][..], &PORT.to_be_bytes(), &[0, 8, 0, 0]].concat();
+    Ok([&vxlan_header[..], &ip_header, &udp_header].concat())
 }

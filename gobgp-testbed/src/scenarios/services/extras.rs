@@ -4,8 +4,9 @@ use std::net::{Ipv6Addr, UdpSocket};
 
 use super::lan::{lan_spec, owners, wait_host, wait_owner};
 use super::*;
+use crate::host::Host;
 use crate::parts::machine;
-use crate::parts::service::SERVICES;
+use crate::parts::service::{SERVICES, ready_on};
 use crate::paths;
 use crate::scenarios::expect::Undo;
 
@@ -14,14 +15,15 @@ pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let nodes = cluster.site.lab.nodes.clone();
     api.grant_events()?;
-    let [old, new] = [76, 77].map(|host_number| IpAddr::V4(Net::Data.v4(host_number)));
+    let old = IpAddr::V4(Net::Data.v4(76));
+    let new = IpAddr::V4(Net::Data.v4(77));
     let ipv6 = Net::Data.v6(76).to_string();
     let resolve = |lines: String| nodes.iter().try_for_each(|node| node.names(&lines));
     resolve(format!("{old} web.test\n{ipv6} web.test\n"))?;
 
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let web = Service::create(&api, "web", &[(ADDRESSES, "web.test")], &families)?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
     let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
     let vipcasts = [start(cluster, 1)?, start(cluster, 2)?];
     web.wait_status(&[&old.to_string(), &ipv6], TIMEOUT)?;
@@ -50,7 +52,18 @@ pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     web.wait_status(&[&new.to_string(), &ipv6], Duration::ZERO)?;
-    cluster.site.node(3)?.expect_address(Net::Data.device(), new, true)
+    cluster.site.node(3)?.expect_bound(Net::Data.device(), new)
+}
+
+/// The port that the Service's annotation selects for flushing.
+const FLUSHED_PORT: u16 = 5060;
+const KEPT_PORT: u16 = 5061;
+
+/// The number of conntrack entries for each of the two ports.
+#[derive(PartialEq, Eq)]
+struct Entries {
+    flushed_port: usize,
+    kept_port: usize,
 }
 
 /// The node that takes a Service over deletes the selected entries, in both families.
@@ -68,29 +81,36 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
     ];
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let web = Service::create(&api, "web", &annotations, &families)?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
-    web.set_endpoints6("six", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
+    web.set_endpoints6("six", &[ready_on("n3")])?;
 
     let first = cluster.site.vipcast(1, &lan_spec(cluster, 1)?)?;
     wait_host(&web, 1)?;
     cluster.site.vipcast(2, &lan_spec(cluster, 2)?)?.wait_log(&event("placement_active"), TIMEOUT)?;
 
     let socket = node.in_namespace(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
-    for (vip, port) in vips.into_iter().flat_map(|vip| [(vip, 5060), (vip, 5061)]) {
+    for (vip, port) in vips.into_iter().flat_map(|vip| [(vip, FLUSHED_PORT), (vip, KEPT_PORT)]) {
         socket.send_to(b"x", (vip, port))?;
     }
 
     let source = format!("sport={} dport=", socket.local_addr()?.port());
-    let expect_entries = |expected: [usize; 2]| {
-        let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
-        ensure!([5060, 5061].map(|port| table.matches(&format!("{source}{port} ")).count()) == expected, "{table}");
-        Ok(())
-    };
 
-    expect_entries([2, 2])?;
+    expect_entries(&node, &source, Entries { flushed_port: 2, kept_port: 2 })?;
     first.term()?;
-    wait::until("the entries for port 5060 to be deleted", TIMEOUT, || expect_entries([0, 2]))?;
+    wait::until("the entries for port 5060 to be deleted", TIMEOUT, || {
+        expect_entries(&node, &source, Entries { flushed_port: 0, kept_port: 2 })
+    })?;
     expect_metrics(&node, &["vipcast_conntrack_entries_deleted_total 2"])
+}
+
+/// Checks the numbers of conntrack entries in which `source` precedes the destination port.
+fn expect_entries(node: &Host, source: &str, expected: Entries) -> Result<()> {
+    let table = node.exec("cat", &["/proc/thread-self/net/nf_conntrack"])?;
+    let flushed_port = table.matches(&format!("{source}{FLUSHED_PORT} ")).count();
+    let kept_port = table.matches(&format!("{source}{KEPT_PORT} ")).count();
+    let actual = Entries { flushed_port, kept_port };
+    ensure!(actual == expected, "{table}");
+    Ok(())
 }
 
 /// `lan0` has a neighbour in VLAN 100. The administrator has created `lan0.200`.
@@ -98,7 +118,7 @@ const VLAN: &str = r#"
 set -e
 has() { ip link show $1 >/dev/null 2>&1; }
 start() {
-    $PROGRAM $WORDS &
+    $PROGRAM $ARGS &
     vipcast=$!
 }
 request() {
@@ -137,14 +157,14 @@ echo 'seen: a deleted VLAN returns'
 pub(super) fn vlan(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let annotations = [(ADDRESSES, "192.168.50.75"), ("kube-vip.io/serviceVLAN", "lan0.100")];
-    Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints("a", &[("n3", true, true)])?;
+    Service::create(&api, "web", &annotations, &json!({}))?.set_endpoints("a", &[ready_on("n3")])?;
 
     let args = lan_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "n1").args().join(" ");
     let ca = api.ca.display();
     let certificate = api.client.certificate.display();
     let key = api.client.key.display();
     let curl = format!("--cacert {ca} --cert {certificate} --key {key} {}{SERVICES}/web", api.server);
-    let script = VLAN.replace("$WORDS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let script = VLAN.replace("$ARGS", &args).replace("$PROGRAM", &paths::vipcast()?.display().to_string());
     let machine = machine::start(cluster.site.node(1)?, &script.replace("$CURL", &curl))?;
     machine.wait_exit(Duration::from_secs(180))?;
 

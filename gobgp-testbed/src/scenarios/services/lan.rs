@@ -1,14 +1,19 @@
 //! Services in ARP mode.
 
+use std::thread::sleep;
+
+use anyhow::bail;
+
 use super::*;
+use crate::host::Host;
 use crate::lan::AddressMonitor;
+use crate::parts::service::ready_on;
 use crate::scenarios::expect::Undo;
 
 /// Configures a node that announces Services by ARP.
 pub(super) fn lan_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
     let spec = cluster.spec(number, &[])?.without("bgp").without("address").without("controlplane");
-    let spec = spec.switch("arp").switch("services").flag("interface", Net::Data.device());
-    Ok(spec)
+    Ok(spec.switch("arp").switch("services").flag("interface", Net::Data.device()))
 }
 
 /// Returns the nodes that have the address on their LAN interface.
@@ -27,7 +32,7 @@ pub(super) fn owners(cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
 pub(super) fn wait_owner(cluster: &Cluster, address: IpAddr) -> Result<u8> {
     wait::until(&format!("one node to have {address}"), TIMEOUT, || match owners(cluster, address)?[..] {
         [owner] => Ok(owner),
-        ref nodes => anyhow::bail!("the address is bound on {nodes:?}"),
+        ref nodes => bail!("the address is bound on {nodes:?}"),
     })
 }
 
@@ -47,14 +52,16 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     let address = IpAddr::V4(Net::Data.v4(76));
     let api = cluster.api(1)?;
     api.grant_events()?;
+
     let ipv6 = IpAddr::V6(Net::Data.v6(76));
     let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
     let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{address},{ipv6}"))], &families)?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
-    web.set_endpoints6("six", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
+    web.set_endpoints6("six", &[ready_on("n3")])?;
+
     let policy = json!({"externalTrafficPolicy": "Local"});
     let unservable = Service::create(&api, "far", &[(ADDRESSES, &Net::Data.v4(77).to_string())], &policy)?;
-    unservable.set_endpoints("a", &[("n9", true, true)])?;
+    unservable.set_endpoints("a", &[ready_on("n9")])?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
@@ -68,6 +75,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     web.wait_event(&format!("Normal Served: {address}, {ipv6} announced by node n{holder}"), TIMEOUT)?;
     wait_host(&web, holder)?;
     wait_owner(cluster, control_plane_vip)?;
+
     let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
 
@@ -91,6 +99,7 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     })?;
     probe.wait_reply(next, from, TIMEOUT)?;
     wait_host(&web, next)?;
+
     let probe6 = Probe::start(&neighbor, ipv6, Duration::from_millis(20))?;
     wait::until("an answer by IPv6", TIMEOUT, || probe6.replies()?.first().copied().context("no reply yet"))?;
     print_timing("Service outage after SIGKILL", probe.longest_gap(from, clock::now())?);
@@ -99,10 +108,9 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     web.set_address(Some(&format!("{other},{ipv6}")))?;
     wait_gone(cluster, address)?;
     web.wait_status(&[&other.to_string(), &ipv6.to_string()], TIMEOUT)?;
-    ensure!(
-        [wait_owner(cluster, other)?, wait_owner(cluster, ipv6)?] == [next; 2],
-        "n{next} does not have both addresses"
-    );
+    let both = [wait_owner(cluster, other)?, wait_owner(cluster, ipv6)?];
+    ensure!(both == [next; 2], "n{next} does not have both addresses");
+
     web.delete()?;
     wait_gone(cluster, other)
 }
@@ -119,19 +127,19 @@ fn wait_gone(cluster: &Cluster, address: IpAddr) -> Result<()> {
 /// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
 pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     let other_host = cluster.site.host("neighbour", 70)?;
-    let [control_plane_vip, foreign_ip] = [75, 78].map(|last| IpAddr::V4(Net::Data.v4(last)));
+    let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
+    let foreign_ip = IpAddr::V4(Net::Data.v4(78));
     let change = |verb: &str| format!("address {verb} {foreign_ip}/24 dev {}", Net::Data.device());
     let conflict = Undo::ip(&other_host, &change("add"), &change("del"))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let node = |number| cluster.site.node(number);
 
     // Two vipcasts run on the first node, as a static pod and a DaemonSet would.
     let control = lan_spec(cluster, 1)?.without("services").switch("controlplane").flag("address", control_plane_vip);
-    let control = control.start_as("control-plane", node(1)?)?;
+    let control = control.start_as("control-plane", cluster.site.node(1)?)?;
     wait_owner(cluster, control_plane_vip)?;
 
-    let first = lan_spec(cluster, 1)?.start_as("services", node(1)?)?;
+    let first = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
     let lease = format!("{LEASES}/plndr-svcs-lock");
     wait::until("n1 to hold the Services lease with nothing unserved", TIMEOUT, || {
         let lease = api.lease_at(&lease)?.context("there is no Lease")?;
@@ -139,26 +147,12 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
 
-    let service = |name, address: IpAddr| {
-        let service = Service::at(&api, name, &address.to_string())?;
-        service.set_endpoints("a", &[("n3", true, true)])?;
-        Ok::<_, anyhow::Error>(service)
-    };
-    let foreign_service = service("theirs", foreign_ip)?;
-    let vip_service = service("plane", control_plane_vip)?;
-    let wait_refused = |service: &Service, reason: &str| {
-        wait::until("an Event that names the address owner", TIMEOUT, || {
-            let events = service.events()?;
-            let is_refusal = |event: &String| event.starts_with("Warning Refused: ") && event.contains(reason);
-            ensure!(events.iter().any(is_refusal), "the Events are {events:#?}");
-            Ok(())
-        })?;
-        service.wait_status(&[], TIMEOUT)
-    };
+    let foreign_service = ready_service(&api, "theirs", foreign_ip)?;
+    let vip_service = ready_service(&api, "plane", control_plane_vip)?;
     wait_refused(&foreign_service, "--arpTakeAddress")?;
     wait_refused(&vip_service, "in use by another vipcast on this node")?;
 
-    let second = lan_spec(cluster, 2)?.start_as("services", node(2)?)?;
+    let second = lan_spec(cluster, 2)?.start_as("services", cluster.site.node(2)?)?;
     first.kill();
     for address in [control_plane_vip, foreign_ip] {
         second.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), TIMEOUT)?;
@@ -181,10 +175,28 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     // The node has bound the address before, but the other host has taken it back since.
     wait_gone(cluster, foreign_ip)?;
     let _conflict = Undo::ip(&other_host, &change("add"), &change("del"))?;
-    let later = service("later", foreign_ip)?;
+    let later = ready_service(&api, "later", foreign_ip)?;
     wait_refused(&later, "--arpTakeAddress")?;
     ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
     later.delete()
+}
+
+/// Creates a Service with a ready endpoint on n3.
+fn ready_service(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
+    let service = Service::at(api, name, &address.to_string())?;
+    service.set_endpoints("a", &[ready_on("n3")])?;
+    Ok(service)
+}
+
+/// Waits until the Service is refused for this reason and has no address in its status.
+fn wait_refused(service: &Service, reason: &str) -> Result<()> {
+    wait::until("an Event that names the address owner", TIMEOUT, || {
+        let events = service.events()?;
+        let is_refused = events.iter().any(|event| event.starts_with("Warning Refused: ") && event.contains(reason));
+        ensure!(is_refused, "the Events are {events:#?}");
+        Ok(())
+    })?;
+    service.wait_status(&[], TIMEOUT)
 }
 
 pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
@@ -203,15 +215,10 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
         Service::create(&api, "apart", &other_lan_annotations, &json!({}))?,
     ];
     for service in &services {
-        service.set_endpoints("a", &[("n1", true, true), ("n2", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n1"), ready_on("n2")])?;
     }
 
-    let start = |cluster: &mut Cluster, number| {
-        let spec = lan_spec(cluster, number)?.switch("controlplane").flag("address", control_plane_vip);
-        cluster.site.vipcast(number, &spec)
-    };
-
-    let first = start(cluster, 1)?;
+    let first = start_with_control_plane(cluster, 1, control_plane_vip)?;
     for address in [control_plane_vip, address] {
         wait_owner(cluster, address)?;
     }
@@ -220,7 +227,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
         wait_host(service, 1)?;
     }
 
-    let second = start(cluster, 2)?;
+    let second = start_with_control_plane(cluster, 2, control_plane_vip)?;
     wait_candidate(&first, first.start_offset(), "n2")?;
 
     let probes = hosts.iter().zip(all).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
@@ -240,7 +247,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
 
     // After SIGKILL, the kernel expires the addresses of both leases before the next leader binds them.
     let mark = second.log().mark();
-    start(cluster, 1)?;
+    start_with_control_plane(cluster, 1, control_plane_vip)?;
     wait_candidate(&second, mark, "n1")?;
     let killed = clock::now();
     second.kill();
@@ -252,6 +259,11 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     }
 
     services.iter().try_for_each(Service::delete)
+}
+
+fn start_with_control_plane(cluster: &mut Cluster, number: u8, vip: IpAddr) -> Result<Rc<Process>> {
+    let spec = lan_spec(cluster, number)?.switch("controlplane").flag("address", vip);
+    cluster.site.vipcast(number, &spec)
 }
 
 /// Waits until the leader logs, after `mark`, that `node` is a healthy candidate for both leases.
@@ -269,7 +281,7 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
     let mut services = Vec::new();
     for number in 0..16 {
         let service = Service::at(&api, &format!("web-{number}"), &address(number).to_string())?;
-        service.set_endpoints("a", &[("n1", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n1")])?;
         services.push(service);
     }
 
@@ -277,7 +289,7 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
     let local_address = IpAddr::V4(Net::Data.v4(99));
     let first_address = address(0);
     let local = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy)?;
-    local.set_endpoints("a", &[("n3", true, true)])?;
+    local.set_endpoints("a", &[ready_on("n3")])?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection");
         cluster.site.vipcast(number, &spec)?;
@@ -289,32 +301,42 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     wait::until("each node to serve some Services", TIMEOUT * 3, || {
         let owners = (0..16).map(|number| owners(cluster, address(number))).collect::<Result<Vec<_>>>()?;
-        let count = |node| owners.iter().filter(|nodes| nodes[..] == [node]).count();
-        let counts = [1, 2, 3].map(count);
+        let counts = [1, 2, 3].map(|node| owners.iter().filter(|nodes| nodes[..] == [node]).count());
         ensure!(counts.iter().all(|count| *count > 0) && counts.iter().sum::<usize>() == 16, "{counts:?}");
         println!("    figure: Services on n1, n2, n3: {counts:?}");
         Ok(())
     })?;
     print_timing("spread over the nodes after", clock::since(start));
-    wait::until("the Service with policy Local to be on n3", TIMEOUT, || {
-        let bound_on = owners(cluster, local_address)?;
-        ensure!(bound_on == [3], "the address is bound on {bound_on:?}");
-        Ok(())
-    })?;
+    wait_sole_owner(cluster, local_address, 3, TIMEOUT)?;
 
-    let before = [1, 2, 3].map(|number| cluster.api(number)?.request_count()).into_iter().sum::<Result<u64>>()?;
-    std::thread::sleep(Duration::from_secs(5));
-    let after = [1, 2, 3].map(|number| cluster.api(number)?.request_count()).into_iter().sum::<Result<u64>>()?;
+    let before = total_requests(cluster)?;
+    sleep(Duration::from_secs(5));
+    let after = total_requests(cluster)?;
     println!("    figure: total API requests per second: {}", (after - before) / 5);
 
-    local.set_endpoints("a", &[("n2", true, true)])?;
-    wait::until("the Service with policy Local to be on n2", TIMEOUT * 2, || {
-        let bound_on = owners(cluster, local_address)?;
-        ensure!(bound_on == [2], "the address is bound on {bound_on:?}");
-        Ok(())
-    })?;
+    local.set_endpoints("a", &[ready_on("n2")])?;
+    wait_sole_owner(cluster, local_address, 2, TIMEOUT * 2)?;
     local.delete()?;
     services.iter().try_for_each(Service::delete)
+}
+
+fn wait_sole_owner(cluster: &Cluster, address: IpAddr, node: u8, within: Duration) -> Result<()> {
+    wait::until(&format!("{address} to be on n{node}"), within, || {
+        let bound_on = owners(cluster, address)?;
+        ensure!(bound_on == [node], "the address is bound on {bound_on:?}");
+        Ok(())
+    })
+}
+
+/// Requests `/healthz` from vipcast's status port at this address.
+fn query_health(client: &Host, address: IpAddr) -> Result<String> {
+    let url = format!("http://{address}:2112/healthz");
+    client.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
+}
+
+/// The number of requests that all API servers have handled.
+fn total_requests(cluster: &Cluster) -> Result<u64> {
+    (1..=3).map(|number| cluster.api(number)?.request_count()).sum()
 }
 
 /// Tests the port filter against vipcast's own status port, 2112, which listens on all addresses.
@@ -323,25 +345,23 @@ pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
     let address = IpAddr::V4(Net::Data.v4(77));
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[("n1", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
+
     let spec = lan_spec(cluster, 1)?.switch("onlyAllowTrafficServicePorts").env("svc_leasename", "other-lock");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     wait_owner(cluster, address)?;
+
     let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the configured name")?;
     ensure!(lease.holder() == "n1", "the holder is {:?}", lease.holder());
     Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_reply(1, Duration::ZERO, TIMEOUT)?;
 
-    let query = |address: IpAddr| {
-        let url = format!("http://{address}:2112/healthz");
-        neighbor.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
-    };
-    ensure!(query(node_address(1))? == "OK\n", "the node's own address does not answer");
-    ensure!(query(address).is_err(), "a port outside the Service is reachable");
+    ensure!(query_health(&neighbor, node_address(1))? == "OK\n", "the node's own address does not answer");
+    ensure!(query_health(&neighbor, address).is_err(), "a port outside the Service is reachable");
 
     let ports = [80, 2112].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
     web.patch(&json!({"spec": {"ports": ports}}))?;
     wait::until("the port added to the Service to answer", TIMEOUT, || {
-        ensure!(query(address)? == "OK\n", "unexpected message");
+        ensure!(query_health(&neighbor, address)? == "OK\n", "unexpected message");
         Ok(())
     })?;
 

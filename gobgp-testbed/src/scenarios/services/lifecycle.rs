@@ -4,6 +4,7 @@ use super::lan::{lan_spec, owners, wait_owner};
 use super::*;
 use crate::outcome::timing;
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::service::ready_on;
 use crate::scenarios::control::Control;
 
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
@@ -12,12 +13,12 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     let address = IpAddr::V4(crate::lab::VIP);
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[("n1", true, true)])?;
-    let start = |cluster: &mut Cluster, number: u8| {
-        let spec = spec(cluster, number, &[&bird])?.switch("bgpAttachIPToInterface");
-        cluster.site.vipcast(number, &spec)
-    };
-    let mut vipcasts = (1..=3).map(|number| start(cluster, number)).collect::<Result<Vec<_>>>()?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
+
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        vipcasts.push(start_binding(cluster, &bird, number)?);
+    }
     wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     let probe = Probe::start(&cluster.site.lab.client, address, Duration::from_millis(2))?;
     wait::until("an answer", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
@@ -26,7 +27,7 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
-        *vipcast = start(cluster, number)?;
+        *vipcast = start_binding(cluster, &bird, number)?;
         wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     }
 
@@ -46,13 +47,19 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     web.delete()
 }
 
+/// Starts a BGP node that binds the addresses that it advertises.
+fn start_binding(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
+    let spec = spec(cluster, number, &[router])?.switch("bgpAttachIPToInterface");
+    cluster.site.vipcast(number, &spec)
+}
+
 /// Only the leader advertises the control-plane VIP. All nodes, including a worker, advertise the Service regardless of
 /// that lease.
 pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", ONE)?;
-    web.set_endpoints("a", &[("n1", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let mut spec = cluster.spec(number, &[&bird])?.switch("services");
@@ -95,18 +102,11 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let device = Net::Data.device();
-    let service = |name: &str, address: IpAddr| {
-        let service = Service::at(&api, name, &address.to_string())?;
-        let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
-        api.merge(&format!("{}/{name}/status", crate::parts::service::SERVICES), &ingress)?;
-        service.set_endpoints("a", &[("n3", true, true)])?;
-        Ok::<_, anyhow::Error>(service)
-    };
     let add_leftover =
         |number, address: IpAddr| cluster.site.node(number)?.ip(&format!("address add {address}/32 dev {device}"));
 
     let address = IpAddr::V4(Net::Data.v4(76));
-    let web = service("web", address)?;
+    let web = service_with_status(&api, "web", address)?;
     for number in [1, 2] {
         add_leftover(number, address)?;
     }
@@ -123,7 +123,7 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
     web.delete()?;
 
     let address: IpAddr = ONE.parse()?;
-    let web = service("routed", address)?;
+    let web = service_with_status(&api, "routed", address)?;
     add_leftover(1, address)?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let spec = spec(cluster, 1, &[&bird])?.flag("interface", device);
@@ -139,18 +139,27 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
+/// Creates a ready Service whose status already has its address, as kube-vip would have left it.
+fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
+    let service = Service::at(api, name, &address.to_string())?;
+    let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
+    api.merge(&format!("{}/{name}/status", crate::parts::service::SERVICES), &ingress)?;
+    service.set_endpoints("a", &[ready_on("n3")])?;
+    Ok(service)
+}
+
 /// kube-vip holds the Services lease on one node, and MetalLB handles the Services of its class.
 pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let address = IpAddr::V4(Net::Data.v4(76));
     let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
 
     // MetalLB records its assignment in the status.
     let metallb_class = json!({"loadBalancerClass": "metallb.io/metallb"});
     let metallb_ip = IpAddr::V4(Net::Data.v4(77));
     let other = Service::create(&api, "other", &[], &metallb_class)?;
-    other.set_endpoints("a", &[("n3", true, true)])?;
+    other.set_endpoints("a", &[ready_on("n3")])?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": metallb_ip, "ipMode": "VIP"}]}}});
     api.merge(&format!("{}/other/status", crate::parts::service::SERVICES), &ingress)?;
 

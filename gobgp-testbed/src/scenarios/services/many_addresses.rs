@@ -1,12 +1,14 @@
 //! Many Service addresses on one node in ARP mode.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::thread::sleep;
 
 use super::lan::lan_spec;
 use super::*;
 use crate::host::Host;
 use crate::parts::arp::{self, Observer};
+use crate::parts::service::ready_on;
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const FEW: usize = 64;
@@ -26,6 +28,35 @@ struct Clients {
     pinged: [IpAddr; 2],
 }
 
+/// How many VIPs a node has bound, by mechanism.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Bindings {
+    addresses: usize,
+    local_routes: usize,
+}
+
+impl Bindings {
+    const NONE: Self = Self { addresses: 0, local_routes: 0 };
+
+    fn addresses(addresses: usize) -> Self {
+        Self { addresses, ..Self::NONE }
+    }
+
+    fn local_routes(local_routes: usize) -> Self {
+        Self { local_routes, ..Self::NONE }
+    }
+
+    fn read(node: &Host) -> Result<Self> {
+        let addresses = node.ip(&format!("address show dev {}", Net::Data.device()))?;
+        let mut local_routes = 0;
+        for family in ["-4", "-6"] {
+            let routes = node.ip(&format!("{family} route show table local proto 118"))?;
+            local_routes += routes.matches("local ").count();
+        }
+        Ok(Self { addresses: addresses.matches("deprecated").count(), local_routes })
+    }
+}
+
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let host = cluster.site.host("neighbour", NEIGHBOR)?;
@@ -33,33 +64,26 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let observer = Observer::start(&host, NEIGHBOR)?;
     let all = (0..MANY).map(arp::address).collect();
     let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(76).into()] };
+
     let [_, ipv6] = clients.pinged;
     let ipv6 = Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
-    ipv6.set_endpoints6("a", &[("n3", true, true)])?;
-    let create = |numbers: std::ops::Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
+    ipv6.set_endpoints6("a", &[ready_on("n3")])?;
+    let create = |numbers: Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     let few = u32::try_from(FEW)? - 1;
     create(0..few)?;
 
     let n1 = cluster.site.node(1)?.clone();
     let n2 = cluster.site.node(2)?.clone();
     let first = start(cluster, 1)?;
-    wait_bound(&n1, FEW, 0)?;
+    wait_bound(&n1, Bindings::addresses(FEW))?;
 
     let more = clients.without_loss(|| {
         let more = create(few..MANY)?;
-        wait_bound(&n1, 0, clients.all.len() + 1)?;
+        wait_bound(&n1, Bindings::local_routes(clients.all.len() + 1))?;
         Ok(more)
     })?;
     for address in clients.pinged {
-        let family = if address.is_ipv4() { "-4" } else { "-6" };
-        n1.ip(&format!("route del local {address} table local proto 118"))?;
-        wait::promptly("the removed route to return", Duration::from_secs(3), || {
-            ensure!(
-                !n1.ip(&format!("{family} route show table local to {address}"))?.is_empty(),
-                "the route is missing"
-            );
-            Ok(())
-        })?;
+        expect_route_restored(&n1, address)?;
     }
 
     clients.expect_served(1)?;
@@ -74,11 +98,11 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     // The next process removes the IPv6 route and the interface that the killed one leaves.
     first.kill();
     start(cluster, 1)?;
-    wait_bound(&n1, 0, 0)?;
+    wait_bound(&n1, Bindings::NONE)?;
 
     clients.without_loss(|| {
         more.iter().try_for_each(Service::delete)?;
-        wait_bound(&n2, FEW, 0)
+        wait_bound(&n2, Bindings::addresses(FEW))
     })
 }
 
@@ -87,15 +111,25 @@ fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     cluster.site.vipcast(number, &spec)
 }
 
-/// Waits until a node has the given numbers of VIPs as addresses and as local routes. The extra interface must exist
-/// only if there are routes.
-fn wait_bound(node: &Host, addresses: usize, routes: usize) -> Result<()> {
-    wait::until(&format!("{} to have {addresses} addresses and {routes} routes", node.name()), TIMEOUT, || {
-        let count = |args: &str, text: &str| Ok::<_, anyhow::Error>(node.ip(args)?.matches(text).count());
-        let of_family = |family| count(&format!("{family} route show table local proto 118"), "local ");
-        let on_link = count(&format!("address show dev {}", Net::Data.device()), "deprecated")?;
-        let found = (on_link, of_family("-4")? + of_family("-6")?, count("link show", ": vipcast")?);
-        ensure!(found == (addresses, routes, usize::from(routes > 0)), "addresses, routes, interfaces: {found:?}");
+/// Waits until a node has the expected bindings. The extra interface must exist only if there are local routes.
+fn wait_bound(node: &Host, expected: Bindings) -> Result<()> {
+    wait::until(&format!("{} to have {expected:?}", node.name()), TIMEOUT, || {
+        let found = Bindings::read(node)?;
+        ensure!(found == expected, "found {found:?}");
+
+        let interfaces = node.ip("link show")?.matches(": vipcast").count();
+        ensure!(interfaces == usize::from(expected.local_routes > 0), "found {interfaces} extra interfaces");
+        Ok(())
+    })
+}
+
+/// Deletes the local route to `address`, and waits for vipcast to add it again.
+fn expect_route_restored(node: &Host, address: IpAddr) -> Result<()> {
+    let family = if address.is_ipv4() { "-4" } else { "-6" };
+    node.ip(&format!("route del local {address} table local proto 118"))?;
+    wait::promptly("the removed route to return", Duration::from_secs(3), || {
+        let routes = node.ip(&format!("{family} route show table local to {address}"))?;
+        ensure!(!routes.is_empty(), "the route is missing");
         Ok(())
     })
 }
@@ -109,24 +143,27 @@ fn expect_vip_not_source(node: &Host) -> Result<()> {
     Ok(())
 }
 
+/// Waits until every probe has a reply to a ping sent at or after `from`.
+fn wait_replies(probes: &[Probe], from: Duration) -> Result<()> {
+    wait::until("replies to both pings", TIMEOUT, || {
+        for probe in probes {
+            ensure!(probe.replies()?.last().is_some_and(|reply| reply.sent >= from), "no reply yet");
+        }
+        Ok(())
+    })
+}
+
 impl Clients {
     /// Pings both families during `change`.
     fn without_loss<T>(&self, change: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = |address: &IpAddr| Probe::start(&self.host, *address, Duration::from_millis(5));
         let probes = self.pinged.iter().map(start).collect::<Result<Vec<_>>>()?;
-        let wait_replies = |from: Duration| {
-            wait::until("replies to both pings", TIMEOUT, || {
-                for probe in &probes {
-                    ensure!(probe.replies()?.last().is_some_and(|reply| reply.sent >= from), "no reply yet");
-                }
-                Ok(())
-            })
-        };
+        wait_replies(&probes, clock::now())?;
 
-        wait_replies(clock::now())?;
         let from = clock::now();
         let result = change()?;
-        wait_replies(clock::now())?;
+        wait_replies(&probes, clock::now())?;
+
         for (probe, address) in probes.iter().zip(self.pinged) {
             ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
         }
@@ -180,9 +217,11 @@ impl Clients {
         self.observer.wait_owner(1, &self.all, TIMEOUT)?;
         let frozen = clock::now();
         owner.freeze()?;
+
         let (first, _) = self.observer.wait_announced(2, &[arp::address(0)], TIMEOUT)?;
         let owners = self.observer.sweep(&[arp::address(0)])?;
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
+
         let rate = self.rate(Duration::from_secs(1))?;
         print_timing("takeover after freezing the owner", first.saturating_sub(frozen));
         println!("    figure: ARP packets per second during the takeover: {rate:.0}");

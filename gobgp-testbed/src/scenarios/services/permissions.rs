@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::events::event;
-use crate::parts::service::SLICES;
+use crate::json::Lookup as _;
+use crate::parts::service::{SLICES, ready_on};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
@@ -18,6 +19,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let subsets = json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"port": 8080}]}]);
     api.create(ENDPOINTS, &json!({"metadata": {"name": "local"}, "subsets": subsets}))?;
     api.create(NODES, &json!({"metadata": {"name": "n1"}}))?;
+
     let kubeconfig = cluster.site.node(1)?.file("restricted.conf");
     let server = format!("https://{}:6443", Net::Management.v4(11));
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.client(USER, None)?)?;
@@ -80,7 +82,7 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
         api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
     }
 
-    idle.set_endpoints("a", &[("n1", true, true)])?;
+    idle.set_endpoints("a", &[ready_on("n1")])?;
     grant(&api, None, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
     wait_nodes(bird, ONE, &[1])?;
     wait_nodes(bird, TWO, &[])?;
@@ -105,12 +107,14 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
         Some(namespace) => ("Role", format!("{RBAC}/namespaces/{namespace}/role")),
         None => ("ClusterRole", format!("{RBAC}/clusterrole")),
     };
+
     let rules = json!([{"apiGroups": [group], "resources": resources, "verbs": verbs}]);
     api.create(&format!("{path}s"), &json!({"metadata": {"name": name}, "rules": rules}))?;
     let binding = json!({
         "metadata": {"name": name}, "roleRef": {"kind": kind, "name": name}, "subjects": [{"kind": "User", "name": USER}],
     });
     api.create(&format!("{path}bindings"), &binding)?;
+
     let attributes = json!({"namespace": namespace, "group": group, "resource": resource, "verb": verbs.first()});
     let review = json!({"spec": {"user": USER, "resourceAttributes": attributes}});
     wait::until(&format!("{kind} {name} to take effect"), TIMEOUT, || {
@@ -123,12 +127,12 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
 /// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
 fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
     let arguments = spec.clone().check().switch("json").args();
-    let output =
-        cluster.site.node(1)?.command(crate::paths::vipcast()?).args(arguments).envs(env.iter().copied()).output()?;
+    let mut command = cluster.site.node(1)?.command(crate::paths::vipcast()?);
+    let output = command.args(arguments).envs(env.iter().copied()).output()?;
+
     let report: Value = serde_json::from_slice(&output.stdout)?;
-    let mut checks = report.get("checks").and_then(Value::as_array).into_iter().flatten();
-    let check = checks.find(|check| check.get("check") == Some(&json!("permissions")));
-    let is_expected = |check: &Value| check.get("verdict") == Some(&json!(verdict)) && check.to_string().contains(text);
-    ensure!(check.is_some_and(is_expected), "{report:#}");
+    let check = report.items_at("/checks").iter().find(|check| check.text_at("/check") == "permissions");
+    let check = check.with_context(|| format!("{report:#}"))?;
+    ensure!(check.text_at("/verdict") == verdict && check.to_string().contains(text), "{report:#}");
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use super::lan::{lan_spec, owners, wait_host, wait_owner};
 use super::*;
+use crate::host::Host;
 use crate::lan::AddressMonitor;
 use crate::outcome::timing;
-use crate::parts::service::SERVICES;
+use crate::parts::service::{SERVICES, ready_on, terminating_on};
 use crate::scenarios::expect::Undo;
 
 const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -35,15 +36,23 @@ fn set_condition(api: &Api, number: u8, kind: &str, status: &str) -> Result<()> 
     api.merge(&format!("{NODES}/n{number}/status"), &conditions)
 }
 
-fn set_excluded(api: &Api, number: u8, is_excluded: bool) -> Result<()> {
-    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE: is_excluded.then_some("")}}}))
+/// Labels a Node as excluded from load balancers.
+fn exclude(api: &Api, number: u8) -> Result<()> {
+    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE: ""}}}))
+}
+
+/// Undoes [`exclude`].
+fn include(api: &Api, number: u8) -> Result<()> {
+    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE: null}}}))
 }
 
 /// A Service with a ready endpoint on n3.
 fn service(api: &Api, name: &str, address: IpAddr, annotations: &[(&str, &str)]) -> Result<Service> {
     let address = address.to_string();
-    let service = Service::create(api, name, &[&[(ADDRESSES, address.as_str())], annotations].concat(), &json!({}))?;
-    service.set_endpoints("a", &[("n3", true, true)])?;
+    let mut all_annotations = vec![(ADDRESSES, address.as_str())];
+    all_annotations.extend_from_slice(annotations);
+    let service = Service::create(api, name, &all_annotations, &json!({}))?;
+    service.set_endpoints("a", &[ready_on("n3")])?;
     Ok(service)
 }
 
@@ -69,6 +78,11 @@ fn stop_forwarding(cluster: &Cluster) -> Result<()> {
     cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&["net.ipv4.ip_forward=0"]))
 }
 
+fn start_node(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+    let spec = lan_spec(cluster, number)?;
+    cluster.site.vipcast(number, &spec)
+}
+
 /// A rollout of a Service with policy Local, and a restart of the only node that can serve it.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
@@ -77,22 +91,24 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let policy = json!({"externalTrafficPolicy": "Local"});
     let web = Service::create(&api, "web", &[(ADDRESSES, &address.to_string())], &policy)?;
-    let start = |cluster: &mut Cluster, number| cluster.site.vipcast(number, &lan_spec(cluster, number)?);
-    start(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
+
+    start_node(cluster, 1)?.wait_log(&event("placement_active"), TIMEOUT)?;
     web.wait_status(&[&address.to_string()], TIMEOUT)?;
-    let [_, third] = [start(cluster, 2)?, start(cluster, 3)?];
-    web.set_endpoints("a", &[("n2", true, true)])?;
+    start_node(cluster, 2)?;
+    let third = start_node(cluster, 3)?;
+
+    web.set_endpoints("a", &[ready_on("n2")])?;
     wait_host(&web, 2)?;
     third.wait_log(&event("placement_active"), TIMEOUT)?;
     let probe = Probe::start(&neighbor, address, Duration::from_millis(5))?;
     probe.wait_reply(2, Duration::ZERO, TIMEOUT)?;
 
     let from = clock::now();
-    web.set_endpoints("a", &[("n2", true, true), ("n3", true, true)])?;
-    web.set_endpoints("a", &[("n2", false, true), ("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n2"), ready_on("n3")])?;
+    web.set_endpoints("a", &[terminating_on("n2"), ready_on("n3")])?;
     print_timing("move to the new pod's node", probe.wait_reply(3, from, TIMEOUT)?.saturating_sub(from));
     wait_bound_on(cluster, address, &[3])?;
-    web.set_endpoints("a", &[("n3", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n3")])?;
     wait_host(&web, 3)?;
     ensure!(probe.lost(from)? == 0, "{} pings were lost in the rollout", probe.lost(from)?);
     print_timing("dual ownership in the rollout", monitor.dual_owned_for(address, from)?);
@@ -100,11 +116,12 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let from = clock::now();
     third.term()?;
     third.wait_exit(TIMEOUT)?;
-    start(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
+    start_node(cluster, 3)?.wait_log(&event("garp_sent"), TIMEOUT)?;
     wait::holds("the address to outlive its old lifetime", Duration::from_secs(5), || {
         ensure!(owners(cluster, address)? == [3], "n3 is not the only owner");
         Ok(())
     })?;
+
     print_timing("outage in a restart of the only eligible node", probe.longest_gap(from, clock::now())?);
     ensure!(probe.lost(from)? == 0, "{} pings were lost in the restart", probe.lost(from)?);
     web.delete()
@@ -113,18 +130,13 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
 /// Placement follows networks, interfaces and selectors, and can share the control-plane VIP.
 pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let data = Net::Data.device();
     let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
     api.grant_events()?;
     create_nodes(&api)?;
-    let attach = |host, host_number: u8| {
-        let change = |verb: &str| format!("address {verb} 10.76.0.{host_number}/24 dev {data}");
-        Undo::ip(host, &change("add"), &change("del"))
-    };
+
     let nodes = cluster.site.lab.nodes.clone();
     let metallb = cluster.site.host("neighbour", 70)?;
-    let _attached =
-        nodes.iter().zip(1..=2).map(|(node, host_number)| attach(node, host_number)).collect::<Result<Vec<_>>>()?;
+    let _attached = nodes.iter().zip(1..=2).map(|(node, number)| attach(node, number)).collect::<Result<Vec<_>>>()?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
         let spec = spec.switch("controlplane").flag("address", control_plane_vip);
@@ -145,40 +157,49 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     let managed = IpAddr::V4(Net::Management.v4(77));
-    wait_host(&service(&api, "auto", managed, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?, 3)?;
-    cluster.site.node(3)?.expect_address(Net::Management.device(), managed, true)?;
-    wait_host(&service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?, 2)?;
+    let automatic = service(&api, "auto", managed, &[("kube-vip.io/serviceInterface", "auto"), (SELECTOR, "rack=r3")])?;
+    wait_host(&automatic, 3)?;
+    cluster.site.node(3)?.expect_bound(Net::Management.device(), managed)?;
+    let preferred = service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?;
+    wait_host(&preferred, 2)?;
 
     let shared = service(&api, "shared", control_plane_vip, &[])?;
     shared.wait_status(&[&control_plane_vip.to_string()], TIMEOUT)?;
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
-    wait_warning(
-        &Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?,
-        "port 6443/TCP",
-    )?;
+    let clash = Service::create(&api, "clash", &[(ADDRESSES, &control_plane_vip.to_string())], &ports)?;
+    wait_warning(&clash, "port 6443/TCP")?;
 
-    // Another load balancer wrote this status, and its speaker still answers.
-    let speaker = attach(&metallb, 90)?;
-    let inherited = Service::create(&api, "inherited", &[], &json!({}))?;
-    let inherited_ip = IpAddr::from([10, 76, 0, 90]);
-    api.merge(
-        &format!("{SERVICES}/inherited/status"),
-        &json!({"status": {"loadBalancer": {"ingress": [{"ip": inherited_ip}]}}}),
-    )?;
-    inherited.set_endpoints("a", &[("n3", true, true)])?;
-    wait_warning(&inherited, "--arpTakeAddress")?;
-    wait_bound_on(cluster, inherited_ip, &[])?;
-    drop(speaker);
-    wait_owner(cluster, inherited_ip)?;
+    expect_inherited_address(cluster, &api, &metallb)?;
 
     wait_warning(&nowhere, &format!("no node matches {SELECTOR}"))?;
     nowhere.wait_status(&[&Net::Data.v4(80).to_string()], TIMEOUT)?;
-    ensure!(
-        !nowhere.events()?.iter().any(|event| event.starts_with("Normal Served")),
-        "the Service is reported as served"
-    );
+    let is_served = nowhere.events()?.iter().any(|event| event.starts_with("Normal Served"));
+    ensure!(!is_served, "the Service is reported as served");
     ensure!(owners(cluster, control_plane_vip)?.len() == 1, "the control-plane VIP does not have one owner");
     expect_owner_references(&api)
+}
+
+/// Another load balancer wrote a Service's status. vipcast takes the address once that speaker stops answering.
+fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) -> Result<()> {
+    let speaker = attach(other_speaker, 90)?;
+    let inherited = Service::create(api, "inherited", &[], &json!({}))?;
+    let address = IpAddr::from([10, 76, 0, 90]);
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
+    api.merge(&format!("{SERVICES}/inherited/status"), &status)?;
+    inherited.set_endpoints("a", &[ready_on("n3")])?;
+
+    wait_warning(&inherited, "--arpTakeAddress")?;
+    wait_bound_on(cluster, address, &[])?;
+
+    drop(speaker);
+    wait_owner(cluster, address)?;
+    Ok(())
+}
+
+/// Gives a host an address in a second subnet of the data network, until the result is dropped.
+fn attach(host: &Host, host_number: u8) -> Result<Undo> {
+    let address = format!("10.76.0.{host_number}/24 dev {}", Net::Data.device());
+    Undo::ip(host, &format!("address add {address}"), &format!("address del {address}"))
 }
 
 fn expect_owner_references(api: &Api) -> Result<()> {
@@ -202,6 +223,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
     create_nodes(&api)?;
     let web = service(&api, "web", address, &[])?;
     let proxies = [start_proxy(cluster, 1)?, start_proxy(cluster, 2)?];
+
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         wait::until("kube-proxy", TIMEOUT, || {
@@ -213,7 +235,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
         wait_host(&web, 1)?;
     }
 
-    set_excluded(&api, 1, true)?;
+    exclude(&api, 1)?;
     wait_bound_on(cluster, address, &[2])?;
     set_condition(&api, 2, "NetworkUnavailable", "True")?;
     wait_bound_on(cluster, address, &[1])?;
@@ -271,9 +293,9 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
         set_condition(&api, number, "Ready", "True")?;
     }
 
-    set_excluded(&api, 2, true)?;
+    exclude(&api, 2)?;
     wait_nodes(&bird, ONE, &[1])?;
-    set_excluded(&api, 2, false)?;
+    include(&api, 2)?;
 
     let _proxy = start_proxy(cluster, 2)?;
     wait_nodes(&bird, ONE, &[2])?;

@@ -1,6 +1,7 @@
 //! Pool allocation stays unique when the allocator moves between nodes.
 
 use super::*;
+use crate::parts::prometheus::wait_alert;
 
 /// The API path of the collection that holds the pool's ConfigMap.
 pub(in crate::scenarios) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -46,22 +47,10 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
     make_pool(&api)?;
-    let start = |cluster: &mut Cluster, number| {
-        let spec = spec(cluster, number, &[&gobgpd])?.flag("servicesPool", "kubevip");
-        let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
-        cluster.site.vipcast(number, &spec)
-    };
-    let wait_holder = |node: &str| {
-        wait::until(&format!("{node} to hold the Services' lease"), TIMEOUT, || {
-            let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("there is no Lease")?;
-            ensure!(lease.holder() == node, "the holder is {:?}", lease.holder());
-            Ok(())
-        })
-    };
 
-    let first = start(cluster, 1)?;
-    wait_holder("n1")?;
-    let second = start(cluster, 2)?;
+    let first = start_allocator(cluster, &gobgpd, 1)?;
+    wait_services_leader(&api, "n1")?;
+    let second = start_allocator(cluster, &gobgpd, 2)?;
     first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let create = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
 
@@ -71,8 +60,8 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     first.term()?;
     services.extend((10..20).map(create).collect::<Result<Vec<_>>>()?);
     first.wait_exit(TIMEOUT)?;
-    wait_holder("n2")?;
-    start(cluster, 1)?;
+    wait_services_leader(&api, "n2")?;
+    start_allocator(cluster, &gobgpd, 1)?;
     wait_unique_addresses(&services)?;
 
     services.extend((20..30).map(create).collect::<Result<Vec<_>>>()?);
@@ -82,6 +71,8 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
 
     let last = create(40)?;
     last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
+    let running = [cluster.site.node(1)?.clone()];
+    wait_alert(&running, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
     let deleted = services.swap_remove(0);
     let freed = assigned_address(&deleted)?;
     ensure!(freed == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed}");
@@ -91,7 +82,22 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     last.wait_status(&[&freed], TIMEOUT * 6)?;
-    api.delete(&format!("{POOL}/kubevip"))?;
     last.delete()?;
+    wait_alert(&running, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
+    api.delete(&format!("{POOL}/kubevip"))?;
     services.iter().try_for_each(Service::delete)
+}
+
+fn start_allocator(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
+    let spec = spec(cluster, number, &[router])?.flag("servicesPool", "kubevip");
+    let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
+    cluster.site.vipcast(number, &spec)
+}
+
+fn wait_services_leader(api: &Api, node: &str) -> Result<()> {
+    wait::until(&format!("{node} to hold the Services' lease"), TIMEOUT, || {
+        let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("there is no Lease")?;
+        ensure!(lease.holder() == node, "the holder is {:?}", lease.holder());
+        Ok(())
+    })
 }

@@ -1,6 +1,7 @@
 //! The options and annotations that select and configure Services.
 
 use super::*;
+use crate::parts::service::ready_on;
 
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
@@ -12,24 +13,19 @@ fn address(number: u8) -> String {
 /// Creates six Services, numbered by address: no class, the default class, another class, ignored, with Endpoints but
 /// no EndpointSlice, and in another namespace.
 fn services(api: &Api) -> Result<Vec<Service>> {
-    let create = |name: &str, number: u8, annotations: &[(&str, &str)], class: Value| {
-        let ip = address(number);
-        let spec = json!({"loadBalancerClass": class});
-        Service::create(api, name, &[&[(ADDRESSES, ip.as_str())], annotations].concat(), &spec)
-    };
     let default_class = "kube-vip.io/kube-vip-class";
     let lan_annotations = [("kube-vip.io/serviceInterface", Net::Data.device()), ("kube-vip.io/leaseName", "shared")];
     let with_slices = [
-        create("plain", 1, &[("vipcast.io/options", "local-pref=150")], Value::Null)?,
-        create("ours", 2, &lan_annotations, json!(default_class))?,
-        create("other", 3, &[], json!("example.com/other"))?,
-        create("ignored", 4, &[("kube-vip.io/ignore", "true")], Value::Null)?,
+        create(api, "plain", 1, &[("vipcast.io/options", "local-pref=150")], Value::Null)?,
+        create(api, "ours", 2, &lan_annotations, json!(default_class))?,
+        create(api, "other", 3, &[], json!("example.com/other"))?,
+        create(api, "ignored", 4, &[("kube-vip.io/ignore", "true")], Value::Null)?,
     ];
     for service in &with_slices {
-        service.set_endpoints("a", &[("n1", true, true)])?;
+        service.set_endpoints("a", &[ready_on("n1")])?;
     }
 
-    let without_slice = create("by-endpoints", 5, &[], Value::Null)?;
+    let without_slice = create(api, "by-endpoints", 5, &[], Value::Null)?;
     let subsets =
         json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"name": "http", "port": 8080}]}]);
     let meta = json!({"name": "by-endpoints"});
@@ -42,6 +38,57 @@ fn services(api: &Api) -> Result<Vec<Service>> {
     Ok(with_slices.into_iter().chain([without_slice]).collect())
 }
 
+fn create(api: &Api, name: &str, number: u8, annotations: &[(&str, &str)], class: Value) -> Result<Service> {
+    let ip = address(number);
+    let annotations = [&[(ADDRESSES, ip.as_str())], annotations].concat();
+    Service::create(api, name, &annotations, &json!({"loadBalancerClass": class}))
+}
+
+/// An option, the flags that set it, and the numbers of the Services that must then be advertised.
+struct Case {
+    option: &'static str,
+    spec: Spec,
+    served: &'static [u8],
+}
+
+impl Case {
+    const fn new(option: &'static str, spec: Spec, served: &'static [u8]) -> Self {
+        Self { option, spec, served }
+    }
+
+    /// Starts vipcast, and waits until the router has exactly the expected routes.
+    fn start(&self, cluster: &mut Cluster, bird: &Router) -> Result<Rc<Process>> {
+        let Self { option, spec, served } = self;
+        let vipcast = cluster.site.vipcast(1, spec)?;
+        wait::until(&format!("the routes with {option}"), TIMEOUT, || {
+            let advertised = advertised_services(bird)?;
+            ensure!(advertised == *served, "the advertised Services are {advertised:?}, not {served:?}");
+            Ok(())
+        })?;
+
+        if let Some(path) = bird.best(&prefix(&address(1)))? {
+            ensure!(path.local_pref == Some(150), "with {option} the first Service has {path:?}");
+        }
+        Ok(vipcast)
+    }
+}
+
+fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
+    let mut advertised = Vec::new();
+    for number in 1..=6 {
+        if !bird.paths(&prefix(&address(number)))?.is_empty() {
+            advertised.push(number);
+        }
+    }
+    Ok(advertised)
+}
+
+fn stop(vipcast: &Process) -> Result<()> {
+    vipcast.term()?;
+    vipcast.wait_exit(TIMEOUT)?;
+    Ok(())
+}
+
 pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     // Use iBGP, so that LOCAL_PREF is sent.
     let bird = cluster.site.router(Kind::Bird, Conf { asn: NODE_AS, ..Conf::new(Kind::Bird) })?;
@@ -49,47 +96,35 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let all = services(&api)?;
     let plain = all.first().context("no Service")?;
-    let base = spec(cluster, 1, &[])?.peer(Kind::Bird.address(), NODE_AS, "", false);
+    let base = spec(cluster, 1, &[])?.plain_peer(Kind::Bird.address(), NODE_AS);
 
-    let rows: [(&str, Spec, &[u8]); 7] = [
-        ("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), &[1, 2, 6]),
-        ("--lbClassOnly", base.clone().switch("lbClassOnly"), &[2]),
-        ("--lbClassName", base.clone().flag("lbClassName", "example.com/other"), &[1, 3, 6]),
-        ("lb_class_legacy_handling", base.clone().env("lb_class_legacy_handling", "false"), &[2]),
-        ("svc_namespace", base.clone().env("svc_namespace", "kube-system"), &[6]),
-        ("--enableEndpoints", base.clone().switch("enableEndpoints"), &[5, 6]),
-        ("--servicesElection", base.switch("servicesElection").switch("bgpAttachIPToInterface"), &[1, 2, 6]),
+    // This runs first, while no process has written a status.
+    let no_updates = Case::new("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), &[1, 2, 6]);
+    let vipcast = no_updates.start(cluster, &bird)?;
+    wait::holds("the status to be left alone", Duration::from_secs(1), || {
+        let status = plain.object()?.pointer("/status/loadBalancer/ingress").cloned();
+        ensure!(status.is_none(), "the status is {status:?}");
+        Ok(())
+    })?;
+    stop(&vipcast)?;
+
+    let cases = [
+        Case::new("--lbClassOnly", base.clone().switch("lbClassOnly"), &[2]),
+        Case::new("--lbClassName", base.clone().flag("lbClassName", "example.com/other"), &[1, 3, 6]),
+        Case::new("lb_class_legacy_handling", base.clone().env("lb_class_legacy_handling", "false"), &[2]),
+        Case::new("svc_namespace", base.clone().env("svc_namespace", "kube-system"), &[6]),
+        Case::new("--enableEndpoints", base.clone().switch("enableEndpoints"), &[5, 6]),
     ];
-    for (option, spec, served) in rows {
-        let vipcast = cluster.site.vipcast(1, &spec)?;
-        wait::until(&format!("the routes with {option}"), TIMEOUT, || {
-            let mut advertised: Vec<u8> = Vec::new();
-            for number in 1..=6 {
-                if !bird.paths(&prefix(&address(number)))?.is_empty() {
-                    advertised.push(number);
-                }
-            }
-            ensure!(advertised == served, "the advertised Services are {advertised:?}, not {served:?}");
-            Ok(())
-        })?;
-        if let Some(path) = bird.best(&prefix(&address(1)))? {
-            ensure!(path.local_pref == Some(150), "with {option} the first Service has {path:?}");
-        }
-        match option {
-            "--disableServiceUpdates" => wait::holds("the status to be left alone", Duration::from_secs(1), || {
-                let status = plain.object()?.pointer("/status/loadBalancer/ingress").cloned();
-                ensure!(status.is_none(), "the status is {status:?}");
-                Ok(())
-            })?,
-            "--servicesElection" => {
-                node.expect_address(Net::Data.device(), address(2).parse()?, true)?;
-                node.expect_address("lo", address(1).parse()?, true)?;
-            }
-            _ => {}
-        }
-        vipcast.term()?;
-        vipcast.wait_exit(TIMEOUT)?;
+    for case in &cases {
+        let vipcast = case.start(cluster, &bird)?;
+        stop(&vipcast)?;
     }
+
+    let attached = base.switch("servicesElection").switch("bgpAttachIPToInterface");
+    let vipcast = Case::new("--servicesElection", attached, &[1, 2, 6]).start(cluster, &bird)?;
+    node.expect_bound(Net::Data.device(), address(2).parse()?)?;
+    node.expect_bound("lo", address(1).parse()?)?;
+    stop(&vipcast)?;
 
     all.iter().try_for_each(Service::delete)?;
     api.delete(&format!("{ENDPOINTS}/by-endpoints"))?;

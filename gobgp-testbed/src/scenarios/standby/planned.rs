@@ -59,6 +59,7 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let outage = probe.longest_gap(from, clock::now())?;
     println!("    figure: {kind}: n1 restarts: {lost} pings lost at 500 per second, outage {} ms", outage.as_millis());
     ensure!(lost == 0, "{lost} pings were lost");
+
     let responders: Vec<_> = probe.replies_by_node(moved)?.into_keys().collect();
     ensure!(responders == [Some(next)], "after the move, answers came from {responders:?}");
     let moves = fixture.transitions(2)? - before;

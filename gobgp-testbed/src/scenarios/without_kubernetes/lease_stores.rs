@@ -1,6 +1,6 @@
 //! Lease stores: migrating an etcd election from kube-vip, and diagnosing a store that rejects requests.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -11,6 +11,7 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::outcome::SetupFailed;
+use crate::parts::api::Api;
 use crate::parts::etcd::Etcd;
 use crate::parts::pki::Pki;
 use crate::parts::vipcast::Spec;
@@ -45,11 +46,14 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     let pki = Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?;
     let etcd = Etcd::start_with_auth((site.node(3)?.clone(), Net::Management.v4(13)), &pki).context(SetupFailed)?;
     expect_http_ports_diagnosed(site, &etcd, started)?;
+
     let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
     grant("kube-system-plndr-cp-lock/")?;
     let old_leader = kube_vip(site, 1, &etcd)?;
     wait_owner(site, 1)?;
+
     expect_check(site.node(2)?, &spec(2, &etcd), "etcd", "wrong", "permission denied")?;
+
     grant("/vipcast/leases/")?;
     grant("plndr-cp-lock/")?;
     expect_check(site.node(2)?, &spec(2, &etcd), LEASE, "good", "kube-vip on n1")?;
@@ -64,6 +68,7 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let first = site.vipcast(1, &spec(1, &etcd))?;
     Control::of(site.node(2)?).wait(started, "/leadership/fit_others", &json!(["n1"]))?;
+
     second.term()?;
     second.wait_exit(TIMEOUT)?;
     expect_stable_owner(site, 1)?;
@@ -75,6 +80,7 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     first.thaw()?;
     Control::of(site.node(1)?).wait(started, "/leadership/holder", &json!("n3"))?;
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
+
     first.kill();
     queued.term()?;
     queued.wait_exit(TIMEOUT)?;
@@ -140,7 +146,7 @@ fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
 }
 
 fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: &str, fragment: &str) -> Result<()> {
-    let (_, findings) = inspect(node, spec, false)?;
+    let findings = inspect(node, spec)?.checks;
     let matches = findings.get(name).is_some_and(|(found, text)| found == verdict && text.contains(fragment));
     ensure!(matches, "expected {name} to be {verdict} with {fragment:?}: {findings:#?}");
     Ok(())
@@ -163,20 +169,36 @@ fn lease_failures(cluster: &mut Cluster) -> Result<()> {
 
     // The kernel accepts connections to this socket, and nothing ever responds.
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
-    let webhook = json!({
-        "name": "hangs.vipcast.test", "admissionReviewVersions": ["v1"], "sideEffects": "None",
-        "clientConfig": {"url": format!("https://{}/", listener.local_addr()?)},
-        "rules": [{"apiGroups": ["coordination.k8s.io"], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["leases"]}],
-        "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
-    });
-    api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
+    create_webhook(&api, listener.local_addr()?)?;
     let reported = wait_reason(&node, started, &[LEASE, "no renewal seen for", "last update failed"])
         .and_then(|()| expect_check(&node, &spec, LEASE, "wrong", "dry-run write failed"));
+
     api.delete(&format!("{WEBHOOKS}/hangs"))?;
     drop(listener);
     reported?;
+
     Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;
     expect_check(&node, &spec, LEASE, "good", "n1")
+}
+
+/// Sends every update of the control plane's Lease to an admission webhook at `server`.
+fn create_webhook(api: &Api, server: SocketAddr) -> Result<()> {
+    let rule = json!({
+        "apiGroups": ["coordination.k8s.io"],
+        "apiVersions": ["v1"],
+        "operations": ["UPDATE"],
+        "resources": ["leases"],
+    });
+    let webhook = json!({
+        "name": "hangs.vipcast.test",
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "clientConfig": {"url": format!("https://{server}/")},
+        "rules": [rule],
+        "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
+    });
+    api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
+    Ok(())
 }
 
 fn wait_reason(node: &Host, started: Duration, fragments: &[&str]) -> Result<()> {

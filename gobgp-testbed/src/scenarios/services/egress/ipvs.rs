@@ -14,7 +14,8 @@ use crate::lab::{Net, node_address};
 use crate::parts::api::{Api, NODES};
 use crate::parts::egress::{ALL_NODES, EGRESS};
 use crate::parts::machine;
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::vipcast::Spec;
 use crate::paths;
 
 const POD: &str = "10.244.1.5";
@@ -50,7 +51,7 @@ until [ "$(visit $INNER) $(visit $OUTER)" = 'inner outer' ]; do kill -0 $proxy |
 echo "seen: $(grep -c Masq /proc/net/ip_vs | sed 's/^[1-9].*/IPVS has endpoints/')"
 report 'without egress'
 export control_socket=/run/vipcast.sock
-$PROGRAM $WORDS &
+$PROGRAM $ARGS &
 vipcast=$!
 until ip rule | grep -q 10.244.1.5 && [ "$(nft list tables | grep -c vipcast)" = 2 ]; do sleep 0.5; done
 report forwarded
@@ -71,18 +72,10 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     let vip = Net::Data.v4(76).to_string();
     let annotations = [(ADDRESSES, vip.as_str()), (EGRESS, "true"), (ALL_NODES, "true"), (SELECTOR, "name=n2")];
     let web = Service::create(&api, "web", &annotations, &json!({}))?;
-    web.set_backends("a", 80, |_| POD.to_owned(), &[("vm", true, true)])?;
+    web.set_backends("a", 80, |_| POD.to_owned(), &[ready_on("vm")])?;
 
-    let spec = |number| -> Result<_> {
-        let spec = cluster.lan_spec(number, Net::Data.device())?.without("address").without("controlplane");
-
-        // The emulated CPU starves the other processes.
-        let spec =
-            spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
-        Ok(spec.switch("services").flag("kubeProxyHealthAddress", "off"))
-    };
-    let forwarder = spec(1)?.flag("interface", "eth0").flag("nodeName", "vm");
-    let owner = spec(2)?;
+    let forwarder = slow_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "vm");
+    let owner = slow_spec(cluster, 2)?;
     cluster.site.vipcast(2, &owner)?;
     wait_host(&web, 2)?;
     for (name, path) in [
@@ -93,7 +86,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
         script = script.replace(name, &path.display().to_string());
     }
 
-    let machine = machine::start(cluster.site.node(1)?, &script.replace("$WORDS", &forwarder.args().join(" ")))?;
+    let machine = machine::start(cluster.site.node(1)?, &script.replace("$ARGS", &forwarder.args().join(" ")))?;
     machine.wait_exit(Duration::from_secs(420))?;
 
     // The direct connection to the outside server shows that egress is in force: it enters the tunnel or is dropped.
@@ -104,6 +97,13 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
         "after a crash: inner outer nobody",
     ];
     machine::expect_output(&machine, &expected)
+}
+
+/// A node for Services with long lease timers, because the emulated CPU starves the other processes.
+fn slow_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+    let spec = cluster.lan_spec(number, Net::Data.device())?.without("address").without("controlplane");
+    let spec = spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
+    Ok(spec.switch("services").flag("kubeProxyHealthAddress", "off"))
 }
 
 fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
@@ -118,7 +118,7 @@ fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Resul
 fn create_cluster_ip(api: &Api, name: &str, endpoint: &str) -> Result<String> {
     let service =
         Service::create(api, name, &[], &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}))?;
-    service.set_backends("a", 80, |_| endpoint.to_owned(), &[("vm", true, true)])?;
+    service.set_backends("a", 80, |_| endpoint.to_owned(), &[ready_on("vm")])?;
     let object = service.object()?;
     Ok(object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.to_owned())
 }

@@ -1,0 +1,243 @@
+//! Measures one node that owns all Service addresses in ARP mode, and their failover to a second node.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, fleet, print_row, resident_megabytes};
+use crate::bench::idle::{Meter, watch_for};
+use crate::bench::{TIMEOUT, millis};
+use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
+use crate::lab::Net;
+use crate::parts::api::LEASES;
+use crate::parts::arp::{self, Observer};
+use crate::parts::router::Kind;
+use crate::parts::service::SERVICES;
+use crate::parts::{kubevip, metallb};
+use crate::process::Process;
+use crate::{clock, wait};
+
+const SIZES: [u32; 2] = [10, 2000];
+/// The window for CPU time: one period of vipcast's address verification.
+const WINDOW: Duration = Duration::from_secs(15);
+/// The observer's number on the data network.
+const OBSERVER_HOST: u8 = 70;
+/// All addresses are requested this many times.
+const SWEEPS: usize = 5;
+/// The number of failovers of vipcast. Those of its peers take too long to repeat.
+const FAILOVERS: usize = 3;
+/// How long a peer gets to join the other node.
+const JOIN_TIME: Duration = Duration::from_secs(5);
+/// How long a failover may take.
+const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
+
+pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
+    // A successor takes over early only if a neighbor shows that its own link works. Here that is the gateway.
+    cluster.site.router_host(Kind::Bird)?;
+    let host = cluster.site.host("neighbour", OBSERVER_HOST)?;
+    let observer = Observer::start(&host, OBSERVER_HOST)?;
+    fleet::prepare_metallb(cluster)?;
+
+    let mut created = 0;
+    for size in options.sizes_or(&SIZES) {
+        // vipcast writes the statuses, which MetalLB's speaker needs.
+        fleet::create(cluster, created..size)?;
+        created = size;
+
+        let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
+        for program in options.programs() {
+            let row = Row { cluster, observer: &observer, program, addresses: &addresses };
+            let result = row.measure();
+            row.clean_up()?;
+            print_row(cluster, program, size, result)?;
+        }
+    }
+    Ok(())
+}
+
+/// One program at one size.
+struct Row<'a> {
+    cluster: &'a Cluster,
+    observer: &'a Observer,
+    program: Program,
+    addresses: &'a [Ipv4Addr],
+}
+
+/// A program on a node.
+struct Speaker {
+    node: u8,
+    process: Process,
+}
+
+impl Row<'_> {
+    fn measure(&self) -> Result<String> {
+        let (mut owner, start) = self.measure_start()?;
+        let at_rest = self.measure_rest(&owner)?;
+
+        let mut failovers = Vec::new();
+        let count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
+        for _ in 0..count {
+            let successor = self.start(if owner.node == 1 { 2 } else { 1 })?;
+            let failover = self.measure_failover(&owner, &successor);
+            failovers.push(failover.with_context(|| format!("{start}; {at_rest}; the failover failed"))?);
+            owner = successor;
+        }
+        Ok(format!("{start}; {at_rest}; power loss: {}", failovers.join(", ")))
+    }
+
+    fn measure_start(&self) -> Result<(Speaker, String)> {
+        let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
+        self.observer.received()?;
+        let started = clock::now();
+        let owner = self.start(1)?;
+        let mut meter = Meter::new(&owner.process)?;
+
+        let announced = match self.observer.wait_announced(owner.node, self.addresses, START_LIMIT) {
+            Ok((_, last)) => millis(started, last) / 1000.0,
+            Err(error) => {
+                owner.process.alive()?;
+                let megabytes = resident_megabytes(&owner.process)?;
+                bail!("did not converge in {} s: {error:#}; {megabytes:.1} MB", START_LIMIT.as_secs());
+            }
+        };
+        let rest = describe_rest(started, api_meter.wait_idle(started + START_LIMIT)?);
+        let api_cpu = api_meter.total()?.as_secs_f64();
+        let cpu = meter.read()?.as_secs_f64();
+        self.wait_statuses()?;
+
+        let text = format!("announced after {announced:.2} s, {rest}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s");
+        Ok((owner, text))
+    }
+
+    fn wait_statuses(&self) -> Result<()> {
+        let api = self.cluster.api(1)?;
+        wait::until("the status of all Services", TIMEOUT, || {
+            let (_, list) = api.request("GET", SERVICES, None)?;
+            let services = list.get("items").and_then(Value::as_array).into_iter().flatten();
+            let count = services.filter(|service| service.pointer("/status/loadBalancer/ingress").is_some()).count();
+            ensure!(count == self.addresses.len(), "{count} have one");
+            Ok(())
+        })
+    }
+
+    fn measure_rest(&self, owner: &Speaker) -> Result<String> {
+        self.wait_repeats()?;
+        let (rate, cpu) = self.observer.rate_during(|| watch_for(&[&owner.process], WINDOW))?;
+        let cpu: f64 = cpu.into_iter().sum();
+        let megabytes = resident_megabytes(&owner.process)?;
+
+        let mut unanswered = 0;
+        for _ in 0..SWEEPS {
+            unanswered = unanswered.max(self.addresses.len() - self.answered_by(owner)?.len());
+        }
+        Ok(format!("idle CPU {cpu:.2} %, {megabytes:.1} MB, {rate:.1} packets/s, {unanswered} unanswered"))
+    }
+
+    /// Waits until the first announcements have been repeated. kube-vip repeats them forever.
+    fn wait_repeats(&self) -> Result<()> {
+        const MAX_IDLE_RATE: f64 = 15.0;
+        const INTERVAL: Duration = Duration::from_millis(1200);
+
+        if self.program == Program::KubeVip {
+            return Ok(());
+        }
+        wait::until("the repeated announcements to end", TIMEOUT, || {
+            let pause = || {
+                sleep(INTERVAL);
+                Ok(())
+            };
+            let (rate, ()) = self.observer.rate_during(pause)?;
+            ensure!(rate < MAX_IDLE_RATE, "{rate:.0} packets per second");
+            Ok(())
+        })
+    }
+
+    fn answered_by(&self, speaker: &Speaker) -> Result<Vec<Ipv4Addr>> {
+        let mut replies = self.observer.sweep(self.addresses)?;
+        Ok(Vec::from_iter(replies.remove(&speaker.node).unwrap_or_default()))
+    }
+
+    /// Silences the owner as a power loss would. Its links stay, because the kernel would take seconds to delete their
+    /// addresses, and block address changes on all nodes meanwhile.
+    fn measure_failover(&self, owner: &Speaker, successor: &Speaker) -> Result<String> {
+        self.wait_joined(owner)?;
+        // MetalLB has moved half of the addresses to the node that has joined.
+        let moved = self.answered_by(owner)?;
+
+        let node = self.cluster.site.node(owner.node)?.clone();
+        let failed = clock::now();
+        owner.process.freeze()?;
+        self.cluster.site.lab.cut_all(&[node], &[Net::Data])?;
+        let (first, last) = self.observer.wait_announced(successor.node, &moved, FAILOVER_LIMIT)?;
+        self.observer.wait_owner(successor.node, self.addresses, FAILOVER_LIMIT)?;
+
+        owner.process.kill();
+        if self.program == Program::Vipcast {
+            self.cluster.site.lab.heal_all()?;
+            self.observer.wait_owner(successor.node, self.addresses, TIMEOUT)?;
+        }
+        Ok(format!("{} moved in {:.0} to {:.0} ms", moved.len(), millis(failed, first), millis(failed, last)))
+    }
+
+    /// Waits until the second node is ready to take over, and the cluster is at rest.
+    fn wait_joined(&self, owner: &Speaker) -> Result<()> {
+        if self.program == Program::Vipcast {
+            heartbeats::wait_ready(&owner.process, Role::ServiceOwner, 1, TIMEOUT)?;
+        } else {
+            sleep(JOIN_TIME);
+        }
+        ApiMeter::new(&self.cluster.servers)?.wait_idle(clock::now() + FAILOVER_LIMIT)?;
+        self.wait_repeats()
+    }
+
+    fn start(&self, number: u8) -> Result<Speaker> {
+        let cluster = self.cluster;
+        let node = cluster.site.node(number)?;
+        let process = match self.program {
+            Program::Vipcast => {
+                let spec = cluster.lan_spec(number, Net::Data.device())?;
+                spec.without("address").without("controlplane").switch("services").start(node)?
+            }
+            Program::KubeVip => super::start_kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?,
+            Program::Metallb => {
+                let process = metallb::start(cluster, number, crate::lan::vip())?;
+                // The speaker answers ARP by itself, and the others are measured with the kernel's defaults.
+                node.sysctl(&["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.all.arp_announce=0"])?;
+                process
+            }
+        };
+        Ok(Speaker { node: number, process })
+    }
+
+    /// Removes what the killed processes have left, so that the next row starts without an owner.
+    fn clean_up(&self) -> Result<()> {
+        self.cluster.site.lab.heal_all()?;
+        self.cluster.delete_all(LEASES)?;
+        if self.program == Program::KubeVip {
+            self.remove_addresses(1)?;
+            self.remove_addresses(2)?;
+        }
+
+        let sample = Vec::from_iter(self.addresses.first().copied());
+        wait::until("the addresses to expire", TIMEOUT, || {
+            let replies = self.observer.sweep(&sample)?;
+            ensure!(replies.is_empty(), "replies by node: {replies:?}");
+            Ok(())
+        })
+    }
+
+    fn remove_addresses(&self, number: u8) -> Result<()> {
+        let node = self.cluster.site.node(number)?;
+        let netmask = Ipv4Addr::new(255, 255, 255, 0);
+        let subnets: BTreeSet<Ipv4Addr> = self.addresses.iter().map(|address| address & netmask).collect();
+        for subnet in subnets {
+            node.ip(&format!("address flush dev {} to {subnet}/24", Net::Data.device()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! Measures one node that advertises many Services to BIRD.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use serde_json::json;
+
+use super::fleet::{self, METALLB};
+use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, print_row, resident_megabytes};
+use crate::bench::TIMEOUT;
+use crate::bench::idle::{Meter, watch_for};
+use crate::cluster::Cluster;
+use crate::lab::NODE_AS;
+use crate::parts::api::Api;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::{kubevip, metallb};
+use crate::process::Process;
+use crate::{clock, wait};
+
+const SIZES: [u32; 2] = [500, 5000];
+/// The window for CPU time. No address is bound, so none is verified periodically.
+const WINDOW: Duration = Duration::from_secs(10);
+/// The minimum interval between route changes. No two of them share a batch.
+const CHANGE_INTERVAL: Duration = Duration::from_millis(150);
+/// How long a program gets to release the memory of its first lists.
+const SETTLE: Duration = Duration::from_secs(3);
+
+pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
+    let api = cluster.api(1)?;
+    let bird = cluster.site.router(Kind::Bird, Conf { hold: 90, no_kernel_routes: true, ..Conf::new(Kind::Bird) })?;
+    prepare_metallb(cluster, &bird)?;
+
+    let mut created = 0;
+    for size in options.sizes_or(&SIZES) {
+        fleet::create(cluster, created..size)?;
+        fleet::write_statuses(cluster, created..size)?;
+        created = size;
+
+        for program in options.programs() {
+            let result = measure_row(cluster, &bird, program, size);
+            print_row(cluster, program, size, result)?;
+            wait_routes(&bird, 0, TIMEOUT)?;
+            fleet::set_endpoint(&api, 0, true)?;
+        }
+    }
+    Ok(())
+}
+
+fn prepare_metallb(cluster: &Cluster, bird: &Router) -> Result<()> {
+    let api = cluster.api(1)?;
+    fleet::prepare_metallb(cluster)?;
+    api.delete(&format!("{METALLB}/l2advertisements/lan"))?;
+
+    let metadata = json!({"name": "bird"});
+    let spec = json!({"myASN": NODE_AS, "peerASN": bird.asn(), "peerAddress": bird.kind().address()});
+    let peer = json!({"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": metadata, "spec": spec});
+    api.create(&format!("{}/bgppeers", METALLB.replace("v1beta1", "v1beta2")), &peer)?;
+    let advertisement = json!({"apiVersion": "metallb.io/v1beta1", "kind": "BGPAdvertisement", "metadata": metadata});
+    api.create(&format!("{METALLB}/bgpadvertisements"), &advertisement)
+}
+
+fn measure_row(cluster: &Cluster, bird: &Router, program: Program, size: u32) -> Result<String> {
+    let started = clock::now();
+    let process = start(cluster, bird, program)?;
+    if wait_routes(bird, size, START_LIMIT).is_err() {
+        process.alive()?;
+        let megabytes = resident_megabytes(&process)?;
+        bail!("did not converge in {} s: {} routes, {megabytes:.1} MB", START_LIMIT.as_secs(), bird.count()?);
+    }
+    let start = clock::since(started).as_secs_f64();
+    let idle_at = ApiMeter::new(&cluster.servers)?.wait_idle(started + START_LIMIT)?;
+    let rest = describe_rest(started, idle_at);
+    sleep(SETTLE);
+
+    let idle_percent: f64 = watch_for(&[&process], WINDOW)?.into_iter().sum();
+    let changes = change_routes(&cluster.api(1)?, bird, &process, size)?;
+    let idle_seconds = changes.elapsed.as_secs_f64() * idle_percent / 100.0;
+    let per_change = (changes.cpu.as_secs_f64() - idle_seconds) * 1000.0 / f64::from(changes.count);
+    let megabytes = resident_megabytes(&process)?;
+    Ok(format!(
+        "all routes after {start:.2} s, {rest}; idle CPU {idle_percent:.2} %; {per_change:.2} ms per route \
+         ({} changes); {megabytes:.1} MB",
+        changes.count
+    ))
+}
+
+/// A series of route changes.
+struct Changes {
+    count: u32,
+    elapsed: Duration,
+    cpu: Duration,
+}
+
+/// Withdraws and advertises one route for a [`WINDOW`]. Each change reaches BIRD before the next.
+fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Result<Changes> {
+    let start = clock::now();
+    let mut meter = Meter::new(process)?;
+    let mut changes = Changes { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
+    while changes.elapsed < WINDOW {
+        for exists in [false, true] {
+            let from = clock::now();
+            fleet::set_endpoint(api, 0, exists)?;
+            sleep(CHANGE_INTERVAL.saturating_sub(clock::since(from)));
+            wait_routes(bird, if exists { size } else { size - 1 }, WINDOW)?;
+            changes.count += 1;
+        }
+        changes.cpu = meter.read()?;
+        changes.elapsed = clock::since(start);
+    }
+    Ok(changes)
+}
+
+fn wait_routes(bird: &Router, expected: u32, within: Duration) -> Result<()> {
+    wait::until(&format!("{expected} routes"), within, || {
+        let count = u32::try_from(bird.count()?)?;
+        ensure!(count == expected, "BIRD has {count} routes");
+        Ok(())
+    })
+}
+
+/// No program updates the Services.
+fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> {
+    match program {
+        Program::Vipcast => {
+            let spec = super::nodes::with_bgp(super::nodes::spec(cluster, 1)?);
+            spec.switch("disableServiceUpdates").start(cluster.site.node(1)?)
+        }
+        Program::KubeVip => {
+            let mut environment = kubevip::bgp_environment(cluster, 1, bird)?;
+            environment.retain(|(name, _)| *name != "vip_leaderelection");
+            environment.push(("disable_service_updates", "true".to_owned()));
+            super::start_kube_vip(cluster, 1, environment)
+        }
+        Program::Metallb => metallb::start(cluster, 1, crate::lan::vip()),
+    }
+}

@@ -1,0 +1,124 @@
+//! Creates thousands of Services. curl sends the requests, because it keeps its connections open.
+
+use std::fmt::Write as _;
+use std::ops::Range;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::lab::Net;
+use crate::parts::api::Api;
+use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
+use crate::parts::{arp, metallb};
+
+/// The API path of MetalLB's objects.
+pub(super) const METALLB: &str = "/apis/metallb.io/v1beta1/namespaces/metallb-system";
+/// The number of concurrent requests.
+const CONCURRENCY: &str = "12";
+
+struct Request {
+    method: &'static str,
+    path: String,
+    body: Value,
+}
+
+fn name(number: u32) -> String {
+    format!("web-{number}")
+}
+
+/// Creates the Services with these numbers, each with the address [`arp::address`] and a ready endpoint.
+pub(super) fn create(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
+    send(cluster, numbers.flat_map(|number| [service(number), slice(number)]))
+}
+
+/// Writes their status, as MetalLB's controller would.
+pub(super) fn write_statuses(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
+    send(cluster, numbers.map(status))
+}
+
+/// Adds or removes the only endpoint of a Service. kube-vip ignores readiness with the traffic policy `Cluster`.
+pub(super) fn set_endpoint(api: &Api, number: u32, exists: bool) -> Result<()> {
+    let endpoints = if exists { endpoints() } else { json!([]) };
+    api.merge(&format!("{SLICES}/{}", name(number)), &json!({"endpoints": endpoints}))
+}
+
+/// Creates MetalLB's objects for layer 2 mode, with a pool that has all addresses.
+pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    metallb::prepare(cluster, crate::lan::vip())?;
+    api.delete(&format!("{SERVICES}/web"))?;
+    let pool = json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}});
+    api.merge(&format!("{METALLB}/ipaddresspools/lan"), &pool)
+}
+
+fn service(number: u32) -> Request {
+    let name = name(number);
+    let body = json!({
+        "apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": name, "annotations": {ADDRESSES: arp::address(number)}},
+        "spec": {
+            "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "selector": {"app": name},
+            "ports": [{"name": "http", "protocol": "TCP", "port": 80}],
+        },
+    });
+    Request { method: "POST", path: SERVICES.to_owned(), body }
+}
+
+fn slice(number: u32) -> Request {
+    let name = name(number);
+    let body = json!({
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+        "endpoints": endpoints(), "ports": [{"name": "http", "protocol": "TCP", "port": 8080}],
+    });
+    Request { method: "POST", path: SLICES.to_owned(), body }
+}
+
+fn endpoints() -> Value {
+    json!([{"addresses": ["10.244.0.1"], "nodeName": "n3", "conditions": {"ready": true, "serving": true}}])
+}
+
+fn status(number: u32) -> Request {
+    let body = json!({"status": {"loadBalancer": {"ingress": [{"ip": arp::address(number)}]}}});
+    Request { method: "PATCH", path: format!("{SERVICES}/{}/status", name(number)), body }
+}
+
+/// Sends all requests, in any order, and fails if one is rejected.
+fn send(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()> {
+    // Each API server uses only one core.
+    let apis = [cluster.api(1)?, cluster.api(2)?, cluster.api(3)?];
+    let assigned = requests.zip(apis.iter().cycle());
+    let transfers: Vec<String> = assigned.map(|(request, api)| transfer(api, &request)).collect();
+    if transfers.is_empty() {
+        return Ok(());
+    }
+
+    let host = &cluster.site.lab.ops;
+    let file = host.file("requests.curl");
+    std::fs::write(&file, transfers.join("next\n"))?;
+    let file = file.display().to_string();
+    let args = ["--no-progress-meter", "--fail-early", "--parallel", "--parallel-max", CONCURRENCY, "--config", &file];
+    host.exec("curl", &args).map(drop)
+}
+
+/// One request in curl's configuration format, which quotes values as JSON does.
+fn transfer(api: &Api, Request { method, path, body }: &Request) -> String {
+    let content_type = if *method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+    let options = [
+        ("url", format!("{}{path}", api.server)),
+        ("request", (*method).to_owned()),
+        ("header", format!("Content-Type: {content_type}")),
+        ("data", body.to_string()),
+        ("cacert", api.ca.display().to_string()),
+        ("cert", api.client.certificate.display().to_string()),
+        ("key", api.client.key.display().to_string()),
+        ("noproxy", "*".to_owned()),
+        ("output", "/dev/null".to_owned()),
+    ];
+    let mut text = "fail\n".to_owned();
+    for (name, value) in options {
+        let _ = writeln!(text, "{name} = {}", Value::String(value));
+    }
+    text
+}

@@ -1,0 +1,223 @@
+//! Measures the load on the API servers by the number of Services and of nodes, and failover among many nodes.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::Options;
+use crate::bench::TIMEOUT;
+use crate::bench::idle::RequestCounts;
+use crate::cluster::Cluster;
+use crate::heartbeats::{self, Role};
+use crate::host::Host;
+use crate::lab::Net;
+use crate::parts::api::{Api, NODES};
+use crate::parts::router::Kind;
+use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::{clock, wait};
+
+/// The window for idle rates: one period of the slowest heartbeat.
+const IDLE_WINDOW: Duration = Duration::from_secs(12);
+/// How long new processes get to form their cells and finish their first requests.
+const SETTLE: Duration = Duration::from_secs(8);
+/// One node in this many loses power.
+const FAILURE_STRIDE: usize = 10;
+/// The JSON pointer to the annotation that names a Service's owner.
+const VIP_HOST: &str = "/metadata/annotations/kube-vip.io~1vipHost";
+
+fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
+    let address = format!("10.90.{}.{}", number / 250, number % 250 + 1);
+    let spec = json!({"externalTrafficPolicy": policy});
+    let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
+    service.set_endpoints("a", &[(node, true, true)])?;
+    Ok(service)
+}
+
+pub(super) fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+    let kubeconfig = cluster.kubeconfig(number)?;
+    Ok(Spec::manager()
+        .switch("services")
+        .flag("nodeName", format!("n{number}"))
+        .flag("k8sConfigPath", kubeconfig.display()))
+}
+
+fn elected(spec: Spec) -> Spec {
+    spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
+}
+
+pub(super) fn with_bgp(spec: Spec) -> Spec {
+    spec.switch("bgp").flag("localAS", 65000).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false)
+}
+
+/// The sum of a metric over all API servers, for the series that contain all `parts`.
+fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
+    (1..=3).map(|number| cluster.api(number)?.metric::<f64>(parts)).sum()
+}
+
+/// The load on the API servers, per second.
+#[derive(Clone, Copy)]
+struct ApiLoad {
+    calls: f64,
+    /// Delivered Lease watch events.
+    events: f64,
+}
+
+impl ApiLoad {
+    /// The load in addition to `baseline`.
+    fn above(self, baseline: Self) -> Self {
+        Self { calls: self.calls - baseline.calls, events: self.events - baseline.events }
+    }
+}
+
+fn measure_idle(cluster: &Cluster) -> Result<ApiLoad> {
+    let event_count = || metric(cluster, &["apiserver_watch_events_total{", "\"leases\""]);
+    let requests_before = RequestCounts::now(cluster)?;
+    let events_before = event_count()?;
+    let from = clock::now();
+
+    sleep(IDLE_WINDOW);
+    let events = (event_count()? - events_before) / clock::since(from).as_secs_f64();
+    Ok(ApiLoad { calls: requests_before.per_second(cluster)?, events })
+}
+
+/// Waits until every Service has an owner.
+fn wait_hosts(services: &[Service]) -> Result<()> {
+    for service in services {
+        wait::until(&format!("a node to serve {}", service.name), TIMEOUT, || {
+            let has_owner = service.object()?.pointer(VIP_HOST).is_some();
+            ensure!(has_owner, "it has no vipHost annotation");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Elected Services with policy Local on three nodes.
+pub(super) fn local(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    let open_watches = |cluster: &Cluster| metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""]);
+    let api = cluster.api(1)?;
+    let baseline = measure_idle(cluster)?;
+    let baseline_watches = open_watches(cluster)?;
+    for number in 1..=3 {
+        cluster.site.vipcast(number, &elected(spec(cluster, number)?))?;
+    }
+
+    let mut services = Vec::new();
+    for count in [10, 100] {
+        for number in services.len()..count {
+            services.push(service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
+        }
+        wait_hosts(&services)?;
+
+        let calls = measure_idle(cluster)?.above(baseline).calls;
+        let watches = open_watches(cluster)? - baseline_watches;
+        let connections = |number| {
+            let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
+            Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
+        };
+        let connections = (1..=3).map(connections).collect::<Result<Vec<_>>>()?;
+        println!(
+            "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
+        );
+    }
+    Ok(())
+}
+
+/// Creates 50 hosts, each with its Node.
+fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
+    let api = cluster.api(1)?;
+    let mut hosts = Vec::new();
+    for index in 0..50 {
+        let name = format!("w{index}");
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
+        hosts.push(cluster.site.lab.host(&name, &[(Net::Data, 100 + index), (Net::Management, 100 + index)])?);
+    }
+    Ok(hosts)
+}
+
+fn start_on(host: &Host, spec: &Spec) -> Result<Process> {
+    // The API servers share two cores with all of these processes.
+    sleep(Duration::from_millis(200));
+    spec.clone().flag("nodeName", host.name()).start(host)
+}
+
+/// One process per node, with an election and 100 Services.
+pub(super) fn nodes(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    let baseline = measure_idle(cluster)?;
+    let hosts = add_nodes(cluster)?;
+    let api = cluster.api(1)?;
+    let spec = elected(spec(cluster, 1)?);
+    let services = (0..100).map(|number| service(&api, number, "Local", &format!("w{}", number % 50)));
+    let services = services.collect::<Result<Vec<_>>>()?;
+
+    let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
+    wait_hosts(&services)?;
+    sleep(SETTLE);
+
+    let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
+    let monitored = processes.iter().filter(|it| heartbeats::has_successor(it, Role::ServiceOwner)).count();
+    println!(
+        "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, {monitored} with a successor",
+        hosts.len()
+    );
+
+    // Node N owns Service N.
+    let owners = services.iter().zip(&hosts).zip(&processes);
+    for ((service, host), process) in owners.skip(FAILURE_STRIDE).step_by(FAILURE_STRIDE) {
+        let elapsed = fail_owner(cluster, service, host, process)?;
+        println!("{} loses power: its Service names another owner after {} ms", host.name(), elapsed.as_millis());
+    }
+    Ok(())
+}
+
+/// Silences the owner of a Service, and returns the time until the Service names the first node instead.
+fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Process) -> Result<Duration> {
+    const SUBSTITUTE: &str = "w0";
+
+    service.set_endpoints("a", &[(host.name(), true, true), (SUBSTITUTE, true, true)])?;
+    // The coordinator has to learn of the second endpoint, and the cells have to recover from the last failure.
+    sleep(Duration::from_secs(3));
+
+    let failed = clock::now();
+    process.freeze()?;
+    cluster.site.lab.cut_all(std::slice::from_ref(host), &[Net::Data, Net::Management])?;
+    wait::until(&format!("{SUBSTITUTE} to serve {}", service.name), TIMEOUT, || {
+        let object = service.object()?;
+        let owner = object.pointer(VIP_HOST);
+        ensure!(owner.is_some_and(|owner| owner == SUBSTITUTE), "its owner is {owner:?}");
+        Ok(())
+    })?;
+    Ok(clock::since(failed))
+}
+
+/// One process per node, without an election.
+pub(super) fn ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    let baseline = measure_idle(cluster)?;
+    let hosts = add_nodes(cluster)?;
+    let api = cluster.api(1)?;
+    let spec = with_bgp(spec(cluster, 1)?);
+    let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
+    sleep(SETTLE);
+    let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
+
+    let status_writes =
+        || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
+    let before = status_writes()?;
+    for number in 100..120 {
+        service(&api, number, "Cluster", "w0")?.wait_status(&[&format!("10.90.0.{}", number + 1)], TIMEOUT)?;
+        sleep(Duration::from_millis(500));
+    }
+    for process in &processes {
+        process.alive()?;
+    }
+
+    let writes = (status_writes()? - before) / 20.0;
+    println!(
+        "50 nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, {writes:.2} status writes per new Service"
+    );
+    Ok(())
+}

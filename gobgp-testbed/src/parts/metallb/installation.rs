@@ -1,0 +1,221 @@
+//! What MetalLB and vipcast's MetalLB mode need in a cluster: CRDs, a namespace, Nodes and permissions.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{NAMESPACE, spawn_speaker};
+use crate::cluster::Cluster;
+use crate::lab::{Net, node_address};
+use crate::parts::api::{Api, object_path};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::{paths, wait};
+
+/// The user that has exactly the permissions from `manifest rbac`. It also prefixes the names of the roles.
+const USER: &str = "vipcast-metallb";
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Whose CRDs are installed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Crds {
+    /// Those of MetalLB's release.
+    Metallb,
+    /// Those from `vipcast manifest crds`.
+    Vipcast,
+}
+
+/// The objects of one scenario. Dropping this removes them, because the next scenario uses the same cluster.
+#[derive(Debug)]
+pub struct Installation {
+    /// An administrator's client.
+    pub api: Api,
+    kubeconfig: PathBuf,
+    /// The API paths of the roles and bindings of [`USER`].
+    permissions: Vec<String>,
+}
+
+impl Installation {
+    /// Creates the namespace, and the Nodes `n1` to `n3` with the label `rack=rN`.
+    ///
+    /// # Errors
+    /// If the API server rejects an object.
+    pub fn without_crds(cluster: &Cluster) -> Result<Self> {
+        let api = cluster.api(1)?;
+        api.apply(&json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}))?;
+        for number in 1..=3 {
+            let metadata = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
+            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
+            api.apply(&node)?;
+            let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(10 + number)}]);
+            let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+            api.merge(&format!("{}/status", object_path(&node)?), &json!({"status": status}))?;
+        }
+        Ok(Self { api, kubeconfig: cluster.admin_kubeconfig(1)?, permissions: Vec::new() })
+    }
+
+    /// Like [`Installation::without_crds`], and installs these CRDs.
+    ///
+    /// # Errors
+    /// If the API server rejects an object.
+    pub fn new(cluster: &Cluster, crds: Crds) -> Result<Self> {
+        let installation = Self::without_crds(cluster)?;
+        installation.install_crds(crds)?;
+        Ok(installation)
+    }
+
+    /// Installs CRDs and waits until they are served.
+    ///
+    /// # Errors
+    /// If the API server rejects one.
+    pub fn install_crds(&self, crds: Crds) -> Result<()> {
+        match crds {
+            Crds::Metallb => {
+                self.kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
+            }
+            Crds::Vipcast => self.manifest(&["crds"])?.iter().try_for_each(|crd| self.api.apply(crd))?,
+        }
+        self.wait_crds_served()
+    }
+
+    /// Waits until the CRDs' objects can be listed.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_crds_served(&self) -> Result<()> {
+        for name in self.crd_names()? {
+            let resource = name.trim_end_matches(".metallb.io");
+            let version = if resource == "bgppeers" { "v1beta2" } else { "v1beta1" };
+            wait::until(&name, TIMEOUT, || self.api.list(&format!("/apis/metallb.io/{version}/{resource}")))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the CRDs, and waits until they and their objects are gone.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn delete_crds(&self) -> Result<()> {
+        for name in self.crd_names()? {
+            self.api.delete(&format!("{CRDS}/{name}"))?;
+        }
+        wait::until("the CRDs to be deleted", TIMEOUT, || {
+            let names = self.crd_names()?;
+            ensure!(names.is_empty(), "{names:?} exist");
+            Ok(())
+        })
+    }
+
+    fn crd_names(&self) -> Result<Vec<String>> {
+        let crds = self.api.list(CRDS)?;
+        let names = crds.iter().filter_map(|crd| crd.pointer("/metadata/name")?.as_str());
+        Ok(names.filter(|name| name.ends_with(".metallb.io")).map(str::to_owned).collect())
+    }
+
+    /// Runs kubectl as an administrator, with these space-separated arguments.
+    ///
+    /// # Errors
+    /// If it fails.
+    pub fn kubectl(&self, args: &str) -> Result<String> {
+        let kubeconfig = format!("--kubeconfig={}", self.kubeconfig.display());
+        let cache = format!("--cache-dir={}", self.api.host.file("kubectl").display());
+        let args: Vec<&str> = [kubeconfig.as_str(), &cache].into_iter().chain(args.split(' ')).collect();
+        self.api.host.exec(paths::cached("kubectl")?, &args)
+    }
+
+    fn manifest(&self, args: &[&str]) -> Result<Vec<Value>> {
+        let yaml = self.api.host.exec(paths::vipcast()?, &[&["manifest"], args].concat())?;
+        Ok(serde_saphyr::from_multiple(&yaml)?)
+    }
+
+    /// The flags of a node that serves Services from MetalLB's objects, with the permissions from `manifest rbac`.
+    ///
+    /// # Errors
+    /// If there is no such node, or the permissions cannot be granted.
+    pub fn spec(&mut self, cluster: &Cluster, number: u8) -> Result<Spec> {
+        if self.permissions.is_empty() {
+            self.grant_permissions()?;
+        }
+
+        let node = cluster.site.node(number)?;
+        let kubeconfig = node.file("metallb-mode.conf");
+        cluster.pki.kubeconfig(&kubeconfig, &cluster.api(number)?.server, &cluster.pki.client(USER, None)?)?;
+        let spec = Spec::manager().flag("metallbNamespace", NAMESPACE).flag("nodeName", node.name());
+        Ok(spec.flag("k8sConfigPath", kubeconfig.display()))
+    }
+
+    /// The roles are renamed, because other scenarios rely on kube-vip's role of the same name.
+    fn grant_permissions(&mut self) -> Result<()> {
+        let mut objects = self.manifest(&["rbac", "--metallbNamespace", NAMESPACE])?;
+        objects.retain(|object| object.get("kind").is_some_and(|kind| kind != "ServiceAccount"));
+        for mut object in objects {
+            for pointer in ["/metadata/name", "/roleRef/name"] {
+                if let Some(Value::String(name)) = object.pointer_mut(pointer) {
+                    *name = format!("{USER}-{name}");
+                }
+            }
+            if let Some(subjects) = object.get_mut("subjects") {
+                *subjects = json!([{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": USER}]);
+            }
+            self.api.apply(&object)?;
+            self.permissions.push(object_path(&object)?);
+        }
+        Ok(())
+    }
+
+    /// Starts MetalLB's controller, without its webhooks.
+    ///
+    /// # Errors
+    /// If the program is missing.
+    pub fn start_controller(&self) -> Result<Process> {
+        self.create_pod("controller", "controller", 1)?;
+        self.api.host.spawn("metallb-controller", &paths::cached("metallb-controller")?, |command| {
+            command.args(["--port=0", "--webhook-mode=disabled", "--pod-name=controller", "--namespace", NAMESPACE]);
+            command.env("KUBECONFIG", &self.kubeconfig);
+        })
+    }
+
+    /// Starts MetalLB's speaker on each node.
+    ///
+    /// # Errors
+    /// If the program is missing.
+    pub fn start_speakers(&self, cluster: &Cluster) -> Result<Vec<Process>> {
+        for number in 1..=3 {
+            self.create_pod(&format!("speaker-n{number}"), "metallb", number)?;
+        }
+        (1..=3).map(|number| spawn_speaker(cluster, number)).collect()
+    }
+
+    /// MetalLB's programs read their own Pod, and the speakers find each other by the label `app`.
+    fn create_pod(&self, name: &str, app: &str, number: u8) -> Result<()> {
+        let account = json!({"name": "default", "namespace": NAMESPACE});
+        self.api.apply(&json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account}))?;
+
+        let metadata = json!({"name": name, "namespace": NAMESPACE, "labels": {"app": app}});
+        let spec = json!({"hostNetwork": true, "containers": [{"name": app, "image": "metallb"}]});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
+        self.api.apply(&pod)?;
+        let address = node_address(number);
+        let status = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]});
+        self.api.merge(&format!("{}/status", object_path(&pod)?), &json!({"status": status}))
+    }
+
+    fn remove(&self) -> Result<()> {
+        for resource in ["pods", "secrets", "events"] {
+            self.api.delete(&format!("/api/v1/namespaces/{NAMESPACE}/{resource}"))?;
+        }
+        self.permissions.iter().try_for_each(|path| self.api.delete(path))?;
+        self.delete_crds().context("failed to delete the CRDs")
+    }
+}
+
+impl Drop for Installation {
+    fn drop(&mut self) {
+        if let Err(error) = self.remove() {
+            println!("    cleanup failed: {error:#}");
+        }
+    }
+}

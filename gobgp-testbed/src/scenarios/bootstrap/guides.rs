@@ -1,0 +1,65 @@
+//! Runs the commands of the guides for Helm, upgrades and uninstalling on a kubeadm node.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::machines::blocks;
+use crate::parts::kubeadm::POD_TIMEOUT;
+use crate::parts::node::Node;
+use crate::wait;
+
+pub(super) const HELM: &str = "docs/helm.md";
+pub(super) const UPGRADE: &str = "docs/upgrading.md";
+pub(super) const UNINSTALL: &str = "docs/uninstalling.md";
+/// The guides' placeholder for the next version is a valid tag.
+const NEW_IMAGE: &str = "docker.io/library/vipcast:NEW";
+
+/// Gives the node the repository's `docs/` and the image to upgrade to.
+pub(super) fn prepare(node: &Node) -> Result<()> {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    node.run(&format!("cp -r {} .", docs.display()))?;
+    node.run(&format!("ctr -n k8s.io images tag docker.io/library/vipcast:0.1.0 {NEW_IMAGE}")).map(drop)
+}
+
+/// Runs the only shell block of a section, and returns its output.
+pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
+    let [commands] = &blocks(page, section, "sh")?[..] else { bail!("expected one block in {section:?} of {page}") };
+    // The guides leave it to the reader to give up.
+    let limit = POD_TIMEOUT.as_secs();
+    let bounded = format!("kubectl() {{ timeout {limit} kubectl \"$@\"; }}\n{commands}");
+    node.run(&bounded).with_context(|| format!("{section:?} of {page}"))
+}
+
+/// Follows a section of the upgrade guide, and waits until the only vipcast pod is ready with the new image.
+pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
+    follow(node, UPGRADE, section)?;
+    let format = r#"{range .items[*]}{.metadata.name} {.spec.containers[0].image} {.status.containerStatuses[0].ready}{"\n"}{end}"#;
+    wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
+        let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
+        let own: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();
+        ensure!(matches!(own[..], [only] if only.ends_with(&format!(" {NEW_IMAGE} true"))), "the pods are {own:?}");
+        Ok(())
+    })
+}
+
+/// Removes the Leases as documented, and checks that no object of vipcast remains.
+pub(super) fn remove_leases(node: &Node) -> Result<()> {
+    follow(node, UNINSTALL, "Leases")?;
+    let kinds = "daemonsets,pods,configmaps,leases,serviceaccounts,clusterroles,clusterrolebindings";
+    let objects = node.run(&format!("kubectl get {kinds} --all-namespaces -o name"))?;
+    let is_ours = |name: &&str| ["vip", "plndr"].iter().any(|part| name.contains(part));
+    let leftovers: Vec<&str> = objects.lines().filter(is_ours).collect();
+    ensure!(leftovers.is_empty(), "these objects remain: {leftovers:?}");
+    Ok(())
+}
+
+/// Cleans a node as documented, and checks that it has no kernel state of vipcast.
+pub(super) fn clean_node(node: &Node) -> Result<()> {
+    follow(node, UNINSTALL, "Nodes")?;
+    let state = node.run("nft list tables; ip link; ip rule; ip route show table all; ls /run")?;
+    let leftovers: Vec<&str> =
+        state.lines().filter(|line| line.contains("vipcast") || line.contains("proto 118")).collect();
+    ensure!(leftovers.is_empty(), "this state remains: {leftovers:?}");
+    Ok(())
+}

@@ -1,0 +1,195 @@
+//! Records how MetalLB responds to a seeded sequence of edits, and expects the same responses from vipcast.
+
+mod edits;
+mod snapshot;
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use self::edits::{Edit, Generator, Intent, NAMESPACES, Write};
+use self::snapshot::{Snapshot, Vantage};
+use crate::cluster::Cluster;
+use crate::parts::api::{Api, object_path};
+use crate::parts::metallb::{self, Crds, Installation};
+use crate::scenarios::TIMEOUT;
+use crate::{paths, wait};
+
+const SEEDS: &str = "1";
+const EDITS_PER_SEED: usize = 30;
+/// The name of the objects that show that MetalLB has processed an edit.
+const MARKER: &str = "marker";
+
+/// An edit, and what vipcast must make of it.
+struct Step {
+    edit: Edit,
+    expected: Expected,
+}
+
+enum Expected {
+    /// What MetalLB made of it.
+    Same(Snapshot),
+    /// A deliberate difference: MetalLB renumbered or cleared a live Service, but these addresses must stay.
+    Unchanged(Snapshot),
+}
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let mut installation = Installation::new(cluster, Crds::Metallb)?;
+    let vantage = Vantage::start(cluster)?;
+    let outcome = compare(cluster, &mut installation, &vantage);
+    outcome.and(clear(&installation.api))
+}
+
+fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Vantage) -> Result<()> {
+    let api = installation.api.clone();
+    let seeds = paths::seeds().unwrap_or_else(|| SEEDS.to_owned());
+    let mut recordings = Vec::new();
+    let programs = (installation.start_controller()?, installation.start_speakers(cluster)?);
+    let mut recorder = Recorder { api: &api, vantage, markers: 0 };
+    for seed in seeds.split(',') {
+        let seed = seed.parse().with_context(|| format!("TESTBED_SEEDS={seeds} must be comma-separated numbers"))?;
+        recordings.push((seed, recorder.record(seed).with_context(|| format!("MetalLB, seed {seed}"))?));
+    }
+    drop(programs);
+    clear(&api)?;
+
+    for number in 1..=3 {
+        let spec = installation.spec(cluster, number)?;
+        cluster.site.vipcast(number, &spec)?;
+    }
+    for (seed, steps) in recordings {
+        for (index, step) in steps.iter().enumerate() {
+            println!("    vipcast, seed {seed}, step {index}: {}", step.edit.summary);
+            replay(&api, vantage, step).with_context(|| format!("seed {seed}, step {index}: {}", step.edit.summary))?;
+        }
+    }
+    Ok(())
+}
+
+fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
+    perform(api, &step.edit)?;
+    match &step.expected {
+        // Twice in a row, because the state may equal the expected one before vipcast has reacted.
+        Expected::Same(expected) => wait::until("MetalLB's result", TIMEOUT, || {
+            vantage.snapshot()?.expect_equivalent(expected)?;
+            vantage.snapshot()?.expect_equivalent(expected)
+        }),
+        Expected::Unchanged(before) => wait::holds("the addresses", Duration::from_millis(700), || {
+            let renumbered = vantage.snapshot()?.renumbered_since(before);
+            ensure!(renumbered.is_empty(), "vipcast renumbered {renumbered:?}");
+            Ok(())
+        }),
+    }
+}
+
+fn perform(api: &Api, edit: &Edit) -> Result<()> {
+    edit.writes.iter().try_for_each(|write| match write {
+        Write::Apply(object) => api.apply(object),
+        Write::Delete(object) => api.delete(&object_path(object)?),
+    })
+}
+
+/// Deletes the Services and the configuration.
+fn clear(api: &Api) -> Result<()> {
+    for namespace in NAMESPACES {
+        api.delete(&format!("/api/v1/namespaces/{namespace}/services?labelSelector=tier"))?;
+        api.delete(&format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices?labelSelector=tier"))?;
+    }
+    for resource in
+        ["ipaddresspools", "l2advertisements", "bgpadvertisements", "servicel2statuses", "servicebgpstatuses"]
+    {
+        api.delete(&metallb::collection(resource))?;
+    }
+    Ok(())
+}
+
+/// Runs edits against MetalLB.
+struct Recorder<'a> {
+    api: &'a Api,
+    vantage: &'a Vantage,
+    /// The number of markers so far.
+    markers: u16,
+}
+
+impl Recorder<'_> {
+    fn record(&mut self, seed: u64) -> Result<Vec<Step>> {
+        let mut generator = Generator::new(seed);
+        let mut steps = Vec::new();
+        let mut state = Snapshot::default();
+        for index in 0..=EDITS_PER_SEED {
+            let edit = match index {
+                0 => generator.first(),
+                EDITS_PER_SEED => generator.last(),
+                _ => generator.next(&state.pending()),
+            };
+            let before = std::mem::replace(&mut state, self.run(&edit, &generator)?);
+            let spared = spared(&edit, &before, &state);
+            if spared.is_empty() {
+                steps.push(Step { edit, expected: Expected::Same(state.clone()) });
+                continue;
+            }
+
+            // Without these Services, both programs are in the same state again.
+            println!("      deliberate difference: only MetalLB renumbers {spared:?}");
+            steps.push(Step { edit, expected: Expected::Unchanged(before) });
+            let edit = generator.delete_services(&spared);
+            state = self.run(&edit, &generator)?;
+            steps.push(Step { edit, expected: Expected::Same(state.clone()) });
+        }
+        Ok(steps)
+    }
+
+    fn run(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
+        println!("    MetalLB: {}", edit.summary);
+        perform(self.api, edit)?;
+        self.pass_marker(&generator.included_nodes())?;
+
+        let mut previous = self.vantage.snapshot()?;
+        let settled = wait::until("MetalLB to settle", TIMEOUT, || {
+            let before = std::mem::replace(&mut previous, self.vantage.snapshot()?);
+            ensure!(before == previous, "it changed from {before} to {previous}");
+            previous.expect_single_owners()?;
+            Ok(before)
+        })?;
+        println!("      {settled}");
+        Ok(settled)
+    }
+
+    /// Moves a Service to a new pool with a new community. Once its route has arrived, the controller and the speakers
+    /// have read everything that was written before.
+    fn pass_marker(&mut self, nodes: &[u8]) -> Result<()> {
+        self.markers += 1;
+        let [high, low] = self.markers.to_be_bytes();
+        let prefix = format!("{}/32", Ipv4Addr::new(10, 91, high, low));
+        let community = format!("1:{}", self.markers);
+        let advertisement = json!({"ipAddressPools": [MARKER], "communities": [community]});
+        let objects: [Value; 4] = [
+            metallb::object("IPAddressPool", MARKER, json!({"addresses": [prefix], "autoAssign": false})),
+            metallb::object("BGPAdvertisement", MARKER, advertisement),
+            edits::service_from_pool(MARKER, MARKER),
+            edits::endpoint_slice("default", MARKER, &[1]),
+        ];
+        objects.iter().try_for_each(|object| self.api.apply(object))?;
+
+        wait::until("MetalLB to advertise the marker", TIMEOUT * 2, || {
+            let paths = self.vantage.external.paths(&prefix)?;
+            let marked = paths.iter().filter(|path| path.communities.contains(&community));
+            ensure!(marked.count() == nodes.len(), "the router has {paths:?}");
+            Ok(())
+        })
+    }
+}
+
+/// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see docs/metallb.md.
+fn spared(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
+    let mut renumbered = after.renumbered_since(before);
+    match edit.intent {
+        Intent::Admission => {}
+        Intent::Request => renumbered.retain(|service| after.pending().contains(service)),
+        Intent::Other => renumbered.clear(),
+    }
+    renumbered
+}

@@ -1,0 +1,425 @@
+//! Derives edits of MetalLB's objects, Services, endpoints and Nodes from a seed.
+//!
+//! It avoids the cases in which MetalLB's result is random: pools of equal rank, several Services that wait for one
+//! address, and two advertisements for one prefix, of which the native backend sends either.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use serde_json::{Value, json};
+
+use crate::lab::{NODE_AS, Net};
+use crate::parts::metallb::object;
+use crate::parts::router::Kind;
+use crate::random::Random;
+
+/// The namespaces of the Services.
+pub(super) const NAMESPACES: [&str; 2] = ["default", "team"];
+/// The host number of the iBGP router.
+pub(super) const INTERNAL_ROUTER: u8 = 6;
+/// The addresses of the pool `both`. Its two advertisements select the same nodes, so the routes to an address show
+/// which nodes may answer ARP for it.
+pub(super) const MIRRORED: RangeInclusive<Ipv4Addr> = Ipv4Addr::new(10, 77, 0, 112)..=Ipv4Addr::new(10, 77, 0, 115);
+
+const POOLS: [&str; 4] = ["lan", "both", "routed", "manual"];
+const MAX_SERVICES: usize = 8;
+const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// Every IPv4 address that a pool can contain.
+pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
+    let firsts = [[10, 77, 0, 100], MIRRORED.start().octets(), [10, 90, 0, 0], [10, 90, 1, 252]];
+    firsts.into_iter().flat_map(|[a, b, c, d]| (0..4).map(move |offset| Ipv4Addr::new(a, b, c, d + offset))).collect()
+}
+
+/// One request to the API server.
+pub(super) enum Write {
+    Apply(Value),
+    Delete(Value),
+}
+
+/// How an edit concerns the addresses of live Services.
+#[derive(Clone, Copy)]
+pub(super) enum Intent {
+    /// A pool may no longer contain an address, or no longer admit a Service.
+    Admission,
+    /// A Service requests another address or pool.
+    Request,
+    Other,
+}
+
+/// Writes after which the programs are compared.
+pub(super) struct Edit {
+    pub(super) summary: String,
+    pub(super) intent: Intent,
+    pub(super) writes: Vec<Write>,
+}
+
+impl Edit {
+    fn apply(intent: Intent, objects: Vec<Value>) -> Self {
+        let summary: Vec<String> = objects.iter().map(summarize).collect();
+        Self { summary: summary.join("; "), intent, writes: objects.into_iter().map(Write::Apply).collect() }
+    }
+
+    fn delete(intent: Intent, objects: Vec<Value>) -> Self {
+        let names: Vec<String> = objects.iter().map(|object| fields(object, &["/kind", "/metadata/name"])).collect();
+        let summary = format!("delete {}", names.join(", "));
+        Self { summary, intent, writes: objects.into_iter().map(Write::Delete).collect() }
+    }
+}
+
+fn summarize(object: &Value) -> String {
+    fields(object, &["/kind", "/metadata", "/spec", "/endpoints"])
+}
+
+fn fields(object: &Value, pointers: &[&str]) -> String {
+    let values: Vec<String> = pointers.iter().filter_map(|field| object.pointer(field)).map(Value::to_string).collect();
+    values.join(" ").replace('"', "")
+}
+
+#[derive(Clone, Copy, Default)]
+enum Request {
+    #[default]
+    Any,
+    Pool(&'static str),
+    Annotation(Ipv4Addr),
+    Spec(Ipv4Addr),
+}
+
+#[derive(Clone, Default)]
+struct ServiceSpec {
+    name: String,
+    namespace: &'static str,
+    tier: &'static str,
+    annotation_prefix: &'static str,
+    family_policy: &'static str,
+    request: Request,
+    sharing_key: Option<&'static str>,
+    port: u16,
+    is_local: bool,
+    is_cluster_ip: bool,
+}
+
+impl ServiceSpec {
+    fn object(&self) -> Value {
+        let mut annotations = BTreeMap::new();
+        let mut annotate =
+            |key: &str, value: String| annotations.insert(format!("{}/{key}", self.annotation_prefix), value);
+        let mut spec = BTreeMap::from([
+            ("ports", json!([{"port": self.port, "protocol": "TCP"}])),
+            ("selector", json!({"app": self.name})),
+            ("ipFamilyPolicy", json!(self.family_policy)),
+        ]);
+        if let Some(key) = self.sharing_key {
+            annotate("allow-shared-ip", key.to_owned());
+        }
+        match self.request {
+            Request::Any => {}
+            Request::Pool(pool) => drop(annotate("address-pool", pool.to_owned())),
+            Request::Annotation(address) => drop(annotate("loadBalancerIPs", address.to_string())),
+            Request::Spec(address) => drop(spec.insert("loadBalancerIP", json!(address))),
+        }
+        if !self.is_cluster_ip {
+            spec.insert("type", json!("LoadBalancer"));
+            spec.insert("externalTrafficPolicy", json!(if self.is_local { "Local" } else { "Cluster" }));
+        }
+
+        let labels = json!({"tier": self.tier});
+        let metadata =
+            json!({"name": self.name, "namespace": self.namespace, "labels": labels, "annotations": annotations});
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
+    }
+}
+
+/// A Service in the namespace `default` that requests this pool.
+pub(super) fn service_from_pool(name: &str, pool: &'static str) -> Value {
+    let service = ServiceSpec {
+        name: name.to_owned(),
+        namespace: "default",
+        annotation_prefix: "metallb.io",
+        family_policy: "SingleStack",
+        request: Request::Pool(pool),
+        port: 80,
+        ..ServiceSpec::default()
+    };
+    service.object()
+}
+
+/// A Service's EndpointSlice, with a ready endpoint on each of these nodes.
+pub(super) fn endpoint_slice(namespace: &str, service: &str, nodes: &[u8]) -> Value {
+    let endpoint = |node| json!({"addresses": [format!("10.244.{node}.1")], "nodeName": format!("n{node}")});
+    let endpoints: Vec<Value> = nodes.iter().map(endpoint).collect();
+    let labels = json!({"kubernetes.io/service-name": service, "tier": ""});
+    json!({
+        "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+        "metadata": {"name": service, "namespace": namespace, "labels": labels}, "endpoints": endpoints,
+    })
+}
+
+fn node(number: u8, rack: u8, is_excluded: bool) -> Value {
+    let mut labels = BTreeMap::from([("rack", format!("r{rack}"))]);
+    if is_excluded {
+        labels.insert(EXCLUDE, String::new());
+    }
+    json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "labels": labels}})
+}
+
+/// The source of one sequence.
+pub(super) struct Generator {
+    random: Random,
+    seed: u64,
+    created: u32,
+    services: Vec<ServiceSpec>,
+    /// The node that is excluded from load balancers.
+    excluded: Option<u8>,
+}
+
+impl Generator {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed), seed, created: 0, services: Vec::new(), excluded: None }
+    }
+
+    /// The nodes that are not excluded from load balancers.
+    pub(super) fn included_nodes(&self) -> Vec<u8> {
+        (1..=3).filter(|number| self.excluded != Some(*number)).collect()
+    }
+
+    /// A whole configuration.
+    pub(super) fn first(&mut self) -> Edit {
+        let team = json!({"name": "team", "labels": {"routed": "yes"}});
+        let external = json!({"myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address()});
+        let mut objects = vec![
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": team}),
+            object("BGPPeer", "external", external),
+            self.internal_peer(),
+            self.community(),
+        ];
+        objects.extend((1..=3).map(|number| node(number, number, false)));
+        for pool in POOLS {
+            objects.push(self.pool(pool));
+            objects.extend(self.advertisements(pool));
+        }
+        Edit::apply(Intent::Other, objects)
+    }
+
+    /// Deletes the remaining Services.
+    pub(super) fn last(&mut self) -> Edit {
+        let names = self.services.iter().map(|service| service.name.clone()).collect();
+        self.delete_services(&names)
+    }
+
+    /// While a Service has no address, no edit makes a second one wait.
+    pub(super) fn next(&mut self, pending: &BTreeSet<String>) -> Edit {
+        let has_pending = !pending.is_empty();
+        if has_pending && self.one_in(2) {
+            return self.delete_services(pending);
+        }
+        let has_room = !has_pending && self.services.len() < MAX_SERVICES;
+        if has_room && (self.services.len() < 3 || self.one_in(3)) {
+            return self.create_service();
+        }
+        if self.services.is_empty() || self.one_in(3) {
+            return self.edit_announcements();
+        }
+
+        let index = self.random.index(self.services.len());
+        let mut service = self.services.remove(index);
+        if has_pending || self.one_in(8) {
+            return Edit::delete(Intent::Other, vec![service.object()]);
+        }
+        let edit = match self.random.below(5) {
+            0 => self.edit_pool(),
+            1 | 2 => self.edit_endpoints(&mut service),
+            _ => self.edit_service(&mut service),
+        };
+        self.services.push(service);
+        edit
+    }
+
+    pub(super) fn delete_services(&mut self, names: &BTreeSet<String>) -> Edit {
+        let deleted = self.services.extract_if(.., |service| names.contains(&service.name));
+        Edit::delete(Intent::Other, deleted.map(|service| service.object()).collect())
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    fn create_service(&mut self) -> Edit {
+        self.created += 1;
+        let mut service = ServiceSpec {
+            name: format!("s{}-{}", self.seed, self.created),
+            namespace: self.random.pick(NAMESPACES),
+            tier: self.random.pick(["gold", "plain", "plain"]),
+            annotation_prefix: self.random.pick(["metallb.io", "metallb.universe.tf"]),
+            family_policy: "SingleStack",
+            sharing_key: self.random.pick([None, None, Some("a"), Some("a"), Some("b")]),
+            port: self.random.pick([80, 81, 82]),
+            ..ServiceSpec::default()
+        };
+        service.is_local = service.sharing_key.is_none() && self.one_in(2);
+        if self.one_in(5) {
+            service.family_policy = self.random.pick(["PreferDualStack", "RequireDualStack"]);
+        }
+        if self.one_in(3) {
+            service.request = self.request();
+        }
+        let slice = endpoint_slice(service.namespace, &service.name, &[self.random.pick([1, 2, 3])]);
+        let edit = Edit::apply(Intent::Other, vec![slice, service.object()]);
+        self.services.push(service);
+        edit
+    }
+
+    fn request(&mut self) -> Request {
+        let addresses = ipv4_addresses();
+        // One index lies outside the list, and yields an address outside the pools.
+        let index = self.random.index(addresses.len() + 1);
+        let address = addresses.get(index).copied().unwrap_or(Ipv4Addr::new(10, 90, 9, 9));
+        let pool = Request::Pool(self.random.pick(POOLS));
+        self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::Spec(address)])
+    }
+
+    fn edit_service(&mut self, service: &mut ServiceSpec) -> Edit {
+        let intent = match self.random.below(7) {
+            0 => {
+                service.tier = if service.tier == "gold" { "plain" } else { "gold" };
+                Intent::Admission
+            }
+            1 => {
+                service.port = self.random.pick([80, 81, 82]);
+                Intent::Other
+            }
+            2 => {
+                service.is_cluster_ip = !service.is_cluster_ip;
+                Intent::Other
+            }
+            _ => {
+                service.request = self.request();
+                Intent::Request
+            }
+        };
+        Edit::apply(intent, vec![service.object()])
+    }
+
+    fn edit_endpoints(&mut self, service: &mut ServiceSpec) -> Edit {
+        let nodes: Vec<u8> = (1..=3).filter(|_| self.one_in(2)).collect();
+        // Services that share an address with policy Local would need equal endpoints.
+        service.is_local = service.sharing_key.is_none() && !self.one_in(3);
+        Edit::apply(Intent::Other, vec![endpoint_slice(service.namespace, &service.name, &nodes), service.object()])
+    }
+
+    fn edit_pool(&mut self) -> Edit {
+        let name = self.random.pick(POOLS);
+        let pool = self.pool(name);
+        if self.one_in(5) {
+            Edit::delete(Intent::Admission, vec![pool])
+        } else {
+            Edit::apply(Intent::Admission, vec![pool])
+        }
+    }
+
+    fn pool(&mut self, name: &str) -> Value {
+        let spec = match name {
+            "lan" => {
+                let ipv4 = self.random.pick([
+                    ["10.77.0.100/31", "10.77.0.102/31"],
+                    ["10.77.0.102 - 10.77.0.103", "10.77.0.100/32"],
+                    ["10.77.0.101-10.77.0.102", "10.77.0.103/32"],
+                ]);
+                let ipv6 = self.random.pick(["fd77::100/127", "fd77::101/128"]);
+                json!({"addresses": ([&ipv4[..], &[ipv6]].concat())})
+            }
+            "both" => {
+                let addresses = self.random.pick(["10.77.0.112/30", "10.77.0.113-10.77.0.114"]);
+                let scope = json!({"priority": self.random.pick([10, 20]), "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]});
+                json!({"addresses": [addresses], "serviceAllocation": scope})
+            }
+            "routed" => {
+                let priority = self.random.pick([0, 5, 15, 25]);
+                let scope = if self.one_in(2) {
+                    json!({"priority": priority, "namespaces": ["team"]})
+                } else {
+                    json!({"priority": priority, "namespaceSelectors": [{"matchLabels": {"routed": "yes"}}]})
+                };
+                json!({"addresses": ["10.90.0.0/30"], "avoidBuggyIPs": self.one_in(2), "serviceAllocation": scope})
+            }
+            _ => json!({"addresses": ["10.90.1.252/30"], "avoidBuggyIPs": self.one_in(2), "autoAssign": false}),
+        };
+        let mut pool = object("IPAddressPool", name, spec);
+        if let Some(Value::Object(metadata)) = pool.get_mut("metadata") {
+            metadata.insert("labels".to_owned(), json!({"pool": name}));
+        }
+        pool
+    }
+
+    fn edit_announcements(&mut self) -> Edit {
+        let pool = self.random.pick(POOLS);
+        let objects = match self.random.below(9) {
+            0 => return Edit::delete(Intent::Other, self.advertisements(pool)),
+            1 => vec![self.internal_peer()],
+            2 => vec![self.community()],
+            3 | 4 => {
+                self.excluded = self.random.pick([None, None, Some(1), Some(2), Some(3)]);
+                (1..=3).map(|number| node(number, self.random.pick([1, 2, 3]), self.excluded == Some(number))).collect()
+            }
+            _ => self.advertisements(pool),
+        };
+        Edit::apply(Intent::Other, objects)
+    }
+
+    fn node_selectors(&mut self) -> Value {
+        let rack = self.random.pick(["r1", "r2", "r3"]);
+        match self.random.below(5) {
+            0 => json!([{"matchLabels": {"rack": rack}}]),
+            1 => json!([{"matchExpressions": [{"key": "rack", "operator": "NotIn", "values": [rack]}]}]),
+            2 => json!([{"matchLabels": {"rack": "r1"}}, {"matchLabels": {"rack": "r3"}}]),
+            _ => json!([]),
+        }
+    }
+
+    fn internal_peer(&mut self) -> Value {
+        let address = Net::Data.v4(INTERNAL_ROUTER);
+        let spec = json!({"myASN": NODE_AS, "peerASN": NODE_AS, "peerAddress": address, "nodeSelectors": self.node_selectors()});
+        object("BGPPeer", "internal", spec)
+    }
+
+    fn community(&mut self) -> Value {
+        let value = self.random.pick(["65000:7", "65000:8", "65535:65281"]);
+        object("Community", "aliases", json!({"communities": [{"name": "alias", "value": value}]}))
+    }
+
+    fn advertisements(&mut self, pool: &str) -> Vec<Value> {
+        let nodes = self.node_selectors();
+        let l2 = object("L2Advertisement", pool, json!({"ipAddressPools": [pool], "nodeSelectors": nodes}));
+        match pool {
+            "lan" => vec![l2],
+            "both" => {
+                vec![l2, object("BGPAdvertisement", pool, json!({"ipAddressPools": [pool], "nodeSelectors": nodes}))]
+            }
+            _ => vec![self.bgp_advertisement(pool, 32), self.bgp_advertisement(pool, 30)],
+        }
+    }
+
+    fn bgp_advertisement(&mut self, pool: &str, length: u8) -> Value {
+        let communities: &[&str] = self.random.pick([&[][..], &["65000:1"], &["alias", "65000:2"]]);
+        let peers: &[&str] = self.random.pick([&[][..], &[], &["external"], &["internal"]]);
+        let mut spec = BTreeMap::from([
+            ("aggregationLength", json!(length)),
+            ("communities", json!(communities)),
+            ("peers", json!(peers)),
+            ("nodeSelectors", self.node_selectors()),
+        ]);
+        if self.one_in(2) {
+            spec.insert("ipAddressPools", json!([pool, "unknown"]));
+        } else {
+            spec.insert("ipAddressPoolSelectors", json!([{"matchLabels": {"pool": pool}}]));
+        }
+        if self.one_in(2) {
+            spec.insert("localPref", json!(self.random.pick([50, 200])));
+        }
+        if length == 32 && self.one_in(4) {
+            spec.insert("serviceSelectors", json!([{"matchLabels": {"tier": "plain"}}]));
+        }
+        object("BGPAdvertisement", &format!("{pool}-{length}"), json!(spec))
+    }
+}

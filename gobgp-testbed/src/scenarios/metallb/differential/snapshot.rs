@@ -1,0 +1,192 @@
+//! What users and the network see of a load balancer: assigned addresses, ARP answers and routes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::rc::Rc;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::MARKER;
+use super::edits::{INTERNAL_ROUTER, MIRRORED, ipv4_addresses};
+use crate::cluster::Cluster;
+use crate::lab::{NODE_AS, Net, node_address};
+use crate::parts::api::Api;
+use crate::parts::arp::Observer;
+use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::{bird, metallb};
+use crate::scenarios::metallb::arp_observer;
+
+/// The prefixes of the marker start with this.
+const MARKER_NETWORK: &str = "10.91.";
+
+/// The places from which the load balancer is observed.
+pub(super) struct Vantage {
+    api: Api,
+    observer: Observer,
+    /// The eBGP router, with which all nodes peer.
+    pub(super) external: Rc<Router>,
+    internal: Rc<Router>,
+}
+
+impl Vantage {
+    pub(super) fn start(cluster: &mut Cluster) -> Result<Self> {
+        let conf = Conf { no_kernel_routes: true, hold: 90, ..Conf::new(Kind::Bird) };
+        let external = cluster.site.router(Kind::Bird, conf.clone())?;
+        let host = cluster.site.host("rack", INTERNAL_ROUTER)?;
+        let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(INTERNAL_ROUTER), ..conf };
+        let internal = cluster.site.router_on(&host, Kind::Bird, conf)?;
+        Ok(Self { api: cluster.api(1)?, observer: arp_observer(&mut cluster.site)?, external, internal })
+    }
+
+    pub(super) fn snapshot(&self) -> Result<Snapshot> {
+        let mut snapshot = Snapshot::default();
+        for service in self.api.list("/api/v1/services?labelSelector=tier")? {
+            if text(&service, "/spec/type") == "LoadBalancer" {
+                snapshot.services.insert(text(&service, "/metadata/name"), Assignment::of(&service));
+            }
+        }
+        snapshot.services.remove(MARKER);
+
+        for pool in self.api.list(&metallb::collection("ipaddresspools"))? {
+            let counts = ["assignedIPv4", "availableIPv4", "assignedIPv6", "availableIPv6"];
+            let counts = counts.map(|name| pool.pointer(&format!("/status/{name}")).and_then(Value::as_u64));
+            snapshot.pools.insert(text(&pool, "/metadata/name"), counts);
+        }
+        snapshot.pools.remove(MARKER);
+
+        for (node, addresses) in self.observer.sweep(&ipv4_addresses())? {
+            for address in addresses {
+                snapshot.owners.entry(address).or_default().push(node);
+            }
+        }
+        snapshot.routes.extend(routes(&self.external)?);
+        snapshot.routes.extend(routes(&self.internal)?);
+        Ok(snapshot)
+    }
+}
+
+fn text(object: &Value, pointer: &str) -> String {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
+}
+
+fn routes(router: &Router) -> Result<Vec<Route>> {
+    let table = bird::query(router.host(), &["show", "route", "where", "source = RTS_BGP"])?;
+    let prefixes = table.split_whitespace().filter(|word| word.contains('/') && !word.starts_with(MARKER_NETWORK));
+    let mut routes = Vec::new();
+    for prefix in prefixes {
+        // `Router::paths` looks for the longest match, which is the prefix itself.
+        routes.extend(router.paths(prefix)?.into_iter().map(|path| Route::new(router, path)));
+    }
+    Ok(routes)
+}
+
+/// A Service's addresses in the order of its status, and the pool that its annotation names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Assignment {
+    addresses: Vec<String>,
+    pool: String,
+}
+
+impl Assignment {
+    fn of(service: &Value) -> Self {
+        let ingress = service.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
+        Self {
+            addresses: ingress.into_iter().flatten().map(|entry| text(entry, "/ip")).collect(),
+            pool: text(service, "/metadata/annotations/metallb.io~1ip-allocated-from-pool"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Route {
+    router: String,
+    prefix: String,
+    next_hop: IpAddr,
+    attributes: String,
+}
+
+impl Route {
+    fn new(router: &Router, path: Path) -> Self {
+        let Path { prefix, next_hop, as_path, origin, med, local_pref, communities, best: _ } = path;
+        // A deliberate difference: without `localPref`, the native backend sends 0 and vipcast the usual 100.
+        let local_pref = local_pref.filter(|value| *value != 0).unwrap_or(100);
+        let attributes = format!("{as_path:?} {origin:?} MED {med:?} LOCAL_PREF {local_pref} {communities:?}");
+        Self { router: router.host().name().to_owned(), prefix, next_hop, attributes }
+    }
+}
+
+/// The state at one time.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Snapshot {
+    services: BTreeMap<String, Assignment>,
+    /// The assigned and available addresses in each pool's status, for IPv4 and then IPv6.
+    pools: BTreeMap<String, [Option<u64>; 4]>,
+    /// The nodes that answer ARP.
+    owners: BTreeMap<Ipv4Addr, Vec<u8>>,
+    routes: BTreeSet<Route>,
+}
+
+impl Snapshot {
+    /// The Services that have no address.
+    pub(super) fn pending(&self) -> BTreeSet<String> {
+        let pending = self.services.iter().filter(|(_, assignment)| assignment.addresses.is_empty());
+        pending.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The Services that have lost an address.
+    pub(super) fn renumbered_since(&self, before: &Self) -> BTreeSet<String> {
+        let mut renumbered = BTreeSet::new();
+        for (name, now) in &self.services {
+            let Some(earlier) = before.services.get(name) else { continue };
+            if earlier.addresses.iter().any(|address| !now.addresses.contains(address)) {
+                renumbered.insert(name.clone());
+            }
+        }
+        renumbered
+    }
+
+    pub(super) fn expect_single_owners(&self) -> Result<()> {
+        ensure!(self.owners.values().all(|nodes| nodes.len() == 1), "the L2 owners are {:?}", self.owners);
+        Ok(())
+    }
+
+    /// Compares vipcast's state with MetalLB's.
+    pub(super) fn expect_equivalent(&self, metallb: &Self) -> Result<()> {
+        ensure!(
+            self.services == metallb.services,
+            "vipcast has {:?}\nMetalLB has {:?}",
+            self.services,
+            metallb.services
+        );
+        ensure!(self.pools == metallb.pools, "vipcast has {:?}\nMetalLB has {:?}", self.pools, metallb.pools);
+        let extra: Vec<&Route> = self.routes.difference(&metallb.routes).collect();
+        let missing: Vec<&Route> = metallb.routes.difference(&self.routes).collect();
+        ensure!(extra.is_empty() && missing.is_empty(), "only vipcast has {extra:?}\nonly MetalLB has {missing:?}");
+
+        // A deliberate difference: vipcast chooses among the eligible nodes by placement, and not by a hash.
+        let answers_same_addresses = self.owners.keys().eq(metallb.owners.keys());
+        ensure!(answers_same_addresses, "vipcast answers {:?}\nMetalLB answers {:?}", self.owners, metallb.owners);
+        self.expect_single_owners()?;
+        for (address, nodes) in self.owners.iter().filter(|(address, _)| MIRRORED.contains(*address)) {
+            let is_eligible = nodes.iter().all(|node| metallb.has_route(*address, *node));
+            ensure!(is_eligible, "{nodes:?} answers for {address}, but is not eligible with MetalLB");
+        }
+        Ok(())
+    }
+
+    fn has_route(&self, address: Ipv4Addr, node: u8) -> bool {
+        let prefix = format!("{address}/32");
+        self.routes.iter().any(|route| route.prefix == prefix && route.next_hop == node_address(node))
+    }
+}
+
+impl fmt::Display for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, assignment) in &self.services {
+            write!(f, "{name} {:?}, ", assignment.addresses)?;
+        }
+        write!(f, "ARP {:?}, {} routes", self.owners, self.routes.len())
+    }
+}

@@ -1,0 +1,413 @@
+//! What the differential test cannot compare with MetalLB, on vipcast's own CRDs and permissions.
+//!
+//! n1 and n2 share a rack and serve the control-plane VIP. n3 has another router and AS. All peer with a spine.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{arp_observer, connection, expect_routes, l2_owners, wait_l2_owner, wait_routes};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::{NODE_AS, Net, VIP, node_address};
+use crate::outcome::timing;
+use crate::parts::api::{LEASES, NODES, object_path};
+use crate::parts::apiserver;
+use crate::parts::arp::Observer;
+use crate::parts::metallb::{self, Crds, Installation, NAMESPACE, object};
+use crate::parts::responders::{Responders, longest};
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::service::Service;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, expect_not_logged, print_timing};
+use crate::scenarios::monitoring::expect_metrics;
+use crate::{clock, wait};
+
+/// The addresses of the pool `lan`.
+const WEB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+const TAKEN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
+/// The first address of the pool `routed`.
+const ROUTED: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
+
+/// The host numbers of the additional routers.
+const FAR_LEAF: u8 = 6;
+const SPINE: u8 = 7;
+const FAR_LEAF_AS: u32 = 65010;
+const SPINE_AS: u32 = 65020;
+const FAR_NODE_AS: u32 = 65100;
+const PASSWORD: &str = "rack-three-secret";
+const POOL: &str = "metallb.io/address-pool";
+const SHARING_KEY: (&str, &str) = ("metallb.io/allow-shared-ip", "web");
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let mut fixture = Fixture::start(cluster)?;
+    fixture.racks()?;
+    fixture.edited_peers()?;
+    fixture.conflict()?;
+    fixture.hidden_listeners(cluster)?;
+    fixture.status(cluster)?;
+    fixture.shared_address()?;
+    fixture.invalid_objects()?;
+    fixture.failover(cluster)?;
+    fixture.api_outage(cluster)?;
+    fixture.restart_with_pending_service(cluster)?;
+    fixture.deletions()?;
+    fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[PASSWORD, "(403 "]))
+}
+
+struct Fixture {
+    installation: Installation,
+    near_leaf: Rc<Router>,
+    far_leaf: Rc<Router>,
+    spine: Rc<Router>,
+    neighbor: Host,
+    observer: Observer,
+    vipcasts: Vec<Rc<Process>>,
+    web: Service,
+    routed: Service,
+}
+
+fn pool(name: &str, addresses: &str) -> Value {
+    object("IPAddressPool", name, json!({"addresses": [addresses]}))
+}
+
+fn spine_peer(hold_time: &str) -> Value {
+    let spec =
+        json!({"myASN": NODE_AS, "peerASN": SPINE_AS, "peerAddress": Net::Data.v4(SPINE), "holdTime": hold_time});
+    object("BGPPeer", "spine", spec)
+}
+
+fn secret(password: &str) -> Value {
+    let metadata = json!({"name": "far-leaf", "namespace": NAMESPACE});
+    let data = json!({"password": password});
+    json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/basic-auth", "metadata": metadata, "stringData": data})
+}
+
+fn configuration() -> Vec<Value> {
+    let near = json!({
+        "myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address(),
+        "nodeSelectors": [{"matchExpressions": [{"key": "rack", "operator": "In", "values": ["r1", "r2"]}]}],
+    });
+    let far = json!({
+        "myASN": FAR_NODE_AS, "peerASN": FAR_LEAF_AS, "peerAddress": Net::Data.v4(FAR_LEAF),
+        "nodeSelectors": [{"matchLabels": {"rack": "r3"}}], "passwordSecret": {"name": "far-leaf"},
+    });
+    vec![
+        pool("lan", "10.77.0.100/31"),
+        pool("routed", "10.90.0.1-10.90.0.9"),
+        object("L2Advertisement", "lan", json!({"ipAddressPools": ["lan"]})),
+        object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})),
+        object("BGPPeer", "near-leaf", near),
+        object("BGPPeer", "far-leaf", far),
+        spine_peer("90s"),
+    ]
+}
+
+fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: Conf) -> Result<Rc<Router>> {
+    let host = cluster.site.host(name, number)?;
+    cluster.site.router_on(&host, Kind::Bird, Conf { router_id: Net::Data.v4(number), no_kernel_routes: true, ..conf })
+}
+
+fn create_service(installation: &Installation, name: &str, annotations: &[(&str, &str)], port: u16) -> Result<Service> {
+    let ports = json!({"ports": [{"name": "http", "protocol": "TCP", "port": port}]});
+    let service = Service::create(&installation.api, name, annotations, &ports)?;
+    service.set_endpoints("a", &[("n3", true, true)])?;
+    Ok(service)
+}
+
+fn wait_address(service: &Service, address: Ipv4Addr) -> Result<()> {
+    service.wait_status(&[&address.to_string()], TIMEOUT)
+}
+
+fn wait_warning(what: &str, mut events: impl FnMut() -> Result<Vec<String>>, text: &str) -> Result<()> {
+    wait::until(&format!("a warning on {what} about {text:?}"), TIMEOUT, || {
+        let events = events()?;
+        ensure!(events.iter().any(|event| event.starts_with("Warning") && event.contains(text)), "{events:#?}");
+        Ok(())
+    })
+}
+
+impl Fixture {
+    fn start(cluster: &mut Cluster) -> Result<Self> {
+        let conf = Conf { hold: 90, ..Conf::new(Kind::Bird) };
+        let far_node =
+            Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(3)) };
+        let far_conf = Conf { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
+        let installation = Installation::new(cluster, Crds::Vipcast)?;
+        installation.api.apply(&secret("outdated"))?;
+        configuration().iter().try_for_each(|object| installation.api.apply(object))?;
+
+        let mut fixture = Self {
+            near_leaf: cluster.site.router(Kind::Bird, conf.clone())?,
+            far_leaf: start_router(cluster, "rack", FAR_LEAF, far_conf)?,
+            spine: start_router(cluster, "spine", SPINE, Conf { asn: SPINE_AS, ..conf })?,
+            neighbor: cluster.site.host("neighbour", 70)?,
+            observer: arp_observer(&mut cluster.site)?,
+            vipcasts: Vec::new(),
+            web: create_service(&installation, "web", &[(POOL, "lan"), SHARING_KEY], 80)?,
+            routed: create_service(&installation, "routed", &[(POOL, "routed")], 80)?,
+            installation,
+        };
+        fixture.start_vipcast(cluster)?;
+        wait_address(&fixture.web, WEB)?;
+        wait_address(&fixture.routed, ROUTED)?;
+        Ok(fixture)
+    }
+
+    fn start_vipcast(&mut self, cluster: &mut Cluster) -> Result<()> {
+        self.vipcasts.clear();
+        for number in 1..=3 {
+            let mut spec = self.installation.spec(cluster, number)?;
+            if number != 3 {
+                spec =
+                    spec.switch("controlplane").switch("leaderElection").flag("address", VIP).flag("interface", "lo");
+                spec =
+                    spec.switch("bgp").flag("localAS", NODE_AS).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false);
+            }
+            self.vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        }
+        Ok(())
+    }
+
+    fn expect_served(&self) -> Result<()> {
+        expect_routes(&self.near_leaf, ROUTED, &[1, 2])?;
+        expect_routes(&self.far_leaf, ROUTED, &[3])?;
+        expect_routes(&self.spine, ROUTED, &[1, 2, 3])?;
+        let owners = l2_owners(&self.observer, WEB)?;
+        ensure!(owners.len() == 1, "{owners:?} answer ARP for {WEB}");
+        Ok(())
+    }
+
+    fn wait_served(&self) -> Result<()> {
+        wait::until("the Services to be announced", TIMEOUT, || self.expect_served())
+    }
+
+    /// Each rack peers with its own router. The control-plane VIP and the Service share the session with the near one.
+    fn racks(&self) -> Result<()> {
+        wait_routes(&self.near_leaf, ROUTED, &[1, 2])?;
+        ensure!(!self.far_leaf.session(node_address(3))?.established, "the session is up with a wrong password");
+        self.installation.api.apply(&secret(PASSWORD))?;
+        self.wait_served()?;
+        let path = self.far_leaf.wait_best(&format!("{ROUTED}/32"), node_address(3), TIMEOUT)?;
+        ensure!(path.as_path == [FAR_NODE_AS], "{path:?}");
+
+        wait::until("the control-plane VIP", TIMEOUT, || {
+            self.near_leaf.best(&format!("{VIP}/32"))?.context("no route")
+        })?;
+        expect_routes(&self.near_leaf, WEB, &[])?;
+        ensure!(l2_owners(&self.observer, ROUTED)?.is_empty(), "a node answers ARP for an address of a BGP pool");
+        Ok(())
+    }
+
+    fn leaf_sessions(&self) -> Result<Vec<String>> {
+        let sessions = [(&self.near_leaf, 1), (&self.near_leaf, 2), (&self.far_leaf, 3)];
+        sessions.iter().map(|(router, number)| connection(router, *number)).collect()
+    }
+
+    /// Neither another peer nor a Service resets a session. A session that a label restores gets its routes again.
+    fn edited_peers(&self) -> Result<()> {
+        let api = &self.installation.api;
+        let leaves = self.leaf_sessions()?;
+        let spine = connection(&self.spine, 1)?;
+        api.apply(&spine_peer("30s"))?;
+        wait::until("a new session with the spine", TIMEOUT, || {
+            ensure!(connection(&self.spine, 1)? != spine, "the old one is up");
+            self.expect_served()
+        })?;
+        let second = Ipv4Addr::new(10, 90, 0, 2);
+        let service = create_service(&self.installation, "brief", &[(POOL, "routed")], 80)?;
+        wait_routes(&self.near_leaf, second, &[1, 2])?;
+        service.delete()?;
+        wait_routes(&self.near_leaf, second, &[])?;
+        ensure!(self.leaf_sessions()? == leaves, "{leaves:?} became {:?}", self.leaf_sessions()?);
+
+        let set_rack = |rack: &str| api.merge(&format!("{NODES}/n3"), &json!({"metadata": {"labels": {"rack": rack}}}));
+        set_rack("none")?;
+        wait_routes(&self.far_leaf, ROUTED, &[])?;
+        set_rack("r3")?;
+        self.wait_served()
+    }
+
+    /// No node answers for an address while another host uses it.
+    fn conflict(&self) -> Result<()> {
+        let change = |verb: &str| format!("address {verb} {TAKEN}/24 dev {}", Net::Data.device());
+        let other_host = Undo::ip(&self.neighbor, &change("add"), &change("del"))?;
+        let request = [("metallb.universe.tf/loadBalancerIPs", &*TAKEN.to_string())];
+        let service = create_service(&self.installation, "taken", &request, 80)?;
+        wait_warning("the Service", || service.events(), &TAKEN.to_string())?;
+        ensure!(l2_owners(&self.observer, TAKEN)?.is_empty(), "a node answers for another host's address");
+        drop(other_host);
+        wait_l2_owner(&self.observer, TAKEN).map(drop)
+    }
+
+    /// The API servers listen on all addresses of their nodes.
+    fn hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
+        let connects = |host: &Host, address| {
+            let server = SocketAddr::new(address, apiserver::PORT);
+            host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, Duration::from_millis(700)).is_ok()))
+        };
+        let owner = wait_l2_owner(&self.observer, WEB)?;
+        wait::until("the node's own address to connect", TIMEOUT, || {
+            connects(&self.neighbor, node_address(owner))?.then_some(()).context("no connection")
+        })?;
+        ensure!(!connects(&self.neighbor, WEB.into())?, "the API server is reachable at {WEB}");
+        ensure!(!connects(&cluster.site.lab.client, ROUTED.into())?, "the API server is reachable at {ROUTED}");
+        Ok(())
+    }
+
+    /// Waits until the status objects of a Service have these values, in any order.
+    fn wait_status(&self, resource: &str, service: &str, expected: &[Value]) -> Result<()> {
+        wait::until(&format!("the {resource} of {service}"), TIMEOUT, || {
+            let selector = format!("?labelSelector=metallb.io/service-name={service}");
+            let objects = self.installation.api.list(&(metallb::collection(resource) + &selector))?;
+            let found: Vec<&Value> = objects.iter().filter_map(|object| object.get("status")).collect();
+            ensure!(
+                found.len() == expected.len() && expected.iter().all(|status| found.contains(&status)),
+                "{found:?}"
+            );
+            Ok(())
+        })
+    }
+
+    fn wait_l2_status(&self) -> Result<()> {
+        let node = format!("n{}", wait_l2_owner(&self.observer, WEB)?);
+        let interfaces = json!([{"name": Net::Data.device()}]);
+        let status =
+            json!({"node": node, "serviceName": "web", "serviceNamespace": "default", "interfaces": interfaces});
+        self.wait_status("servicel2statuses", "web", &[status])
+    }
+
+    fn status(&self, cluster: &Cluster) -> Result<()> {
+        self.wait_l2_status()?;
+        let status = |node: &str, leaf: &str| json!({"node": node, "serviceName": "routed", "serviceNamespace": "default", "peers": [leaf, "spine"]});
+        let expected = [status("n1", "near-leaf"), status("n2", "near-leaf"), status("n3", "far-leaf")];
+        self.wait_status("servicebgpstatuses", "routed", &expected)?;
+
+        let lease = self.installation.api.lease_at(&format!("{}/plndr-svcs-lock", LEASES))?;
+        let lease = lease.context("there is no Services lease")?;
+        let leader = cluster.site.lab.nodes.iter().find(|node| node.name() == lease.holder());
+        let usage = [
+            r#"vipcast_pool_addresses{family="IPv4",pool="routed"} 9"#,
+            r#"vipcast_pool_addresses_assigned{family="IPv4",pool="lan"} 2"#,
+            r#"metallb_allocator_addresses_total{pool="lan"} 2"#,
+            r#"metallb_allocator_addresses_in_use_total{pool="routed"} 1"#,
+        ];
+        expect_metrics(leader.context("no node holds the Services lease")?, &usage)
+    }
+
+    /// A shared address has one owner, and stays up while either Service has an endpoint.
+    fn shared_address(&self) -> Result<()> {
+        let mail = create_service(&self.installation, "mail", &[(POOL, "lan"), SHARING_KEY], 25)?;
+        wait_address(&mail, WEB)?;
+        mail.set_endpoints("a", &[])?;
+        wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())?;
+        mail.set_endpoints("a", &[("n1", true, true)])?;
+        self.web.set_endpoints("a", &[("n2", true, true)])?;
+        mail.delete()?;
+        wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())
+    }
+
+    /// An invalid object is reported, keeps its last valid form, and does not stop other edits.
+    fn invalid_objects(&self) -> Result<()> {
+        let api = &self.installation.api;
+        api.apply(&pool("routed", "10.90.0.300/24"))?;
+        let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
+        wait_warning("the pool", || api.events(&events, "IPAddressPool", "routed"), "10.90.0.300")?;
+        let tagged = json!({"ipAddressPools": ["routed"], "communities": ["65000:9"]});
+        api.apply(&object("BGPAdvertisement", "routed", tagged))?;
+
+        let service = create_service(&self.installation, "later", &[(POOL, "routed")], 80)?;
+        wait_address(&service, Ipv4Addr::new(10, 90, 0, 2))?;
+        wait::until("the new community", TIMEOUT, || {
+            let path = self.far_leaf.best("10.90.0.2/32")?.context("no route")?;
+            ensure!(path.communities.contains("65000:9"), "{path:?}");
+            Ok(())
+        })?;
+        service.delete()?;
+        configuration().iter().try_for_each(|object| api.apply(object))?;
+        self.wait_served()
+    }
+
+    fn failover(&self, cluster: &mut Cluster) -> Result<()> {
+        let owner = wait_l2_owner(&self.observer, WEB)?;
+        let responders = Responders::watch(&mut cluster.site, vec![WEB])?;
+        let from = clock::now();
+        cluster.site.lab.cut_all(&[cluster.site.node(owner)?.clone()], &[Net::Data, Net::Management])?;
+        let outcome = wait::until("another node to answer", TIMEOUT, || {
+            let is_taken_over =
+                responders.since(from)?.iter().any(|sample| sample.nodes.iter().any(|node| *node != owner));
+            ensure!(is_taken_over, "none does");
+            Ok(())
+        });
+        cluster.site.lab.heal_all()?;
+        outcome?;
+
+        let outage = longest(&responders.since(from)?, WEB, |sample| sample.nodes.is_empty());
+        drop(responders);
+        print_timing("L2 failover", outage);
+        timing!(outage < Duration::from_secs(1), "the failover took {outage:?}");
+        self.wait_served()?;
+        self.wait_l2_status()
+    }
+
+    fn api_outage(&self, cluster: &Cluster) -> Result<()> {
+        let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {} drop; }}", apiserver::PORT);
+        let nodes = &cluster.site.lab.nodes;
+        // After the partition, a node's sessions and API server need some time to recover.
+        wait::until("all nodes to recover", TIMEOUT * 2, || {
+            wait::holds("the Services", Duration::from_secs(3), || self.expect_served())
+        })?;
+        let outage = nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+        wait::holds("the Services without the API", Duration::from_secs(8), || self.expect_served())?;
+        drop(outage);
+        wait::holds("the Services after the outage", Duration::from_secs(2), || self.expect_served())
+    }
+
+    /// After a restart, a waiting Service does not take an address that another has.
+    fn restart_with_pending_service(&mut self, cluster: &mut Cluster) -> Result<()> {
+        let pending = create_service(&self.installation, "a-pending", &[(POOL, "lan")], 80)?;
+        wait_warning("the Service", || pending.events(), "lan")?;
+        for vipcast in &self.vipcasts {
+            vipcast.terminate(TIMEOUT)?;
+        }
+        self.start_vipcast(cluster)?;
+        for vipcast in &self.vipcasts {
+            vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
+        }
+        self.wait_served()?;
+        pending.wait_status(&[], Duration::ZERO)?;
+        pending.delete()?;
+        self.expect_addresses()
+    }
+
+    fn expect_addresses(&self) -> Result<()> {
+        self.web.wait_status(&[&WEB.to_string()], Duration::ZERO)?;
+        self.routed.wait_status(&[&ROUTED.to_string()], Duration::ZERO)
+    }
+
+    /// Deleting pools or the CRDs renumbers nothing, and a new pool does not hand out a kept address.
+    fn deletions(&self) -> Result<()> {
+        let api = &self.installation.api;
+        for name in ["lan", "routed"] {
+            api.delete(&object_path(&pool(name, ""))?)?;
+        }
+        wait::holds("the Services without pools", Duration::from_secs(1), || self.expect_served())?;
+        api.apply(&pool("renamed", "10.90.0.1-10.90.0.9"))?;
+        let service = create_service(&self.installation, "newcomer", &[], 80)?;
+        wait_address(&service, Ipv4Addr::new(10, 90, 0, 2))?;
+
+        self.installation.delete_crds()?;
+        wait::holds("the addresses without CRDs", Duration::from_secs(2), || self.expect_addresses())?;
+        self.installation.install_crds(Crds::Vipcast)?;
+        configuration().iter().try_for_each(|object| api.apply(object))?;
+        let service = create_service(&self.installation, "last", &[(POOL, "routed")], 80)?;
+        wait_address(&service, Ipv4Addr::new(10, 90, 0, 3))?;
+        self.wait_served()?;
+        self.expect_addresses()
+    }
+}

@@ -1,0 +1,213 @@
+//! Runs the commands of the migration guide against MetalLB's chart, controller and speakers, under traffic.
+//!
+//! The cluster has no controller manager, so this file starts and stops the programs that the commands ask for.
+
+mod guide;
+mod traffic;
+
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use self::guide::Guide;
+use self::traffic::{BGP_CLUSTER, Traffic};
+use super::{connection, wait_routes};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::NODE_AS;
+use crate::parts::kubelet::Kubelet;
+use crate::parts::metallb::{self, Installation};
+use crate::parts::router::{Conf, Kind, Router};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::manifests::account;
+use crate::wait;
+
+const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-vip-ds";
+const PEERS: &str = "/apis/metallb.io/v1beta2/namespaces/metallb-system/bgppeers";
+const DELETE_WEBHOOK: &str =
+    "kubectl delete --ignore-not-found validatingwebhookconfiguration metallb-webhook-configuration";
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let router = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let installation = Installation::without_crds(cluster)?;
+    let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
+    let outcome = migration.there_and_back(cluster);
+    outcome.and(migration.clean_up())
+}
+
+struct Migration {
+    guide: Guide,
+    installation: Installation,
+    router: Rc<Router>,
+}
+
+/// MetalLB's running programs.
+struct Metallb {
+    controller: Process,
+    speakers: Vec<Process>,
+}
+
+impl Migration {
+    fn there_and_back(&mut self, cluster: &mut Cluster) -> Result<()> {
+        self.install()?;
+        let selectors = self.selectors()?;
+        let metallb = self.start_metallb(cluster)?;
+        let traffic = Traffic::start(cluster, &self.router)?;
+        let edit = self.guide.shell("kubectl -n metallb-system label l2advertisement lan edited=yes");
+        ensure!(edit.is_err(), "the webhook does not block edits, so the guide's remedy is not tested");
+
+        let vipcasts = self.migrate(cluster, metallb, &traffic)?;
+        ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
+        let _metallb = self.roll_back(cluster, &vipcasts, &traffic)?;
+        ensure!(self.selectors()? == selectors, "the selectors were not restored: {:?}", self.selectors()?);
+        self.guide.expect_all_run()
+    }
+
+    /// Installs the chart. Nothing serves its webhook, which is the state after the controller has stopped.
+    fn install(&self) -> Result<()> {
+        let native = "--set frrk8s.enabled=false --set speaker.frr.enabled=false";
+        self.guide
+            .shell(&format!("helm -n metallb-system install metallb metallb/metallb {native}; {DELETE_WEBHOOK}"))?;
+        self.installation.wait_crds_served()?;
+
+        let racks = json!([{"matchExpressions": [{"key": "rack", "operator": "Exists"}]}]);
+        let peer = json!({
+            "myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address(), "nodeSelectors": racks,
+        });
+        let objects = [
+            metallb::object("IPAddressPool", "lan", json!({"addresses": ["10.77.0.100-10.77.0.109"]})),
+            metallb::object("IPAddressPool", "routed", json!({"addresses": ["10.90.0.1-10.90.0.9"]})),
+            metallb::object("L2Advertisement", "lan", json!({"ipAddressPools": ["lan"]})),
+            metallb::object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})),
+            metallb::object("BGPPeer", "router", peer),
+        ];
+        objects.iter().try_for_each(|object| self.installation.api.apply(object))?;
+        self.guide.shell("helm -n metallb-system upgrade metallb metallb/metallb --reuse-values").map(drop)
+    }
+
+    fn start_metallb(&self, cluster: &Cluster) -> Result<Metallb> {
+        let controller = self.installation.start_controller()?;
+        let speakers = self.installation.start_speakers(cluster)?;
+        for speaker in &speakers {
+            speaker.log().wait_line(speaker.start_offset(), &["config reloaded"], TIMEOUT * 2)?;
+        }
+        Ok(Metallb { controller, speakers })
+    }
+
+    fn migrate(&mut self, cluster: &Cluster, metallb: Metallb, traffic: &Traffic) -> Result<Vec<Process>> {
+        let vipcasts = traffic.measure("starting vipcast", || {
+            println!("{}", self.guide.run_check()?);
+            self.guide.run("--replicas 0")?;
+            metallb.controller.kill();
+            self.guide.run("manifest daemonset")?;
+            self.start_vipcast(cluster)
+        })?;
+
+        traffic.measure("L2 to vipcast", || {
+            self.guide.run("l2advertisements vipcast")?;
+            traffic.wait_bound(cluster, true)
+        })?;
+        traffic.measure("BGP to vipcast", || self.hand_over_sessions("\"$NODE\" vipcast"))?;
+
+        let sessions = self.connections()?;
+        traffic.measure("removing MetalLB", || {
+            self.guide.run("uninstall")?;
+            metallb.speakers.iter().try_for_each(|speaker| speaker.terminate(TIMEOUT))?;
+            self.guide.run("nodes --all vipcast.io/handover-")
+        })?;
+        ensure!(self.connections()? == sessions, "restoring the selectors reset a session");
+        Ok(vipcasts)
+    }
+
+    fn roll_back(&mut self, cluster: &Cluster, vipcasts: &[Process], traffic: &Traffic) -> Result<Metallb> {
+        let speakers = traffic.measure("starting MetalLB", || {
+            self.guide.run("-f metallb-values.yaml")?;
+            let Metallb { controller, speakers } = self.start_metallb(cluster)?;
+            self.guide.run("--replicas 0")?;
+            controller.kill();
+            Ok(speakers)
+        })?;
+
+        traffic.measure("L2 to MetalLB", || {
+            self.guide.run("l2advertisements back")?;
+            traffic.wait_bound(cluster, false)
+        })?;
+        traffic.measure("BGP to MetalLB", || self.hand_over_sessions("\"$NODE\" back"))?;
+
+        traffic.measure("removing vipcast", || {
+            self.guide.run("delete daemonset")?;
+            vipcasts.iter().try_for_each(|vipcast| vipcast.terminate(TIMEOUT))?;
+            self.guide.run("--replicas 1")?;
+            let controller = self.installation.start_controller()?;
+            controller.log().wait_line(controller.start_offset(), &["ServiceReconciler", "end reconcile"], TIMEOUT)?;
+            Ok(Metallb { controller, speakers })
+        })
+    }
+
+    /// Runs the DaemonSet that the guide has created, with its service account.
+    fn start_vipcast(&self, cluster: &Cluster) -> Result<Vec<Process>> {
+        let (code, daemon_set) = self.installation.api.request("GET", DAEMON_SET, None)?;
+        ensure!(code == 200, "GET {DAEMON_SET}: {code} {daemon_set}");
+        let name = daemon_set.pointer("/spec/template/spec/serviceAccountName").and_then(Value::as_str);
+        let name = name.context("the DaemonSet has no service account")?;
+
+        let mut vipcasts = Vec::new();
+        for number in 1..=3 {
+            let kubelet = Kubelet::new(cluster.site.node(number)?)?.account(account(cluster, name, number)?);
+            vipcasts.push(kubelet.start(&daemon_set)?);
+        }
+        for vipcast in &vipcasts {
+            vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
+        }
+        Ok(vipcasts)
+    }
+
+    /// Runs the step with this text for each node, and waits for the node's new session.
+    fn hand_over_sessions(&mut self, step: &str) -> Result<()> {
+        for number in 1..=3 {
+            let before = connection(&self.router, number)?;
+            self.guide.run_for_node(step, number)?;
+            wait::until(&format!("a new session with n{number}"), TIMEOUT, || {
+                ensure!(connection(&self.router, number)? != before, "the old one is up");
+                Ok(())
+            })?;
+            wait_routes(&self.router, BGP_CLUSTER, &[1, 2, 3])?;
+            self.expect_equal_paths(BGP_CLUSTER)?;
+        }
+        Ok(())
+    }
+
+    /// ECMP would otherwise collapse onto the nodes of one program.
+    fn expect_equal_paths(&self, address: Ipv4Addr) -> Result<()> {
+        let paths = self.router.paths(&format!("{address}/32"))?;
+        let mut metrics: Vec<_> =
+            paths.iter().map(|path| (&path.as_path, path.origin, path.med, path.local_pref)).collect();
+        metrics.dedup();
+        ensure!(metrics.len() == 1, "the paths differ: {paths:?}");
+        Ok(())
+    }
+
+    fn connections(&self) -> Result<Vec<String>> {
+        (1..=3).map(|number| connection(&self.router, number)).collect()
+    }
+
+    /// The node selectors of the objects that the guide edits.
+    fn selectors(&self) -> Result<Vec<Option<Value>>> {
+        let api = &self.installation.api;
+        let objects = [api.list(&metallb::collection("l2advertisements"))?, api.list(PEERS)?].concat();
+        Ok(objects.iter().map(|object| object.pointer("/spec/nodeSelectors").cloned()).collect())
+    }
+
+    /// The guide has replaced kube-vip's role, on which other scenarios rely.
+    fn clean_up(&self) -> Result<()> {
+        self.guide.shell(
+            "helm -n metallb-system uninstall --ignore-not-found metallb
+             vipcast manifest rbac --metallbNamespace metallb-system | kubectl delete --ignore-not-found -f -",
+        )?;
+        self.installation.api.delete(DAEMON_SET)?;
+        self.installation.api.grant_kube_vip_role()
+    }
+}

@@ -1,0 +1,88 @@
+//! The shell blocks of docs/migrating-from-metallb.md, and a workstation on which they run unchanged.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::host::{Host, capture};
+use crate::paths;
+
+const TEXT: &str = include_str!("../../../../../docs/migrating-from-metallb.md");
+const SCRIPT: &str = include_str!("../../../../../docs/examples/metallb-handover.sh");
+
+/// The guide, and which of its blocks have run.
+pub(super) struct Guide {
+    host: Host,
+    /// The working and home directory.
+    home: PathBuf,
+    kubeconfig: PathBuf,
+    executed: BTreeSet<&'static str>,
+}
+
+fn blocks() -> impl Iterator<Item = &'static str> {
+    TEXT.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).map(str::trim)
+}
+
+impl Guide {
+    pub(super) fn new(cluster: &Cluster) -> Result<Self> {
+        let host = cluster.site.lab.ops.clone();
+        let home = host.file("home");
+        if home.exists() {
+            fs::remove_dir_all(&home)?;
+        }
+        fs::create_dir_all(home.join("bin"))?;
+        fs::write(home.join("metallb-handover.sh"), SCRIPT)?;
+        symlink(paths::vipcast()?, home.join("bin/vipcast"))?;
+        for program in ["kubectl", "helm"] {
+            symlink(paths::cached(program)?, home.join("bin").join(program))?;
+        }
+
+        // Helm prefers a directory to a repository of the same name.
+        fs::create_dir(home.join("metallb"))?;
+        symlink(paths::cached("metallb-chart")?, home.join("metallb/metallb"))?;
+        Ok(Self { host, home, kubeconfig: cluster.admin_kubeconfig(1)?, executed: BTreeSet::new() })
+    }
+
+    /// Runs commands that are not part of the guide.
+    pub(super) fn shell(&self, script: &str) -> Result<String> {
+        let mut command = self.host.command("/bin/bash");
+        command.args(["-euo", "pipefail", "-c", script]).current_dir(&self.home).env_clear();
+        command.env("PATH", format!("{}/bin:/usr/sbin:/usr/bin:/sbin:/bin", self.home.display()));
+        capture(command.env("HOME", &self.home).env("KUBECONFIG", &self.kubeconfig))
+    }
+
+    /// Runs the first block that contains this text, and returns its output.
+    pub(super) fn run(&mut self, text: &str) -> Result<String> {
+        let block = self.take(text)?;
+        self.shell(block)
+    }
+
+    /// Like [`Guide::run`], with `$NODE` set.
+    pub(super) fn run_for_node(&mut self, text: &str, number: u8) -> Result<String> {
+        let block = self.take(text)?;
+        self.shell(&format!("NODE=n{number}\n{block}"))
+    }
+
+    /// Runs `vipcast check`, which may warn but must find no error.
+    pub(super) fn run_check(&mut self) -> Result<String> {
+        let block = self.take("vipcast check")?;
+        self.shell(&format!("{block} || [ $? = 2 ]"))
+    }
+
+    fn take(&mut self, text: &str) -> Result<&'static str> {
+        let block = blocks().find(|block| block.contains(text));
+        let block = block.with_context(|| format!("the guide has no command with {text:?}"))?;
+        self.executed.insert(block);
+        Ok(block)
+    }
+
+    pub(super) fn expect_all_run(&self) -> Result<()> {
+        let skipped: Vec<&str> = blocks().filter(|block| !self.executed.contains(block)).collect();
+        ensure!(skipped.is_empty(), "these commands of the guide are not tested: {skipped:#?}");
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! A placement plan that is too large for one Lease: the upgrade from 79f0222, deleted Leases and the rollback.
+
+use std::path::Path;
+
+use super::lan::lan_spec;
+use super::*;
+use crate::outcome::skip;
+use crate::parts::arp;
+use crate::paths;
+
+/// More than a plan holds before it is sharded.
+const SERVICES: u32 = 300;
+const PLAN: &str = "plndr-svcs-lock-placement.plan";
+const SHARD: &str = "plndr-svcs-lock-placement.shard-0";
+
+pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
+    let Ok(older) = paths::cached("vipcast-79f0222") else {
+        return skip("the release 79f0222 was not built, because this checkout lacks its commit");
+    };
+    let api = cluster.api(1)?;
+    for number in 0..SERVICES {
+        arp::service(&api, number)?;
+    }
+    let older = older.as_path();
+    let current = paths::vipcast()?;
+
+    let mut first = start(cluster, 1, older)?;
+    let mut second = start(cluster, 2, older)?;
+    wait_single_owners(cluster)?;
+
+    replace(cluster, &mut first, 1, &current)?;
+    wait_form(&api, PlanForm::Whole)?;
+    replace(cluster, &mut second, 2, &current)?;
+    wait_form(&api, PlanForm::Sharded)?;
+
+    // The coordinator writes the Leases again, and a new process reads the plan from them.
+    for name in [SHARD, PLAN] {
+        wait_lease(&api, name)?;
+        api.delete(&format!("{LEASES}/{name}"))?;
+        wait_lease(&api, name)?;
+    }
+    replace(cluster, &mut first, 1, &current)?;
+    wait_form(&api, PlanForm::Sharded)?;
+
+    replace(cluster, &mut first, 1, older)?;
+    wait_form(&api, PlanForm::Whole)?;
+    replace(cluster, &mut second, 2, older)
+}
+
+fn start(cluster: &mut Cluster, number: u8, program: &Path) -> Result<Rc<Process>> {
+    let spec = lan_spec(cluster, number)?.switch("servicesElection");
+    cluster.site.vipcast(number, &spec.program(program.to_owned()))
+}
+
+/// Restarts a node with `program`, and waits until the addresses have settled.
+fn replace(cluster: &mut Cluster, vipcast: &mut Rc<Process>, number: u8, program: &Path) -> Result<()> {
+    vipcast.term()?;
+    vipcast.wait_exit(TIMEOUT)?;
+    *vipcast = start(cluster, number, program)?;
+    vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
+    wait_single_owners(cluster)
+}
+
+/// How the plan is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PlanForm {
+    Whole,
+    Sharded,
+}
+
+fn wait_lease(api: &Api, name: &str) -> Result<()> {
+    wait::until(name, TIMEOUT, || api.lease_at(&format!("{LEASES}/{name}"))?.context("there is no Lease").map(drop))
+}
+
+fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
+    let is_sharded = form == PlanForm::Sharded;
+    wait::until(if is_sharded { "a sharded plan" } else { "a whole plan" }, TIMEOUT, || {
+        let lease = api.lease_at(&format!("{LEASES}/{PLAN}"))?.context("there is no plan")?;
+        let plan: Value = serde_json::from_str(lease.annotation("vipcast.io/plan").context("there is no annotation")?)?;
+        ensure!(plan.get("sharded").is_some() == is_sharded, "the plan has the other form");
+        Ok(())
+    })
+}
+
+/// Waits until every address has had one owner for a second. The local table lists an address however it is bound.
+fn wait_single_owners(cluster: &Cluster) -> Result<()> {
+    wait::until("one owner per address", TIMEOUT * 2, || {
+        wait::holds("one owner per address", Duration::from_secs(1), || {
+            let table = |number| cluster.site.node(number)?.ip("-4 route show table local");
+            let tables = [table(1)?, table(2)?];
+            for address in (0..SERVICES).map(arp::address) {
+                let route = format!("local {address} ");
+                let owners = tables.iter().filter(|table| table.contains(&route)).count();
+                ensure!(owners == 1, "{address} has {owners} owners");
+            }
+            Ok(())
+        })
+    })
+}

@@ -1,0 +1,127 @@
+//! BGP and BFD sessions in VRFs, in a virtual machine because the host's kernel may lack them.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::parts::machine;
+use crate::parts::metallb::{Crds, Installation, object};
+use crate::parts::service::Service;
+use crate::paths;
+use crate::process::Process;
+
+/// BIRD has one link to each of the VRFs `red` and `blue`. The second is created while vipcast runs.
+const SCRIPT: &str = r#"
+set -e
+attach() {
+    ip link add $1 up type vrf table $2
+    ip link add $1-link master $1 up type veth peer name $1 netns router
+    ip address add 192.168.$2.11/24 dev $1-link
+    ip address add 192.168.$2.12/24 dev $1-link
+    ip -n router address add 192.168.$2.1/24 dev $1
+    ip -n router link set $1 up
+}
+query() { birdc -s /run/bird.sock show "$@"; }
+await() { until "$@"; do kill -0 $vipcast; sleep 1; done; }
+has_route() { query route protocol $1 | grep -q 10.90.0.1/32; }
+has_bfd() { query bfd sessions | grep -q "^$1 .* Up "; }
+has_error() { $PROGRAM status --json | grep -q "$1"; }
+report() {
+    await has_route $1
+    await has_bfd $2
+    echo "seen: $1: $(query route all protocol $1 | grep -o 'next_hop.*'), BFD is up"
+}
+ip link set lo up
+ip link set eth0 up
+ip address add 10.0.2.15/24 dev eth0
+ip route add default via 10.0.2.2
+ip netns add router
+attach red 60
+cat >/run/bird.conf <<END
+router id 192.168.60.1;
+protocol device { scan time 1; }
+protocol bfd { interface "*" { interval 1 s; multiplier 20; }; }
+template bgp node { local as 65001; passive; bfd; ipv4 { import all; export none; }; }
+protocol bgp red from node { neighbor 192.168.60.11 as 65010; password "secret"; }
+protocol bgp blue from node { neighbor 192.168.61.12 as 65020; }
+END
+ip netns exec router bird -c /run/bird.conf -s /run/bird.sock
+export control_socket=/run/vipcast.sock
+$PROGRAM $ARGS &
+vipcast=$!
+report red 192.168.60.11
+await has_error 'bind to the VRF device'
+echo 'seen: the missing VRF is reported'
+attach blue 61
+report blue 192.168.61.12
+"#;
+
+/// The machine reaches its host's loopback address at 10.0.2.2. The unused CA keeps each client from loading the system's.
+const KUBECONFIG: &str = "\
+apiVersion: v1
+kind: Config
+current-context: proxy
+clusters: [{name: proxy, cluster: {server: 'http://10.0.2.2:8001', certificate-authority: '$CA'}}]
+contexts: [{name: proxy, context: {cluster: proxy}}]
+";
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
+    let api = installation.api.clone();
+    let slow = json!({"receiveInterval": 1000, "transmitInterval": 1000, "detectMultiplier": 20});
+    let red = json!({
+        "myASN": 65010, "peerASN": 65001, "peerAddress": "192.168.60.1", "vrf": "red", "bfdProfile": "slow",
+        "password": "secret",
+    });
+    let blue = json!({
+        "myASN": 65020, "peerASN": 65001, "peerAddress": "192.168.61.1", "vrf": "blue", "bfdProfile": "slow",
+        "sourceAddress": "192.168.61.12", "connectTime": "1s",
+    });
+    for object in [
+        object("IPAddressPool", "pool", json!({"addresses": ["10.90.0.1/32"]})),
+        object("BGPAdvertisement", "all", json!({})),
+        object("BFDProfile", "slow", slow),
+        object("BGPPeer", "red", red),
+        object("BGPPeer", "blue", blue),
+    ] {
+        api.apply(&object)?;
+    }
+    let web = Service::create(&api, "web", &[], &json!({}))?;
+    web.set_endpoints("a", &[("n1", true, true)])?;
+
+    let (_proxy, kubeconfig) = start_proxy(cluster)?;
+    let spec = installation.spec(cluster, 1)?.flag("k8sConfigPath", kubeconfig.display());
+    // The emulated CPU starves the other processes.
+    let spec = spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
+    let script = SCRIPT.replace("$ARGS", &spec.args().join(" "));
+    let script = script.replace("$PROGRAM", &paths::vipcast()?.display().to_string());
+    let machine = machine::start(cluster.site.node(1)?, &script)?;
+    machine.wait_exit(Duration::from_secs(420))?;
+
+    let expected = [
+        "red: next_hop: 192.168.60.11, BFD is up",
+        "the missing VRF is reported",
+        "blue: next_hop: 192.168.61.12, BFD is up",
+    ];
+    machine::expect_output(&machine, &expected)?;
+    web.delete()
+}
+
+/// Serves the API without TLS, and returns the kubeconfig for that. An emulated CPU does not complete the handshakes of
+/// all watches within their timeout.
+fn start_proxy(cluster: &Cluster) -> Result<(Process, PathBuf)> {
+    let node = cluster.site.node(1)?;
+    let admin = cluster.admin_kubeconfig(1)?;
+    let proxy = node.spawn("proxy", &paths::cached("kubectl")?, |command| {
+        command.args(["proxy", "--port=8001", "--accept-hosts=^10.0.2.2$", "--kubeconfig"]).arg(&admin);
+        // vipcast must not discover the API servers, which require TLS.
+        command.arg("--reject-paths=/namespaces/default/endpoint");
+    })?;
+    let kubeconfig = node.file("proxy.conf");
+    fs::write(&kubeconfig, KUBECONFIG.replace("$CA", &cluster.pki.ca.display().to_string()))?;
+    Ok((proxy, kubeconfig))
+}

@@ -1,0 +1,101 @@
+//! Weighted ECMP: FRR shares flows between nodes by their number of ready endpoints.
+
+use std::net::{Ipv4Addr, UdpSocket};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::NODE_AS;
+use crate::parts::metallb::{Crds, Installation, object};
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::Service;
+use crate::scenarios::TIMEOUT;
+use crate::wait;
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
+const WEIGHTED: &str = "vipcast.io/weighted-ecmp";
+const FLOWS: u64 = 2000;
+/// A quarter of the flows, give or take five standard deviations.
+const QUARTER: std::ops::RangeInclusive<u64> = 400..=600;
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let frr = cluster.site.router(Kind::Frr, Conf { multipath: true, ..Conf::new(Kind::Frr) })?;
+    // There is only one client, so ECMP must hash on ports as well as addresses.
+    frr.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
+    cluster.site.lab.client_via(Kind::Frr.number())?;
+
+    let mut installation = Installation::new(cluster, Crds::Vipcast)?;
+    let api = installation.api.clone();
+    api.apply(&object("IPAddressPool", "pool", json!({"addresses": [format!("{ADDRESS}/32")]})))?;
+    api.apply(&object("BGPAdvertisement", "all", json!({})))?;
+    let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": Kind::Frr.address()});
+    api.apply(&object("BGPPeer", "frr", peer))?;
+    let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &json!({"externalTrafficPolicy": "Local"}))?;
+    let ready = |node| (node, true, true);
+    web.set_endpoints("a", &[ready("n1"), ("n1", false, false), ready("n2"), ready("n2"), ready("n2")])?;
+
+    for number in [1, 2] {
+        let spec = installation.spec(cluster, number)?;
+        cluster.site.vipcast(number, &spec)?;
+    }
+    wait_weights(&frr, &[25, 75])?;
+
+    let nodes = [cluster.site.node(1)?, cluster.site.node(2)?];
+    let [one, three] = count_flows(&cluster.site.lab.client, nodes)?;
+    println!("    of {FLOWS} flows, the node with one pod got {one} and the node with three got {three}");
+    ensure!(QUARTER.contains(&one), "the node with one of four pods got {one} of {FLOWS} flows");
+
+    web.set_endpoints("a", &[ready("n1"), ready("n1"), ready("n1"), ready("n1"), ready("n2")])?;
+    wait_weights(&frr, &[80, 20])?;
+    web.patch(&json!({"metadata": {"annotations": {WEIGHTED: null}}}))?;
+    wait_weights(&frr, &[1, 1])?;
+    web.delete()
+}
+
+/// Waits until the next hops in the router's kernel have these weights, in the order of the nodes.
+fn wait_weights(router: &Router, expected: &[u64]) -> Result<()> {
+    wait::until(&format!("the router's kernel to have the weights {expected:?}"), TIMEOUT, || {
+        let routes: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {ADDRESS}"))?)?;
+        let hops = routes.pointer("/0/nexthops").and_then(Value::as_array);
+        let mut hops: Vec<&Value> = hops.with_context(|| format!("no multipath route: {routes}"))?.iter().collect();
+        hops.sort_by_key(|hop| hop.get("gateway").and_then(Value::as_str));
+        let weights: Vec<u64> = hops.iter().filter_map(|hop| hop.get("weight")?.as_u64()).collect();
+        ensure!(weights == expected, "the weights are {weights:?}");
+        Ok(())
+    })
+}
+
+/// Sends one datagram for each flow, and returns how many have reached each node.
+fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
+    let rule = format!("type filter hook prerouting priority 0; ip daddr {ADDRESS} udp dport 80 counter drop");
+    for node in nodes {
+        node.nft(&format!("table ip flows {{\nchain count {{\n{rule}\n}}\n}}"))?;
+    }
+    // The neighbour queue would overflow if the client had yet to resolve its router.
+    client.exec("ping", &["-qc", "1", &Kind::Frr.address().to_string()])?;
+    client.in_namespace(|| {
+        for port in (20_000..).take(usize::try_from(FLOWS)?) {
+            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?.send_to(b"flow", (ADDRESS, 80))?;
+        }
+        Ok(())
+    })?;
+
+    let [first, second] = nodes;
+    let counts = wait::until("every flow to arrive", TIMEOUT, || {
+        let counts = [packets(first)?, packets(second)?];
+        ensure!(counts.iter().sum::<u64>() == FLOWS, "the nodes have received {counts:?}");
+        Ok(counts)
+    });
+    for node in nodes {
+        node.nft("delete table ip flows")?;
+    }
+    counts
+}
+
+fn packets(node: &Host) -> Result<u64> {
+    let listing = node.exec("nft", &["list", "table", "ip", "flows"])?;
+    let count = listing.split_whitespace().skip_while(|word| *word != "packets").nth(1);
+    Ok(count.with_context(|| format!("no counter in {listing}"))?.parse()?)
+}
