@@ -6,6 +6,9 @@ readonly BUILDERS="
 buildah buildah
 jq      jq
 "
+readonly PUBLISHERS="$BUILDERS
+gh      gh
+"
 # Image architectures: Debian name, container platform, Rust target, GNU triplet.
 readonly ARCHITECTURES="
 amd64 linux/amd64  x86_64-unknown-linux-gnu      x86_64-linux-gnu
@@ -79,6 +82,7 @@ architecture() {
 # Builds the Containerfile with the host toolchain instead of a builder image.
 build_image() {
     local platform=$1 machine=$2 gnu=$3 archive=$4 version=$5 toolchain volumes=() directory linker
+    local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup}
     toolchain=$(buildah_here from scratch)
     # Follow Debian's layout.
     directory=$(mktemp -d)
@@ -88,12 +92,15 @@ build_image() {
     rm -r "$directory"
     # Mount the toolchain at a fixed path, because the binary embeds source paths.
     linker=CARGO_TARGET_$(tr a-z- A-Z_ <<<"$machine")_LINKER
-    buildah_here config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=${PATH//$HOME//root}" --env HOME=/root \
-        --env "$linker=$gnu-gcc" "$toolchain"
+    buildah_here config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=/root/.cargo/bin:${PATH//$HOME//root}" \
+        --env HOME=/root --env "$linker=$gnu-gcc" "$toolchain"
     buildah_here commit --rm "$toolchain" localhost/toolchain
-    for directory in /usr /etc/alternatives /etc/ssl "$HOME/.cargo" "$HOME/.rustup"; do
-        volumes+=(--volume "$directory:${directory/#$HOME//root}")
+    for directory in /usr /etc/alternatives /etc/ssl; do
+        volumes+=(--volume "$directory:$directory")
     done
+    volumes+=(--volume "$cargo_home:/root/.cargo")
+    # A toolchain that rustup did not install has no such directory.
+    [ ! -d "$rustup_home" ] || volumes+=(--volume "$rustup_home:/root/.rustup")
     rm -f "$archive"
     # For reproducible images, leave out the build time and host name.
     buildah_here build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
@@ -116,37 +123,138 @@ digest() {
     tar -xOf "$1" index.json | sed 's/.*"digest":"\([^"]*\)".*/\1/'
 }
 
-# Builds all release artifacts in target/release-VERSION: images, Debian packages, the Helm chart, the kustomize base
-# and the list of crates.
+# run_release [REPOSITORY]: builds all release artifacts in target/release-VERSION: images, Debian packages, the Helm chart,
+# the kustomize base and the list of crates. The chart and the base use the image in REPOSITORY, if one is given.
 run_release() {
-    no_arguments release "$@"
-    local version directory architecture image part
+    [ $# -le 1 ] || die "release takes at most one image repository, got '$*'"
+    local version directory image=
     version=$(version)
     directory=$target/release-$version
+    [ $# -eq 0 ] || image=$(image_name "$1")
     [ -z "$(git status --porcelain)" ] || die "the working tree has uncommitted changes; commit them before a release"
-    [ "$(git tag --points-at HEAD --list "v$version")" ] || say "warning: HEAD is not tagged v$version"
+    is_tagged || say "warning: HEAD is not tagged v$version"
     grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
     run_image amd64 arm64 armhf
     lock
+    assemble "$directory" "$image"
+    cargo_tool cargo-sbom "$CARGO_SBOM" "about a minute"
+    "$bin/cargo-sbom" --cargo-package vipcast --output-format spdx_json_2_3 >"$directory/vipcast-$version.spdx.json"
+    write_checksums "$directory"
+}
+
+# run_publish REPOSITORY: uploads what `release REPOSITORY` has built.
+run_publish() {
+    [ $# -eq 1 ] || die "publish takes one image repository, such as ghcr.io/OWNER/vipcast, got '$*'"
+    local image variable
+    image=$(image_name "$1")
+    is_tagged || die "HEAD is not tagged v$(version); the tag must match the version in Cargo.toml"
+    for variable in GH_REPO GH_TOKEN REGISTRY_USER; do
+        [ -n "${!variable:-}" ] || die "publish needs the variable $variable; see gobgp-testbed/run help"
+    done
+    lock
+    require_go
+    install_packages "$PUBLISHERS"
+    build_programs
+    publish "$target/release-$(version)" "$image"
+}
+
+is_tagged() {
+    [ -n "$(git tag --points-at HEAD --list "v$(version)")" ]
+}
+
+# image_name REPOSITORY: prints this version's image. GitHub's names can have capitals, but those of a registry cannot.
+image_name() {
+    [[ ${1,,} =~ ^[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9._-]+)+$ ]] ||
+        die "'$1' is not an image repository; expected REGISTRY/PATH without a tag, such as ghcr.io/OWNER/vipcast"
+    echo "${1,,}:$(version)"
+}
+
+# assemble DIRECTORY IMAGE: fills DIRECTORY with the image archives and the packages. IMAGE can be empty.
+assemble() {
+    local directory=$1 version architecture files sources part
+    version=$(version)
     # For reproducible packages, clamp timestamps to the commit time.
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
     export SOURCE_DATE_EPOCH
     rm -rf "$directory"
     mkdir -p "$directory"
-    cp "$target/image/vipcast-$version"-*.tar "$directory"
     for architecture in amd64 arm64 armhf; do
-        image=$target/image/$architecture
-        mkdir -p "$image"
-        unpack "$directory/vipcast-$version-$architecture.tar" "$image"
-        quiet "building the Debian package for $architecture" pack "$architecture" "$image/vipcast" "$directory"
+        cp "$target/image/vipcast-$version-$architecture.tar" "$directory"
+        files=$target/image/$architecture
+        mkdir -p "$files"
+        unpack "$directory/vipcast-$version-$architecture.tar" "$files"
+        quiet "building the Debian package for $architecture" pack "$architecture" "$files/vipcast" "$directory"
     done
+
+    sources=$(mktemp -d)
+    cp -r docs/chart docs/kustomize "$sources"
+    sed -i -E "s/^(version|appVersion): .*/\1: $version/" "$sources/chart/Chart.yaml"
+    if [ -n "$2" ]; then
+        sed -i "s,^image: .*,image: $2," "$sources/chart/values.yaml"
+        sed -i "s,image: vipcast:.*,image: $2," "$sources/kustomize/daemonset.yaml"
+    fi
     for part in chart kustomize; do
-        tar --create --gzip --file "$directory/vipcast-$part-$version.tgz" --directory docs --transform "s/^$part/vipcast/" \
-            --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner "$part"
+        tar --create --gzip --file "$directory/vipcast-$part-$version.tgz" --directory "$sources" \
+            --transform "s/^$part/vipcast/" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner "$part"
     done
-    cargo_tool cargo-sbom "$CARGO_SBOM" "about a minute"
-    "$bin/cargo-sbom" --cargo-package vipcast --output-format spdx_json_2_3 >"$directory/vipcast-$version.spdx.json"
-    (cd "$directory" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
+    rm -r "$sources"
+}
+
+write_checksums() {
+    (cd "$1" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
+}
+
+# publish DIRECTORY IMAGE: pushes the image and the chart, and attaches all files to the release page. The page comes
+# last, so it never names something that is missing. Running it again completes an interrupted upload.
+publish() (
+    local directory=$1 image=$2 chart
+    chart=$directory/vipcast-chart-$(version).tgz
+    [ -f "$directory/SHA256SUMS" ] || die "$directory has no release; run gobgp-testbed/run release ${image%:*}"
+    (cd "$directory" && sha256sum --check --quiet SHA256SUMS) || die "files in $directory have changed since the build"
+    grep -qxF "image: $image" <<<"$("$bin/helm" show values "$chart")" ||
+        die "the chart does not use the image $image; run gobgp-testbed/run release ${image%:*}"
+
+    scratch=$(mktemp -d)
+    trap 'stop_heartbeat; rm -r "$scratch"' EXIT
+    # Both programs read this file, so the token is not left in the home directory.
+    export REGISTRY_AUTH_FILE=$scratch/auth.json HELM_REGISTRY_CONFIG=$scratch/auth.json
+    buildah_here login --username "$REGISTRY_USER" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
+    quiet "pushing the image" push_image "$directory" "$image" "$scratch/digest"
+    quiet "pushing the chart" "$bin/helm" push "$chart" "oci://${image%:*}/charts"
+    release_notes "$image" "$(<"$scratch/digest")" >"$scratch/notes.md"
+    quiet "writing the release page" write_release_page "$directory" "$scratch/notes.md"
+    say "published $image@$(<"$scratch/digest")"
+)
+
+# push_image DIRECTORY IMAGE DIGEST_FILE: pushes the archives as one multi-architecture image.
+push_image() {
+    local list archive
+    list=$(buildah_here manifest create "localhost/release-$BASHPID")
+    for archive in "$1"/vipcast-*.tar; do
+        buildah_here manifest add "$list" "oci-archive:$archive"
+    done
+    buildah_here manifest push --all --rm --digestfile "$3" "$list" "docker://$2"
+}
+
+# release_notes IMAGE DIGEST
+release_notes() {
+    local version
+    version=$(version)
+    printf -- '- Image: `%s@%s`\n' "$1" "$2"
+    printf -- '- Chart: `oci://%s/charts/vipcast`, version %s\n' "${1%:*}" "$version"
+    printf -- '- Verify the files below with `sha256sum --check --ignore-missing SHA256SUMS`.\n'
+    awk -v version="$version" '$1 == "##" { is_wanted = $2 == version; next } is_wanted' docs/CHANGELOG.md |
+        sed -E "s,\]\(([a-zA-Z/-]+\.md),](https://${GH_HOST:-github.com}/$GH_REPO/blob/v$version/docs/\1,g"
+}
+
+# write_release_page DIRECTORY NOTES_FILE: the page stays a draft until it has all files.
+write_release_page() {
+    local tag options=()
+    tag=v$(version)
+    [[ $tag != *-* ]] || options+=(--prerelease)
+    gh release view "$tag" >/dev/null || gh release create "$tag" --draft --verify-tag --title "$tag" --notes-file "$2"
+    gh release upload "$tag" --clobber "$1"/*
+    gh release edit "$tag" --draft=false --tag "$tag" --notes-file "$2" "${options[@]}"
 }
 
 # pack ARCHITECTURE PROGRAM DIRECTORY: builds a Debian package.
@@ -189,7 +297,7 @@ CONTROL
 # Checks release packaging on every test run, without the slow image build.
 try_release() {
     local copied missing root dpkg
-    shellcheck --severity=warning --external-sources gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/k3s.sh
+    shellcheck --severity=warning --external-sources gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
     copied=$(sed -n 's/^COPY \([[:alpha:]].*\) .*/\1/p' Containerfile | tr ' \n' '||')
     missing=$(tr ' ' '\n' <"$target/debug/vipcast.d" | sed "1d; s,^$repo/,," | grep -vE "^(${copied%|})(/|$)") || true
     [ -z "$missing" ] || die "the build needs $missing, which the Containerfile does not copy"

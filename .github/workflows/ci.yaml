@@ -36,20 +36,36 @@ jobs:
     if: startsWith(github.ref, 'refs/tags/v')
     needs: test
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 120
+    permissions:
+      contents: write
+      packages: write
+    # The image scenarios run containerd, as the tests do.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init
+      options: --privileged --init --cgroupns=host
+      volumes: [/tmp]
+    env:
+      REPOSITORY: ghcr.io/${{ github.repository }}
     steps:
       - uses: actions/checkout@v4
+        with:
+          # Only the last step may write, not the build scripts of dependencies.
+          persist-credentials: false
       - uses: actions/setup-go@v5
         with:
           go-version: "1.26"
           cache-dependency-path: gobgp-testbed/programs/*.sum
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: gobgp-testbed/run release
+      - run: gobgp-testbed/run release "$REPOSITORY"
       - uses: actions/upload-artifact@v4
         with:
           name: vipcast-${{ github.ref_name }}
           path: target/release-*/
           if-no-files-found: error
+          overwrite: true
+      - run: gobgp-testbed/run publish "$REPOSITORY"
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+          REGISTRY_USER: ${{ github.actor }}
