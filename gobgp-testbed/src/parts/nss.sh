@@ -22,6 +22,8 @@ replace() {
 
 # expect_lookup NAME TEXT: starts vipcast with a VIP name, which must cause TEXT in the log and load no module.
 expect_lookup() {
+    # The background shell opens the log later. Until then, a line of the previous lookup could match.
+    : >"$directory/log"
     "$program" manager --controlplane --address "$1" --interface lo --table --controlSocket "$directory/socket" \
         >"$directory/log" 2>&1 &
     local pid=$! deadline=$((SECONDS + 30))
