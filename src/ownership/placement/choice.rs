@@ -133,6 +133,13 @@ impl<'a> Chooser<'a> {
         self.alive.binary_search_by_key(&node, |(name, _)| *name).is_ok()
     }
 
+    /// Whether `node` suspects no fault, and no candidate is healthier.
+    pub(crate) fn is_among_healthiest(&self, node: &Node) -> bool {
+        let Some(member) = self.inputs.roster.get(node) else { return false };
+        let profile = &member.report.profile;
+        profile.suspected.is_empty() && Some(profile.penalty()) == self.lowest_penalty
+    }
+
     /// Chooses the node for `unit`. It stays on `current` unless another node is healthier, it fails back, or one of
     /// the `newcomers` has fewer addresses.
     pub(crate) fn choose<'d>(

@@ -294,6 +294,8 @@ impl Planner {
             self.unfenced.clear();
             self.term = inputs.term;
         }
+        // A node that was removed from the cluster joins as a new one.
+        self.veterans.retain(|node| inputs.roster.get(node).is_some() || inputs.inventory.contains_key(&**node));
 
         let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);

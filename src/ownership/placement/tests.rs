@@ -109,6 +109,22 @@ fn a_node_that_joins_during_a_move_and_has_a_local_service_still_gets_its_share(
 }
 
 #[test]
+fn a_node_that_starts_impaired_and_has_a_local_service_gets_its_share_when_it_recovers() {
+    let demands = (0..12).map(demand).chain([on(&[2], demand(12))]).collect();
+    let mut cluster = Cluster::new(3, Strategy::Spread, demands);
+    cluster.nodes[2].profile.impairments = [Impairment::NoProxy].into();
+    for node in 0..3 {
+        cluster.start(node, false);
+        cluster.run(SETTLE);
+    }
+    assert_eq!(counts(&cluster), [6, 6, 1]);
+
+    cluster.nodes[2].profile.impairments.clear();
+    cluster.run(SETTLE);
+    assert!(counts(&cluster).iter().all(|count| *count >= 4), "{:?}", counts(&cluster));
+}
+
+#[test]
 fn only_the_addresses_of_a_failed_node_move_and_they_do_not_return() {
     for failed in 0..3 {
         let mut cluster = running(3, Strategy::Spread, (0..12).map(demand).collect());

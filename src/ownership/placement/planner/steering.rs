@@ -69,11 +69,24 @@ impl Planner {
             self.choose(round, &mut choices, unit);
         }
 
-        let accounts = self.cache.ledger.accounts();
-        let has_served = |node: &Node| accounts.get(node).is_some_and(|account| account.settled > 0);
-        self.veterans.extend(choices.newcomers.into_iter().filter(has_served));
         self.release(round, &choices.targets);
         self.steer_all(round, choices.targets.nodes);
+        self.record_veterans(&choices.chooser, choices.newcomers);
+    }
+
+    /// Ends the spreading of recent addresses to those `newcomers` that have had their share.
+    fn record_veterans(&mut self, chooser: &Chooser<'_>, newcomers: BTreeSet<Node>) {
+        // This round's plan may never be stored, and the next round must then start the same moves.
+        if self.cache.ledger.has_moves() {
+            return;
+        }
+        for node in newcomers {
+            let has_served = self.cache.ledger.accounts().get(&node).is_some_and(|account| account.settled > 0);
+            // An impaired node gets only the addresses that no other node can serve, which are not its share.
+            if has_served && chooser.is_among_healthiest(&node) {
+                self.veterans.insert(node);
+            }
+        }
     }
 
     fn newcomers(&self, round: &Round<'_>) -> BTreeSet<Node> {

@@ -6,7 +6,7 @@ use super::super::choice::Strategy;
 use super::super::demand::Demands;
 use super::super::grace::Grace;
 use super::super::plan::{Phase, Plan};
-use super::super::report::{Impairment, MemberState, Report, Stored};
+use super::super::report::{Epoch, Impairment, MemberState, Report, Stored};
 use super::super::roster::{ObservedLease, Roster, Source};
 use super::super::storage::{Compatibility, Form};
 use super::super::tests::{address, demand};
@@ -120,4 +120,28 @@ fn one_round_reassigns_all_addresses_of_a_revoked_owner() {
     assert_eq!(coordinator.round(), ADDRESSES / NODES.len());
     assert_eq!(coordinator.plan.entries.len(), ADDRESSES);
     assert!(coordinator.plan.entries.values().all(|entry| *entry.owner != *"n2"));
+}
+
+#[test]
+fn the_moves_to_a_new_node_are_planned_again_if_their_plan_is_not_stored() {
+    let mut coordinator = Coordinator::new(Strategy::Spread);
+    coordinator.report("new", |_| {});
+    coordinator.plan.epochs.insert("new".into(), Epoch(1));
+    coordinator.plan.entries.get_mut(&address(0)).unwrap().owner = "new".into();
+    let stored = coordinator.plan.clone();
+
+    coordinator.round();
+    let lost = std::mem::replace(&mut coordinator.plan, stored);
+    assert!(lost.entries != coordinator.plan.entries);
+    coordinator.round();
+    assert!(lost.entries == coordinator.plan.entries);
+}
+
+#[test]
+fn a_removed_node_is_forgotten() {
+    let mut coordinator = Coordinator::new(Strategy::Spread);
+    assert!(coordinator.planner.veterans.contains("n2"));
+    coordinator.roster.remove("n2");
+    coordinator.round();
+    assert!(!coordinator.planner.veterans.contains("n2"));
 }
