@@ -130,27 +130,32 @@ impl Reconciler {
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
     fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
         if may_begin && let Some(scope) = self.verification.begin(now) {
-            let mut separate = self.verifiable(now, scope);
-            separate.retain(|vip| !self.sharing.contains(vip));
+            let mut separate = self.bound_in(scope);
+            separate.retain(|vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
             if let Some(job) = NextJob::new(Operation::Bind, separate) {
                 return Some(job);
             }
         }
 
         let scope = self.verification.complete()?;
-        let mut shared = self.verifiable(now, scope);
+        let mut shared = self.bound_in(scope);
         shared.retain(|vip| self.sharing.contains(vip));
+        if scope == Scope::Periodic {
+            // An IPv6 route expires unless it is verified.
+            let can_wait = |vip: &mut Vip| vip.address().is_ipv4() && !self.missing.contains(vip);
+            let waiting = shared.extract_if(.., can_wait).collect();
+            shared.extend(self.verification.take_turn(waiting));
+        }
+        shared.retain(|vip| self.can_bind(now, vip));
         self.share(now, shared)
     }
 
-    /// The bound VIPs that could be bound again if they are missing.
-    fn verifiable(&self, now: Instant, scope: Scope) -> Vec<Vip> {
-        let mut vips: Vec<Vip> = match scope {
-            Scope::All => self.state.bound.iter().copied().collect(),
+    /// The bound VIPs that a verification considers, in ascending order.
+    fn bound_in(&self, scope: Scope) -> Vec<Vip> {
+        match scope {
+            Scope::All | Scope::Periodic => self.state.bound.iter().copied().collect(),
             Scope::Missing => self.missing.iter().copied().filter(|vip| self.state.bound.contains(vip)).collect(),
-        };
-        vips.retain(|vip| self.can_bind(now, vip));
-        vips
+        }
     }
 
     /// Gives these VIPs the shared lifetime, unless that is about to end.

@@ -111,6 +111,26 @@ impl Node {
         }
     }
 
+    /// Renews the lease for this many seconds, and returns the routes that were verified.
+    fn verified_in(&mut self, seconds: u32) -> BTreeSet<Vip> {
+        let mut verified = BTreeSet::new();
+        for _ in 0..seconds {
+            self.now = self.now + Duration::from_secs(1);
+            self.renew_role();
+            self.reconcile();
+            self.start_job();
+            while let Some(job) = &self.job {
+                if matches!(job.operation, Operation::Share(_)) {
+                    verified.extend(&job.vips);
+                }
+                self.finish_job(|_| Ok(false));
+                self.reconcile();
+                self.start_job();
+            }
+        }
+        verified
+    }
+
     fn renew_role(&mut self) {
         let until = self.now + Duration::from_secs(5);
         self.facts.roles.insert(SERVE, RoleGrant::Own { until, tenure: Tenure::Settled, rank: Rank::Term });
@@ -278,6 +298,27 @@ fn a_change_among_thousands_of_addresses_evaluates_one_and_a_renewal_none() {
     assert_eq!(node.settle(), (2, vec![1]));
     assert!(node.reconciler.handle_removal(Some(vip(8))));
     assert_eq!(node.settle(), (1, vec![1]));
+}
+
+#[test]
+fn ipv4_routes_take_turns_in_periodic_verifications() {
+    let ipv6 = Vip::new("2001:db8::1".parse().unwrap());
+    let mut node = Node::new(true, BTreeSet::new());
+    node.facts.services = (0..150).map(|number| (vip(number), Arc::from([service(number, placed())]))).collect();
+    node.facts.services.insert(ipv6, [Claim { vip: ipv6, ..service(0, placed()) }].into());
+    node.renew_role();
+    node.settle();
+    let expected = |numbers: Vec<u32>| numbers.into_iter().map(vip).chain([ipv6]).collect::<BTreeSet<_>>();
+
+    assert_eq!(node.verified_in(15), expected((0..64).collect()));
+    assert_eq!(node.verified_in(15), expected((64..128).collect()));
+
+    // A removed route does not wait for its turn, and none does after notifications were lost.
+    assert_eq!(node.verified_in(14), BTreeSet::new());
+    node.reconciler.handle_removal(Some(vip(100)));
+    assert_eq!(node.verified_in(1), expected((128..150).chain(0..42).chain([100]).collect()));
+    node.reconciler.handle_removal(None);
+    assert_eq!(node.verified_in(1), expected((0..150).collect()));
 }
 
 #[test]

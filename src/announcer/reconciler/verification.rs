@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
+use crate::base::vip::Vip;
 
-/// How often all addresses are verified, in case a removal notification was lost.
+/// How often addresses are verified, in case of a change that the kernel does not report.
 const INTERVAL: Duration = Duration::from_secs(15);
+/// The number of IPv4 routes that one periodic verification covers.
+const ROUTES_PER_TURN: usize = 64;
 /// The minimum interval between verifications. It limits the rate if another program keeps removing an address.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -14,6 +17,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum Scope {
     /// Those that the kernel reported as removed.
     Missing,
+    /// All, but the IPv4 routes take turns. The kernel reports their removal, and they need no refresh.
+    Periodic,
     All,
 }
 
@@ -21,15 +26,25 @@ pub(super) enum Scope {
 #[derive(Debug)]
 pub(super) struct Verification {
     began_at: Instant,
-    all_at: Instant,
+    periodic_at: Instant,
+    all_at: Option<Instant>,
     missing_at: Option<Instant>,
     /// The verification whose second job, for the addresses that share a lifetime, has not started.
     unfinished: Option<Scope>,
+    /// The IPv4 route with which the last turn ended.
+    last_route: Option<Vip>,
 }
 
 impl Verification {
     pub(super) fn new(now: Instant) -> Self {
-        Self { began_at: now, all_at: now + INTERVAL, missing_at: None, unfinished: None }
+        Self {
+            began_at: now,
+            periodic_at: now + INTERVAL,
+            all_at: None,
+            missing_at: None,
+            unfinished: None,
+            last_route: None,
+        }
     }
 
     pub(super) const fn began_at(&self) -> Instant {
@@ -38,7 +53,7 @@ impl Verification {
 
     /// When verifications are due.
     pub(super) fn times(&self) -> impl Iterator<Item = Instant> {
-        self.missing_at.into_iter().chain([self.all_at])
+        [self.missing_at, self.all_at, Some(self.periodic_at)].into_iter().flatten()
     }
 
     pub(super) fn request_missing(&mut self) {
@@ -50,7 +65,7 @@ impl Verification {
     }
 
     pub(super) fn request_all_by(&mut self, at: Instant) {
-        self.all_at = self.all_at.min(at);
+        self.all_at = Some(self.all_at.map_or(at, |requested| requested.min(at)));
     }
 
     /// Begins a verification if one is due and the last one is complete.
@@ -59,9 +74,14 @@ impl Verification {
             return None;
         }
         let mut scope = Scope::Missing;
-        if now >= self.all_at {
+        if self.all_at.is_some_and(|at| now >= at) {
             scope = Scope::All;
-            self.all_at = now + INTERVAL;
+            self.all_at = None;
+        } else if now >= self.periodic_at {
+            scope = Scope::Periodic;
+        }
+        if scope != Scope::Missing {
+            self.periodic_at = now + INTERVAL;
         }
         self.began_at = now;
         self.missing_at = None;
@@ -72,5 +92,14 @@ impl Verification {
     /// Moves on to the second job of the current verification, if there is one.
     pub(super) const fn complete(&mut self) -> Option<Scope> {
         self.unfinished.take()
+    }
+
+    /// Selects those of the sorted `routes` whose turn it is. The turn passes to higher addresses, and wraps around.
+    pub(super) fn take_turn(&mut self, mut routes: Vec<Vip>) -> Vec<Vip> {
+        let next = routes.partition_point(|route| Some(*route) <= self.last_route);
+        routes.rotate_left(next);
+        routes.truncate(ROUTES_PER_TURN);
+        self.last_route = routes.last().copied();
+        routes
     }
 }
