@@ -9,7 +9,7 @@ use vipcast::election::record::Record;
 
 use crate::clock::Ms;
 use crate::fabric::Reached;
-use crate::lan::Neighbor;
+use crate::lan::ArpState;
 use crate::node::Announcement;
 use crate::plan::{Fabric, FaultProfile, NODES, Scenario, millis};
 use crate::router::Route;
@@ -291,7 +291,7 @@ impl World {
     }
 
     fn counts_as_owner(&self, node: usize) -> bool {
-        let Neighbor { bound_by, entitled_at, .. } = self.nodes[node].lan;
+        let ArpState { bound_by, entitled_at, .. } = self.nodes[node].lan;
         let has_handed_over = self.checker.handed_over_by.contains(&(node, bound_by));
         self.has_address(node) && !has_handed_over && self.nodes[node].clock.ran_since(entitled_at)
     }

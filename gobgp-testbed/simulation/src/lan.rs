@@ -18,27 +18,30 @@ use crate::world::{Event, World};
 const DEFEND_DELAY: Ms = 50;
 /// The interval of periodic gratuitous ARP.
 const GARP_INTERVAL: Ms = 3000;
+/// The longest time that a frame takes to cross the LAN.
+const MAX_LATENCY: Ms = 5;
 
 /// A node's state in ARP mode.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Neighbor {
+pub(crate) struct ArpState {
     /// When the kernel expires the address, on the node's clock. This outlives the process.
     expires: Option<Instant>,
-    /// The process that bound the address, and when it sent the write that entitled it.
+    /// The process that bound the address.
     pub bound_by: u32,
+    /// When that process sent the lease write that entitled it.
     pub entitled_at: Ms,
     /// The lifetimes that the process has set.
     lifetimes: Lifetimes,
     /// What the process announces, and until when.
-    announcement: Option<(Announcement, Option<Instant>)>,
+    announcement: Target,
     next_garp_at: Ms,
     /// Whether the successor has announced the address, so that this node has given it up.
     has_yielded: bool,
 }
 
-impl Neighbor {
-    /// Clears the state of the process.
-    pub(crate) fn forget(&mut self) {
+impl ArpState {
+    /// Clears the state of the process. The kernel keeps the address.
+    pub(crate) fn reset_process(&mut self) {
         self.lifetimes = Lifetimes::default();
         self.announcement = None;
         self.has_yielded = false;
@@ -54,11 +57,17 @@ impl World {
     /// Whether this node's kernel answers for the address.
     pub(crate) fn has_address(&self, node: usize) -> bool {
         let host = &self.nodes[node];
-        host.bound && host.lan.expires.is_none_or(|end| host.clock.now(self.now) < end)
+        let has_expired = host.lan.expires.is_some_and(|expiry| host.clock.now(self.now) >= expiry);
+        host.bound && !has_expired
+    }
+
+    /// Whether the node's handover offer is outstanding or has just been accepted.
+    fn is_handing_over(&self, node: usize) -> bool {
+        self.nodes[node].elector.as_ref().is_some_and(Elector::is_ending)
     }
 
     /// Binds the address. In ARP mode it gets a lifetime that ends by `until`.
-    pub(crate) fn hold(&mut self, node: usize, until: Option<Instant>) {
+    pub(crate) fn bind_until(&mut self, node: usize, until: Option<Instant>) {
         let host = &mut self.nodes[node];
         if self.scenario.fabric != Fabric::Lan || self.defect == Some(Defect::NoLifetime) {
             host.bound = true;
@@ -67,32 +76,35 @@ impl World {
 
         let now = host.clock.now(self.now);
         let until = until.map_or(Until::Forever, Until::At);
+        // Lifetimes are whole seconds, so the address is not bound if less than one remains.
         let Some(seconds) = lifetime(until, now) else { return };
-        let late = Duration::from_millis(host.random.below(millis(LATE)).unsigned_abs());
-        let end = now + Duration::from_secs(seconds.into()) + late;
+        // The kernel removes an expired address up to `LATE` afterwards.
+        let removal_delay_ms = host.random.below(millis(LATE));
+        let removal_delay = Duration::from_millis(removal_delay_ms.unsigned_abs());
+        let expiry = now + Duration::from_secs(seconds.into()) + removal_delay;
 
         host.lan.lifetimes.tell(VIP, until, now);
         host.bound = true;
-        host.lan.expires = Some(end);
+        host.lan.expires = Some(expiry);
         host.lan.bound_by = host.incarnation;
         host.lan.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
 
-        let at = host.clock.when(end, self.now) + 1;
-        self.at(at, Event::Check);
+        // The expiry is not an event itself, so check the invariants just after it.
+        let check_at = host.clock.when(expiry, self.now) + 1;
+        self.at(check_at, Event::Check);
     }
 
     /// Returns `target`, unless the node has yielded the address to its successor.
     pub(crate) fn unless_yielded(&mut self, node: usize, target: Target) -> Target {
-        let host = &mut self.nodes[node];
-        if !host.elector.as_ref().is_some_and(Elector::is_ending) {
-            host.lan.has_yielded = false;
+        // Yielding ends with the handover, so that a node that leads again also announces again.
+        if !self.is_handing_over(node) {
+            self.nodes[node].lan.has_yielded = false;
         }
-        if host.lan.has_yielded { None } else { target }
+        if self.nodes[node].lan.has_yielded { None } else { target }
     }
 
     /// Renews the address and announces a new term. Returns when the lifetime must be extended next.
     pub(crate) fn update_arp(&mut self, node: usize, target: Target) -> Option<Instant> {
-        let incarnation = self.nodes[node].incarnation;
         if self.scenario.fabric != Fabric::Lan {
             return None;
         }
@@ -101,40 +113,54 @@ impl World {
             return None;
         };
 
-        let renewal = vip::Announcement::new(until.map_or(Until::Forever, Until::At));
-        let wanted = VipSet::from([(VIP, DesiredVip::Announce(renewal))]);
+        let deadline = until.map_or(Until::Forever, Until::At);
+        let renewal = vip::Announcement::new(deadline);
+        let desired = VipSet::from([(VIP, DesiredVip::Announce(renewal))]);
         let now = self.nodes[node].clock.now(self.now);
-        if !self.nodes[node].lan.lifetimes.due(&wanted, now).is_empty() {
-            self.hold(node, until);
+        let is_renewal_due = !self.nodes[node].lan.lifetimes.due(&desired, now).is_empty();
+        if is_renewal_due {
+            self.bind_until(node, until);
         }
-        let lan = &mut self.nodes[node].lan;
-        if lan.announcement.replace((announcement, until)).is_none_or(|(before, _)| before.term != announcement.term) {
-            lan.next_garp_at = self.now;
+
+        let host = &mut self.nodes[node];
+        let previous_term = host.lan.announcement.map(|(previous, _)| previous.term);
+        host.lan.announcement = target;
+        // In a new term, the neighbors may still send to the previous owner.
+        if previous_term != Some(announcement.term) {
+            host.lan.next_garp_at = self.now;
+            let incarnation = host.incarnation;
             self.send_garp(node, incarnation);
         }
-        self.nodes[node].lan.lifetimes.next(&wanted, now)
+        self.nodes[node].lan.lifetimes.next(&desired, now)
     }
 
     /// Sends a gratuitous ARP, and schedules the next one.
     pub(crate) fn send_garp(&mut self, node: usize, incarnation: u32) {
-        let host = &mut self.nodes[node];
+        let host = &self.nodes[node];
+        // Events cannot be cancelled, so ignore those of an earlier process or schedule.
         if host.incarnation != incarnation || self.now < host.lan.next_garp_at {
             return;
         }
 
         let Some((announcement, until)) = host.lan.announcement else { return };
-        let is_ending = host.elector.as_ref().is_some_and(Elector::is_ending);
+        let has_expired = until.is_some_and(|until| host.clock.now(self.now) >= until);
         // The entitlement may have ended during a pause, and the successor must be the last to announce.
-        if until.is_some_and(|until| host.clock.now(self.now) >= until) || is_ending {
-            return self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
-        }
-        host.lan.next_garp_at = self.now + GARP_INTERVAL;
-        let delay = 1 + host.random.below(5);
-        self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
-        if self.cut(node) {
+        if has_expired || self.is_handing_over(node) {
+            self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
             return;
         }
 
+        let host = &mut self.nodes[node];
+        host.lan.next_garp_at = self.now + GARP_INTERVAL;
+        let delay = 1 + host.random.below(MAX_LATENCY);
+        self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
+        if !self.cut(node) {
+            self.broadcast_garp(node, announcement, delay);
+        }
+    }
+
+    /// Delivers a gratuitous ARP to the neighbors and to every other connected node after `delay`.
+    fn broadcast_garp(&mut self, node: usize, announcement: Announcement, delay: Ms) {
         self.note(|| format!("node-{node} sends gratuitous ARP, term {}", announcement.term));
         self.check_advertisement(node, announcement);
         self.after(delay, Event::ArpCacheUpdate { to: node });
@@ -148,17 +174,22 @@ impl World {
 
     /// Yields the address during a handover, and defends it otherwise.
     pub(crate) fn receive_garp(&mut self, node: usize, incarnation: u32) {
-        let host = &mut self.nodes[node];
+        let host = &self.nodes[node];
         if host.incarnation != incarnation || !host.lan.is_announcing() {
             return;
         }
-        if host.elector.as_ref().is_some_and(Elector::is_ending) {
-            host.lan.has_yielded = true;
-            return self.reconcile(node, incarnation);
+        if self.is_handing_over(node) {
+            self.nodes[node].lan.has_yielded = true;
+            self.reconcile(node, incarnation);
+            return;
         }
-        host.lan.next_garp_at = host.lan.next_garp_at.min(self.now + DEFEND_DELAY);
-        let at = host.lan.next_garp_at.max(self.now);
-        self.at(at, Event::SendGarp { node, incarnation });
+
+        // The neighbors now send to the other node, so bring the next gratuitous ARP forward.
+        let lan = &mut self.nodes[node].lan;
+        lan.next_garp_at = lan.next_garp_at.min(self.now + DEFEND_DELAY);
+        // It may be overdue, and an event cannot be scheduled in the past.
+        let send_at = lan.next_garp_at.max(self.now);
+        self.at(send_at, Event::SendGarp { node, incarnation });
     }
 
     /// A change of the link affects the node's health at once, and makes an owner announce again.
@@ -172,7 +203,7 @@ impl World {
 
     /// The destination of a neighbor's packet.
     pub(crate) fn arp_target(&self) -> Reached {
-        let reached = self.arp_cache.filter(|&node| self.has_address(node) && !self.cut(node));
-        reached.map_or(Reached::Nowhere, Reached::Node)
+        let Some(node) = self.arp_cache else { return Reached::Nowhere };
+        if self.has_address(node) && !self.cut(node) { Reached::Node(node) } else { Reached::Nowhere }
     }
 }

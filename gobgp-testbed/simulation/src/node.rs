@@ -11,7 +11,7 @@ use vipcast::vip::{Fitness as NodeHealth, Preference};
 
 use crate::client_go::GoCandidate;
 use crate::clock::{Clock, Ms};
-use crate::lan::Neighbor;
+use crate::lan::ArpState;
 use crate::members::Member;
 use crate::plan::NODES;
 use crate::random::Random;
@@ -123,7 +123,7 @@ pub(crate) struct Node {
     pub bound: bool,
     pub binding: bool,
     /// The state in ARP mode.
-    pub lan: Neighbor,
+    pub lan: ArpState,
     /// By router.
     pub sessions: Vec<Session>,
     pub next_reconcile_at: Option<Ms>,
@@ -181,7 +181,7 @@ impl Node {
             late: 0,
             bound: false,
             binding: false,
-            lan: Neighbor::default(),
+            lan: ArpState::default(),
             sessions: vec![Session::default(); routers],
             next_reconcile_at: None,
             watchdog_at: None,
@@ -233,7 +233,7 @@ impl Node {
         self.standby_grant = None;
         self.seen_record = None;
         self.sessions.fill(Session::default());
-        self.lan.forget();
+        self.lan.reset_process();
     }
 }
 

@@ -128,7 +128,7 @@ impl World {
     pub(crate) fn bound(&mut self, node: usize, incarnation: u32) {
         if self.nodes[node].incarnation == incarnation && std::mem::take(&mut self.nodes[node].binding) {
             if let (Some((_, until)), _) = self.target(node) {
-                self.hold(node, until);
+                self.bind_until(node, until);
             }
             self.reconcile_soon(node);
         }
