@@ -104,3 +104,11 @@ pub async fn sleep_until(deadline: Instant) {
         Err(_) => tokio::time::sleep(deadline.saturating_since(now())).await,
     }
 }
+
+/// Runs `future` until `deadline`. Returns `None` if it has not completed by then.
+pub(crate) async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+    tokio::select! {
+        output = future => Some(output),
+        () = sleep_until(deadline) => None,
+    }
+}

@@ -7,7 +7,7 @@ use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
 use crate::announcer::ElasticIpStatuses;
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -53,7 +53,7 @@ pub(super) struct Daemon {
     pub(super) placement: Option<placement::ShutdownHandle>,
     /// Whether BGP Graceful Restart is enabled.
     pub(super) may_restart: bool,
-    /// Whether any peer may have it, even if the addresses are unbound as usual.
+    /// Whether any peer may have Graceful Restart, even if the addresses are unbound as usual.
     pub(super) may_retain_routes: bool,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<crate::announcer::return_path::Handle>,
@@ -78,6 +78,7 @@ impl Daemon {
         self.reloader.abort();
         self.hand_over().await;
 
+        // A drained node must stop attracting traffic, so it does not use Graceful Restart.
         let is_restarting = self.may_restart && !self.speaker.is_draining();
         let retains_routes = self.may_retain_routes && !self.speaker.is_draining();
         if is_restarting {
@@ -86,34 +87,34 @@ impl Daemon {
         self.close_sessions(tasks, retains_routes).await;
         if is_restarting {
             // The routers still send traffic here, so the addresses and Node labels stay.
-            return self.elections.release(now() + RELEASE_TIMEOUT).await;
+            self.elections.release(now() + RELEASE_TIMEOUT).await;
+            return;
         }
 
-        if OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::stop)).await == Some(true) {
-            self.elections.keep_services();
-            self.placement = None;
-        }
+        self.stop_placement().await;
+
         // Unbind before releasing, so that the next owner never shares an address with this node.
         self.facts.update(|facts| facts.is_leaving = true);
         self.wait_unbound().await;
-        let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::release));
-        tokio::join!(self.elections.release(now() + RELEASE_TIMEOUT), placed);
+
+        let release_placement = self.placement.as_mut().map(placement::ShutdownHandle::release);
+        let release_leases = self.elections.release(now() + RELEASE_TIMEOUT);
+        tokio::join!(release_leases, OptionFuture::from(release_placement));
         self.cleanup.wait().await;
     }
 
     /// Offers the leases to healthy nodes, and waits until no leader depends on this node as its only successor.
     async fn hand_over(&mut self) {
-        let placed = OptionFuture::from(self.placement.as_mut().map(placement::ShutdownHandle::hand_over));
-        tokio::select! {
-            () = self.elections.hand_over(placed) => {}
-            () = sleep_until(now() + HANDOVER_TIMEOUT) => {
-                tracing::warn!(event = "shutdown_handover_timeout", "handover timed out; shutting down without a successor");
-            }
+        let move_addresses = self.placement.as_mut().map(placement::ShutdownHandle::hand_over);
+        let handover = self.elections.hand_over(OptionFuture::from(move_addresses));
+        if timeout_at(now() + HANDOVER_TIMEOUT, handover).await.is_none() {
+            tracing::warn!(
+                event = "shutdown_handover_timeout",
+                "handover timed out; shutting down without a successor"
+            );
         }
-        tokio::select! {
-            () = self.liveness.released() => {}
-            () = sleep_until(now() + SUCCESSOR_TIMEOUT) => {}
-        }
+
+        timeout_at(now() + SUCCESSOR_TIMEOUT, self.liveness.released()).await;
     }
 
     /// Stops the speaker. With `retains_routes`, the routers that have Graceful Restart keep the routes.
@@ -124,12 +125,22 @@ impl Daemon {
         } else {
             self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
         }
-        tokio::select! {
-            () = tasks.end_of(SPEAKER) => {}
-            // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
-            () = sleep_until(deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT) => {
-                tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
-            }
+
+        // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
+        let exit_deadline = deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT;
+        if timeout_at(exit_deadline, tasks.end_of(SPEAKER)).await.is_none() {
+            tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
+        }
+    }
+
+    /// Stops placement, which may leave addresses without a successor bound for the next process.
+    async fn stop_placement(&mut self) {
+        let Some(handle) = &mut self.placement else { return };
+        let addresses_stay_bound = handle.stop().await;
+        if addresses_stay_bound {
+            // Releasing a lease that covers them would let another node bind them too.
+            self.elections.keep_services();
+            self.placement = None;
         }
     }
 
@@ -140,37 +151,50 @@ impl Daemon {
         let claims = facts.claims().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
         let foreign: BTreeSet<Vip> = claims.map(|claim| claim.vip).collect();
 
-        let announcer = self.announcer.clone();
-        let count = u32::try_from(announcer.get().bound.len()).unwrap_or(u32::MAX);
-        tokio::select! {
-            _ = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign.contains(vip))) => {}
-            () = sleep_until(now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count) => {
-                let bound = announcer.get().bound.clone();
-                let left: Vec<String> = bound.iter().filter(|vip| !foreign.contains(vip)).map(ToString::to_string).collect();
-                tracing::warn!(addresses = left.join(","), event = "shutdown_unbind_timeout", "timed out removing VIPs; remove them with `ip address del`");
-            }
+        let count = u32::try_from(self.announcer.get().bound.len()).unwrap_or(u32::MAX);
+        let deadline = now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count;
+        let unbound = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign.contains(vip)));
+        if timeout_at(deadline, unbound).await.is_some() {
+            return;
         }
+
+        let state = self.announcer.get();
+        let remaining = state.bound.iter().filter(|vip| !foreign.contains(vip));
+        let addresses: Vec<String> = remaining.map(ToString::to_string).collect();
+        tracing::warn!(
+            addresses = addresses.join(","),
+            event = "shutdown_unbind_timeout",
+            "timed out removing VIPs; remove them with `ip address del`"
+        );
     }
 }
 
 impl Cleanup {
+    /// Each step has its own timeout, so that one that hangs does not skip the others.
     async fn wait(mut self) {
         // The next leader reassigns the address from any device.
-        if let Some(moves) = &mut self.moves {
-            tokio::select! {
-                _ = moves.wait_for(|moves| moves.values().all(|moved| moved.here == Some(false))) => {}
-                () = sleep_until(now() + DETACH_TIMEOUT) => tracing::warn!(event = "shutdown_elastic_ip_timeout", "timed out releasing an Elastic IP; it stays assigned to this device"),
+        if let Some(elastic_ips) = &mut self.moves {
+            let detached = elastic_ips.wait_for(|statuses| statuses.values().all(|status| status.here == Some(false)));
+            if timeout_at(now() + DETACH_TIMEOUT, detached).await.is_none() {
+                tracing::warn!(
+                    event = "shutdown_elastic_ip_timeout",
+                    "timed out releasing an Elastic IP; it stays assigned to this device"
+                );
             }
         }
+
         if let Some(labels_removed) = &mut self.labels_removed {
-            tokio::select! {
-                _ = labels_removed.wait_for(|labels_removed| *labels_removed) => {}
-                () = sleep_until(now() + UNLABEL_TIMEOUT) => tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels"),
+            let removed = labels_removed.wait_for(|is_removed| *is_removed);
+            if timeout_at(now() + UNLABEL_TIMEOUT, removed).await.is_none() {
+                tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels");
             }
         }
-        tokio::select! {
-            _ = OptionFuture::from(self.hooks.map(crate::daemon::hooks::Handle::finish)) => {}
-            () = sleep_until(now() + HOOKS_TIMEOUT) => tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks"),
+
+        if let Some(hooks) = self.hooks {
+            let finished = hooks.finish();
+            if timeout_at(now() + HOOKS_TIMEOUT, finished).await.is_none() {
+                tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks");
+            }
         }
     }
 }
