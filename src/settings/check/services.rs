@@ -1,4 +1,6 @@
 //! Validates the settings for LoadBalancer Services.
+//!
+//! A function that validates an option returns `None` after it has recorded an error in the [`Reader`].
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,49 +17,62 @@ use crate::settings::services::{Class, Election, PoolName, ServicesConfig};
 use crate::settings::{HostFacts, LeaseConfig};
 
 /// The default namespace of the pool ConfigMap, as in kube-vip-cloud-provider.
-const NAMESPACE: &str = "kube-system";
+const DEFAULT_POOL_NAMESPACE: &str = "kube-system";
 
-/// The Service settings, or `Some(None)` if Services are off. `other` is the control-plane lease.
+/// The Service settings, or `Some(None)` if Services are off.
 pub(super) fn services(
     reader: &mut Reader<'_>,
-    other: Option<&LeaseConfig>,
+    control_plane_lease: Option<&LeaseConfig>,
     has_control_plane: bool,
 ) -> Option<Option<ServicesConfig>> {
     if !enabled::has_services(reader) {
         return Some(None);
     }
 
+    // Read these options before the first `?`, so that their errors are reported together.
     let namespace = namespace(reader);
     let class = class(reader);
     let interface = interface(reader);
     let pool = pool(reader);
-    let endpoints = reader.switch(&ENDPOINTS);
+    let reads_endpoints = reader.switch(&ENDPOINTS);
     let disables_updates = reader.switch(&SERVICE_UPDATES);
-    let attach = reader.switch(&ATTACH_IP);
+    let attaches_ip = reader.switch(&ATTACH_IP);
     let election = election(reader);
-    let on_demand = reader.switch(&ON_DEMAND_ELECTION);
+    let leases_on_demand = reader.switch(&ON_DEMAND_ELECTION);
     let closes_ports = metallb::implied_switch(reader, &SERVICE_SECURITY);
 
-    let needs_lease =
-        election != Some(Election::None) || reader.text(&SERVICES_POOL).is_some() || on_demand == Some(true);
-    let lease = if needs_lease { Some(separate_lease(reader, other)?) } else { None };
-    let interface = interface?;
+    // A pool needs the lease even without an election, because only its holder allocates addresses.
+    let has_pool = reader.text(&SERVICES_POOL).is_some();
+    let has_election = election != Some(Election::None) || leases_on_demand == Some(true);
+    let lease = if has_election || has_pool { Some(separate_lease(reader, control_plane_lease)?) } else { None };
 
-    // ARP and routing-table modes need the address to be bound.
-    let is_bound = attach? || !enabled::has_bgp(reader) || enabled::has_arp(reader) || enabled::has_metallb(reader);
-    Some(Some(ServicesConfig {
+    let mut config = ServicesConfig {
         namespace: namespace?,
         class: class?,
         lease,
         election: election?,
-        leases_on_demand: on_demand?,
-        interface: if is_bound { interface } else { Interface::None },
-        reads_endpoints: endpoints?,
+        leases_on_demand: leases_on_demand?,
+        interface: interface?,
+        reads_endpoints: reads_endpoints?,
         closes_ports: closes_ports?,
         writes_status: !disables_updates?,
         pool: pool?,
-        reserved: if has_control_plane { Vec::new() } else { vips::externally_managed(reader) },
-    }))
+        reserved: Vec::new(),
+    };
+    let binds_addresses = attaches_ip? || mode_needs_binding(reader);
+    if !binds_addresses {
+        config.interface = Interface::None;
+    }
+    // Another process may manage the control-plane VIPs, and no Service may take them from it.
+    if !has_control_plane {
+        config.reserved = vips::externally_managed(reader);
+    }
+    Some(Some(config))
+}
+
+/// ARP and routing-table modes need the address to be bound. With MetalLB's objects, any pool may use ARP.
+fn mode_needs_binding(reader: &Reader<'_>) -> bool {
+    !enabled::has_bgp(reader) || enabled::has_arp(reader) || enabled::has_metallb(reader)
 }
 
 /// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
@@ -78,10 +93,11 @@ pub(super) fn member_lease(reader: &Reader<'_>, services: &ServicesConfig) -> Op
         return None;
     }
     let facts = HostFacts::default();
-    lease::named(&mut Reader::new(reader.raw, &facts), &SERVICES_LEASE)
+    let mut scratch_reader = Reader::new(reader.raw, &facts);
+    lease::named(&mut scratch_reader, &SERVICES_LEASE)
 }
 
-/// `Some(None)` if the check is off.
+/// The address of kube-proxy's health endpoint, or `Some(None)` if the check is off.
 pub(super) fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     let text = reader.text(&KUBE_PROXY_HEALTH)?;
     if text == "off" {
@@ -107,6 +123,7 @@ fn election(reader: &mut Reader<'_>) -> Option<Election> {
     Some(if needs_single_owner { Election::One } else { Election::None })
 }
 
+/// The namespace to watch, or `Some(None)` for all namespaces.
 fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
     let Some(name) = reader.text(&SERVICES_NAMESPACE) else { return Some(None) };
     if !is_dns_label(name) {
@@ -116,13 +133,22 @@ fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
     Some(Some(name.to_owned()))
 }
 
+/// The `loadBalancerClass` to match.
 fn class(reader: &mut Reader<'_>) -> Option<Class> {
-    let only = reader.switch(&LB_CLASS_ONLY);
-    let legacy = reader.switch(&LB_CLASS_LEGACY);
-    let class = Class { name: reader.text(&LB_CLASS_NAME)?.to_owned(), or_none: legacy? && !only? };
-    Some(if enabled::has_metallb(reader) { metallb::class(reader, class) } else { class })
+    let requires_class = reader.switch(&LB_CLASS_ONLY);
+    let is_legacy = reader.switch(&LB_CLASS_LEGACY);
+    let name = reader.text(&LB_CLASS_NAME)?.to_owned();
+
+    // Legacy handling also matches Services without a class, unless a class is explicitly required.
+    let or_none = is_legacy? && !requires_class?;
+    let class = Class { name, or_none };
+    if enabled::has_metallb(reader) {
+        return Some(metallb::class(reader, class));
+    }
+    Some(class)
 }
 
+/// The default interface for Service addresses.
 fn interface(reader: &mut Reader<'_>) -> Option<Interface> {
     if reader.text(&SERVICES_INTERFACE) == Some("auto") {
         return Some(Interface::Usual);
@@ -131,20 +157,26 @@ fn interface(reader: &mut Reader<'_>) -> Option<Interface> {
     Some(name.map_or(Interface::Usual, |name| Interface::Named(name.into())))
 }
 
+/// The pool ConfigMap, written as `[namespace/]name`, or `Some(None)` if allocation is off.
 fn pool(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
     let Some(text) = reader.text(&SERVICES_POOL) else { return Some(None) };
-    if text.split([',', '-', '/']).next().is_some_and(|first| first.trim().parse::<IpAddr>().is_ok()) {
+    // An IPv4 range is also a valid object name, so it would pass the check below.
+    if starts_with_address(text) {
         let remedy = "put them in a ConfigMap as range-global or cidr-global, and set its name here, such as kubevip";
-        return reader
-            .reject(&SERVICES_POOL, format!("{text:?} lists addresses instead of a ConfigMap name; {remedy}"));
+        let message = format!("{text:?} lists addresses instead of a ConfigMap name; {remedy}");
+        return reader.reject(&SERVICES_POOL, message);
     }
 
-    let (namespace, name) = text.split_once('/').unwrap_or((NAMESPACE, text));
+    let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_POOL_NAMESPACE, text));
     if !is_dns_label(namespace) || !is_dns_subdomain(name) {
-        return reader.reject(
-            &SERVICES_POOL,
-            format!("{text:?} is not a valid ConfigMap name; expected a value such as kubevip"),
-        );
+        let message = format!("{text:?} is not a valid ConfigMap name; expected a value such as kubevip");
+        return reader.reject(&SERVICES_POOL, message);
     }
     Some(Some(PoolName { namespace: namespace.to_owned(), name: name.to_owned() }))
+}
+
+/// Whether `text` begins like a list of addresses, ranges or CIDRs.
+fn starts_with_address(text: &str) -> bool {
+    let first = text.split([',', '-', '/']).next().unwrap_or_default();
+    first.trim().parse::<IpAddr>().is_ok()
 }
