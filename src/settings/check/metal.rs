@@ -50,7 +50,9 @@ pub(super) fn eip(
     if enabled::is_on(reader, &STANDBY) {
         reader.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
     }
-    if election.is_some_and(Option::is_none) {
+    // `None` means that the election's options are invalid, which has been reported already.
+    let is_election_off = matches!(election, Some(None));
+    if is_election_off {
         let leader_election = reader.name(&LEADER_ELECTION);
         let text =
             format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
@@ -92,15 +94,21 @@ fn warn_if_unused(reader: &mut Reader<'_>) {
 /// The base URL. It must use HTTPS, because every request carries the token.
 fn api(reader: &mut Reader<'_>) -> Option<String> {
     let text = reader.text(&METAL_API)?;
-    let host = text.strip_prefix("https://").and_then(|rest| rest.split('/').next());
-    let is_plain = |c: char| c.is_ascii_graphic() && !matches!(c, '?' | '#' | '@' | '\\');
-    if host.is_some_and(|host| !host.is_empty()) && text.chars().all(is_plain) {
+    if is_https_base_url(text) {
         return Some(text.trim_end_matches('/').to_owned());
     }
 
     // Do not quote a URL that may contain a password.
     let shown = if text.contains('@') { "it".to_owned() } else { format!("{text:?}") };
     reader.reject(&METAL_API, format!("{shown} is not a valid base URL; expected https://host[:port][/path]"))
+}
+
+/// Whether `text` is an HTTPS URL with a host, and without credentials, a query or a fragment.
+fn is_https_base_url(text: &str) -> bool {
+    let Some(rest) = text.strip_prefix("https://") else { return false };
+    let host = rest.split('/').next().unwrap_or_default();
+    let is_printable = rest.bytes().all(|byte| byte.is_ascii_graphic());
+    !host.is_empty() && is_printable && !rest.contains(['?', '#', '@', '\\'])
 }
 
 /// Parses `--provider-config`. `Some(None)` if it is not set.
@@ -141,21 +149,21 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
         return reader.reject(&METAL_KEY, format!("conflicts with {other} {path:?}; set only one of them"));
     }
 
-    let in_file = match reader.text(&METAL_KEY_FILE) {
+    let file_token = match reader.text(&METAL_KEY_FILE) {
         Some(path) => Some(content(reader, &METAL_KEY_FILE, path)?),
         None => None,
     };
     let provider_key = file.and_then(|file| file.api_key.as_deref());
     let provider_token = provider_key.filter(|key| !key.is_empty()).map(SecretString::from);
-    let given = [
+    let sources = [
         (&METAL_KEY, reader.text(&METAL_KEY).map(SecretString::from)),
-        (&METAL_KEY_FILE, in_file),
+        (&METAL_KEY_FILE, file_token),
         (&PROVIDER_CONFIG, provider_token),
         (&METAL_AUTH_TOKEN, reader.text(&METAL_AUTH_TOKEN).map(SecretString::from)),
     ];
 
-    let mut given = given.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
-    let Some((spec, token)) = given.next() else {
+    let mut tokens = sources.into_iter().filter_map(|(spec, token)| Some((spec, token?)));
+    let Some((spec, token)) = tokens.next() else {
         return reader.reject(
             &METAL,
             "no API token is set; use --metalKeyFile (metal_key_file), --metalKey, --provider-config \
@@ -164,7 +172,7 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
     };
     let token: SecretString = token.expose_secret().trim().into();
 
-    for (overridden, other) in given {
+    for (overridden, other) in tokens {
         if other.expose_secret().trim() != token.expose_secret() {
             reader.warn(
                 overridden,
@@ -183,8 +191,8 @@ fn validate_token(reader: &mut Reader<'_>, spec: &'static Spec, token: SecretStr
     if is_printable && (1..=MAX_TOKEN_LENGTH).contains(&text.len()) {
         return Some(token);
     }
-    let what = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
-    reader.reject(spec, format!("invalid token (not shown): {what}"))
+    let expected = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
+    reader.reject(spec, format!("invalid token (not shown): {expected}"))
 }
 
 /// The project, by ID if one is set and otherwise by name.
@@ -221,10 +229,7 @@ fn project_by_id(reader: &mut Reader<'_>, spec: &'static Spec, id: &str) -> Opti
 
 fn device(reader: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
     let Some(text) = reader.text(&METAL_DEVICE).map(str::to_ascii_lowercase) else {
-        let host = reader.facts.host_name.as_ref().map(|name| name.to_lowercase());
-        let mut names: Vec<String> = node.map(str::to_owned).into_iter().chain(host).collect();
-        names.dedup();
-        return (!names.is_empty()).then_some(MetalDevice::Names(names));
+        return default_device(reader, node);
     };
 
     if is_uuid(&text) {
@@ -236,9 +241,23 @@ fn device(reader: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
     reader.reject(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
 }
 
+/// The device that is named after the node or the host.
+fn default_device(reader: &Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
+    let mut names = Vec::new();
+    if let Some(node) = node {
+        names.push(node.to_owned());
+    }
+    if let Some(host) = &reader.facts.host_name {
+        names.push(host.to_lowercase());
+    }
+    names.dedup();
+    if names.is_empty() { None } else { Some(MetalDevice::Names(names)) }
+}
+
 /// 8-4-4-4-12 hexadecimal digits.
 fn is_uuid(text: &str) -> bool {
     let groups: Vec<&str> = text.split('-').collect();
-    groups.iter().map(|group| group.len()).eq([8, 4, 4, 4, 12])
-        && groups.concat().bytes().all(|digit| digit.is_ascii_hexdigit())
+    let has_group_lengths = groups.iter().map(|group| group.len()).eq([8, 4, 4, 4, 12]);
+    let is_hexadecimal = groups.concat().bytes().all(|digit| digit.is_ascii_hexdigit());
+    has_group_lengths && is_hexadecimal
 }
