@@ -31,7 +31,7 @@ mod sources;
 mod timings;
 mod vips;
 
-pub(crate) use vips::{is_name, vip as virtual_ip};
+pub(crate) use vips::{is_name, is_valid_vip, vip as virtual_ip};
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

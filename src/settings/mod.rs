@@ -35,7 +35,7 @@ pub use crate::base::vip::Attributes;
 pub(crate) use bfd::{INTERVALS as BFD_INTERVALS, MULTIPLIERS as BFD_MULTIPLIERS};
 pub use capabilities::Capability;
 pub use check::Command;
-pub(crate) use check::{Checked, HostFacts, check, virtual_ip};
+pub(crate) use check::{Checked, HostFacts, check, is_valid_vip, virtual_ip};
 pub(crate) use egress::EgressConfig;
 pub use file::{File, FileOptions, Place, schema};
 pub use finding::{ConfigErrors, Finding};

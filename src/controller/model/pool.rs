@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::{AddressPool, Range};
 use crate::ownership::placement::hints::Labels;
-use crate::settings::virtual_ip;
+use crate::settings::is_valid_vip;
 
 /// Maximum number of addresses searched per range. An IPv6 range is too large to search completely.
 const MAX_SEARCH: u128 = 1 << 17;
@@ -40,7 +40,7 @@ impl AddressPool {
             for offset in 0..=(last - first).min(MAX_SEARCH) {
                 let number = if self.is_descending { last - offset } else { first + offset };
                 let candidate = address(number, is_v6);
-                if is_available(candidate) && !self.avoids(candidate) && virtual_ip(&candidate.to_string()).is_ok() {
+                if is_available(candidate) && !self.avoids(candidate) && is_valid_vip(candidate) {
                     return Some(candidate);
                 }
             }

@@ -8,7 +8,7 @@ use super::publisher::Publisher;
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::protocols::dns;
-use crate::settings::{DnsMode, NamesConfig, virtual_ip};
+use crate::settings::{DnsMode, NamesConfig, is_valid_vip};
 
 /// How long a previous address is served beside the new one, for clients that have cached it.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
@@ -43,7 +43,7 @@ pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
 /// Updates the addresses of `name`. Returns an error message if none of those `found` can be used.
 fn apply_lookup(name: &str, resolved: &mut Resolved, mode: DnsMode, found: &[IpAddr]) -> Option<String> {
     let (valid, invalid): (Vec<IpAddr>, Vec<IpAddr>) =
-        found.iter().partition(|address| virtual_ip(&address.to_string()).is_ok());
+        found.iter().copied().partition(|address| is_valid_vip(*address));
     resolved.update(now(), mode, &valid);
 
     match (valid.first(), invalid.first()) {

@@ -216,6 +216,11 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
     }
 }
 
+/// Whether `ip` can be a VIP. [`vip`] applies the same rule to text.
+pub(crate) fn is_valid_vip(ip: IpAddr) -> bool {
+    special_purpose(ip).is_none()
+}
+
 /// The special-purpose class that makes `ip` unusable as a host address, if any.
 pub(super) fn special_purpose(ip: IpAddr) -> Option<&'static str> {
     match ip {
