@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -37,9 +38,13 @@ pub fn wait_alert(nodes: &[Host], alert: &str, label: &str, values: &[&str], wit
         "exp_samples": values.iter().map(sample).collect::<Vec<_>>(),
     });
     wait::until(&format!("{alert} to fire for {values:?}"), within, || {
-        let series = nodes.iter().map(scrape).collect::<Result<Vec<_>>>()?.concat();
+        let mut series = Vec::new();
+        for node in nodes {
+            series.extend(scrape(node)?);
+        }
         let case = json!({"interval": "1m", "input_series": series, "promql_expr_test": [expectation]});
-        std::fs::write(&cases, json!({"rule_files": [rules], "tests": [case]}).to_string())?;
+        let suite = json!({"rule_files": [rules], "tests": [case]});
+        std::fs::write(&cases, suite.to_string())?;
         capture(host.command("promtool").args(["test", "rules"]).arg(&cases)).map(drop)
     })
 }
@@ -49,7 +54,9 @@ fn scrape(node: &Host) -> Result<Vec<Value>> {
     let page = node.exec("curl", &["-sSf", "--max-time", "10", "http://127.0.0.1:2112/metrics"])?;
     let target = format!("job=\"vipcast\",instance=\"{}:2112\"", node.name());
     let mut all = Vec::new();
-    for line in page.lines().filter(|line| !line.starts_with('#')).chain(["up 1"]) {
+    let samples = page.lines().filter(|line| !line.starts_with('#'));
+    // Prometheus itself adds the `up` series and the target labels to a scrape.
+    for line in samples.chain(["up 1"]) {
         let (series, value) = line.rsplit_once(' ').with_context(|| format!("{line:?} is not a sample"))?;
         let series = match series.split_once('{') {
             Some((name, labels)) => format!("{name}{{{target},{labels}"),
@@ -59,6 +66,40 @@ fn scrape(node: &Host) -> Result<Vec<Value>> {
         all.push(json!({"series": series, "values": values}));
     }
     Ok(all)
+}
+
+/// Writes the alert rules with a `for` duration of one second, and tests them with promtool. Returns their path.
+fn write_fast_rules(host: &Host) -> Result<PathBuf> {
+    let mut text = String::new();
+    for line in RULES.lines() {
+        let is_for_clause = line.trim_start().starts_with("for:");
+        text.push_str(if is_for_clause { "        for: 1s" } else { line });
+        text.push('\n');
+    }
+    let rules = host.file("alerts.yaml");
+    std::fs::write(&rules, text)?;
+    capture(host.command("promtool").args(["check", "rules"]).arg(&rules))?;
+
+    let cases = host.file("alerts-cases.yaml");
+    std::fs::write(&cases, format!("rule_files: [{rules:?}]\n{CASES}"))?;
+    capture(host.command("promtool").args(["test", "rules"]).arg(&cases))?;
+    Ok(rules)
+}
+
+/// A configuration that scrapes `nodes` and evaluates `rules` every second.
+fn server_config(rules: &Path, nodes: &[IpAddr]) -> String {
+    let targets: Vec<String> = nodes.iter().map(|address| format!("\"{address}:2112\"")).collect();
+    let targets = targets.join(", ");
+    format!(
+        "\
+global: {{scrape_interval: 1s, evaluation_interval: 1s}}
+rule_files: [{rules:?}]
+scrape_configs:
+  - job_name: vipcast
+    static_configs:
+      - targets: [{targets}]
+"
+    )
 }
 
 /// A running Prometheus server.
@@ -75,7 +116,6 @@ impl Prometheus {
     /// If Prometheus is missing or rejects the rules.
     pub fn start(host: &Host, nodes: &[IpAddr]) -> Result<Self> {
         let program = paths::debian("/usr/bin/prometheus", "prometheus")?;
-        let rules = host.file("alerts.yaml");
         let conf = host.file("prometheus.yaml");
         let data = host.file("prometheus");
         // Samples from an earlier scenario would count as recent.
@@ -83,22 +123,8 @@ impl Prometheus {
             std::fs::remove_dir_all(&data)?;
         }
 
-        let is_for_clause = |line: &str| line.trim_start().starts_with("for:");
-        let shortened = RULES.lines().map(|line| if is_for_clause(line) { "        for: 1s" } else { line });
-        std::fs::write(&rules, shortened.collect::<Vec<_>>().join("\n") + "\n")?;
-        capture(host.command("promtool").args(["check", "rules"]).arg(&rules))?;
-
-        let cases = host.file("alerts-cases.yaml");
-        std::fs::write(&cases, format!("rule_files: [{rules:?}]\n{CASES}"))?;
-        capture(host.command("promtool").args(["test", "rules"]).arg(&cases))?;
-
-        let targets: Vec<String> = nodes.iter().map(|address| format!("\"{address}:2112\"")).collect();
-        let text = format!(
-            "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [{rules:?}]\nscrape_configs:\n  \
-             - job_name: vipcast\n    static_configs:\n      - targets: [{}]\n",
-            targets.join(", ")
-        );
-        std::fs::write(&conf, text)?;
+        let rules = write_fast_rules(host)?;
+        std::fs::write(&conf, server_config(&rules, nodes))?;
         let process = host.spawn("prometheus", &program, |command| {
             command.arg(format!("--config.file={}", conf.display()));
             command.arg(format!("--storage.tsdb.path={}", data.display()));
