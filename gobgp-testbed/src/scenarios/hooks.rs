@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
@@ -36,10 +36,20 @@ const MAX_GAP: Duration = Duration::from_millis(500);
 
 fn spec(site: &Site, number: u8, record: &Path) -> Spec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
-    let spec = site.spec(number, &[]).without("bgp").switch("arp").flag("interface", Net::Data.device());
-    let spec = spec.flag("address", lan::vip()).member_election(number).lease_timer_only().flag("log", -4);
-    let spec = spec.flag("nodePriority", "n1=200,n3=150").env("bgp_peerpass", "not-for-hooks");
-    spec.flag("gainHookCommand", &command).flag("lossHookCommand", &command).flag("hookTimeout", 3)
+    // The script records `$bgp_peerpass`, so `pids` finds no line if a hook inherits the password.
+    site.spec(number, &[])
+        .without("bgp")
+        .switch("arp")
+        .flag("interface", Net::Data.device())
+        .flag("address", lan::vip())
+        .member_election(number)
+        .lease_timer_only()
+        .flag("log", -4)
+        .flag("nodePriority", "n1=200,n3=150")
+        .env("bgp_peerpass", "not-for-hooks")
+        .flag("gainHookCommand", &command)
+        .flag("lossHookCommand", &command)
+        .flag("hookTimeout", 3)
 }
 
 fn run(site: &mut Site) -> Result<()> {
@@ -51,11 +61,16 @@ fn run(site: &mut Site) -> Result<()> {
     fs::write(&record, "")?;
     fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
 
-    let first = spec(site, 1, &record).without("gainHookCommand").switch("startAsLeader").flag("failbackDelay", 0);
-    let first = first.flag("gainHookURL", format!("{}/devices/{}/ips", api.url(), metal::device(1)));
-    let first = first.flag("gainHookBody", r#"{"address": "{{vip}}"}"#).flag("hookCA", api.ca.display());
+    let first = spec(site, 1, &record)
+        .without("gainHookCommand")
+        .switch("startAsLeader")
+        .flag("failbackDelay", 0)
+        .flag("gainHookURL", format!("{}/devices/{}/ips", api.url(), metal::device(1)))
+        .flag("gainHookBody", r#"{"address": "{{vip}}"}"#)
+        .flag("hookCA", api.ca.display())
+        .flag("hookHeadersFile", headers.display());
     let mut nodes = Nodes::default();
-    nodes.start(site, 1, first.flag("hookHeadersFile", headers.display()))?;
+    nodes.start(site, 1, first)?;
     for number in [2, 3] {
         let spec = spec(site, number, &record);
         nodes.start(site, number, spec)?;
@@ -64,36 +79,44 @@ fn run(site: &mut Site) -> Result<()> {
     let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     expect_retries(site, &nodes, &api)?;
+    expect_handovers(site, &nodes, &probe, &record)?;
+    lease_timer(site, &mut nodes, &record)
+}
 
+/// Moves the VIP from n1 to n3, whose gain hook hangs, and then to n2.
+fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) -> Result<()> {
     // Shutdown waits for the loss hook, and the successor's hanging gain hook does not delay the handover.
     Control::of(site.node(1)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3", "n2"]))?;
-    fs::write(&record, "")?;
+    fs::write(record, "")?;
     let stopped = clock::now();
     nodes.vipcast(1)?.terminate(TIMEOUT)?;
-    pids(&record, "n1 loss")?;
+    pids(record, "n1 loss")?;
     probe.wait_reply(3, stopped, TIMEOUT)?;
     nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
     wait::until("the retry of the gain hook", TIMEOUT, || {
-        pids(&record, "n3 gain")?.get(1).cloned().context("none yet")
+        let attempts = pids(record, "n3 gain")?;
+        ensure!(attempts.len() > 1, "none yet");
+        Ok(())
     })?;
 
+    // Losing the VIP kills the gain hook that still hangs.
     let n3_control = Control::of(site.node(3)?);
     let drained = clock::now();
     n3_control.run_ok(&["drain"])?;
     probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
-        pids(&record, "n3 loss")?;
-        let mut running = pids(&record, "n3 gain")?;
+        pids(record, "n3 loss")?;
+        let mut running = pids(record, "n3 gain")?;
         running.retain(|pid| Path::new("/proc").join(pid).exists());
         ensure!(running.is_empty(), "the processes {running:?} remain");
-        pids(&record, "n2 gain")
+        pids(record, "n2 gain")
     })?;
 
     let outage = probe.longest_gap(stopped, clock::now())?;
     print_timing("longest gap between replies in two handovers with a hanging hook", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     n3_control.run_ok(&["undrain"])?;
-    lease_timer(site, &mut nodes, &record)
+    Ok(())
 }
 
 /// The provider fails until the status reports the failure. Its error message echoes the token.
@@ -109,14 +132,17 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     })?;
     wait_alert(&site.lab.nodes, "VipcastHookFailing", "instance", &["n1:2112"], TIMEOUT)?;
     let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
-    ensure!(outputs.iter().skip(1).all(|text| text.contains("HTTP 503")), "{outputs:#?}");
+    // The metrics only count failures. The other outputs show the reason.
+    let [_metrics, reports @ ..] = &outputs;
+    ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "{outputs:#?}");
 
     api.set_faults(&[])?;
     control.wait(Duration::ZERO, "/hooks/attempts/gain/success", &json!(1))?;
     ensure!(api.holder(lan::vip())? == Some(1), "the floating IP is not assigned to n1");
 
     nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), TIMEOUT)?;
-    let leak = outputs.into_iter().chain([nodes.vipcast(1)?.output()]).find(|text| text.contains(TOKEN));
+    let log = nodes.vipcast(1)?.output();
+    let leak = outputs.into_iter().chain([log]).find(|text| text.contains(TOKEN));
     ensure!(leak.is_none(), "the token is in {leak:?}");
     Ok(())
 }
@@ -125,7 +151,10 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
 fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
     let first = spec(site, 1, record).flag("failbackDelay", 0);
     nodes.start(site, 1, first)?;
-    wait::until("n1 to gain the VIP again", TIMEOUT, || pids(record, "n1 gain").and(pids(record, "n2 loss")))?;
+    wait::until("n1 to gain the VIP again", TIMEOUT, || {
+        pids(record, "n1 gain")?;
+        pids(record, "n2 loss")
+    })?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
 
     fs::write(record, "")?;
