@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! API: Leases, pods ─► discovery ─► each node's /status, directly or through the API server ─┐
-//! API: Services, pool ConfigMaps ────────────────────────────────────────────────────────────┴─► overview ─► table, JSON
+//! API: Services, pool ConfigMaps ────────────────────────────────────────────────────────────┴─► overview ─► output
 //! ```
 //!
 //! It only reads, and only while the command runs. The daemons publish nothing for it that costs an API request.
@@ -132,17 +132,22 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
 
     let responses = query_all(instances, Some(api), api.timeout).await;
     let services = services.map(|all| all.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
-    let namespaces: BTreeSet<&str> =
-        responses.iter().filter_map(|it| it.status.as_ref().ok()?.metallb_namespace.as_deref()).collect();
+
+    let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
+    let metallb_namespaces: BTreeSet<&str> =
+        statuses.filter_map(|status| status.metallb_namespace.as_deref()).collect();
     let mut pool_objects = Vec::new();
-    for namespace in &namespaces {
+    for namespace in &metallb_namespaces {
         let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::encoded(namespace));
-        pool_objects.extend(or_warn(api.list(&path).await, "IPAddressPools", &mut warnings).unwrap_or_default());
+        let list = api.list(&path).await;
+        let objects = or_warn(list, "IPAddressPools", &mut warnings).unwrap_or_default();
+        pool_objects.extend(objects);
     }
 
     let pools = match &services {
         Some(services) => {
-            read_pools(api, &responses, !services.is_empty() && namespaces.is_empty(), &mut warnings).await
+            let tries_default = !services.is_empty() && metallb_namespaces.is_empty();
+            read_pools(api, &responses, tries_default, &mut warnings).await
         }
         // The usage would be wrong.
         None => BTreeMap::new(),
@@ -151,7 +156,13 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
 }
 
 fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
-    list.map_err(|error| warnings.push(format!("failed to list {what}: {error}"))).ok()
+    match list {
+        Ok(items) => Some(items),
+        Err(error) => {
+            warnings.push(format!("failed to list {what}: {error}"));
+            None
+        }
+    }
 }
 
 /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.

@@ -139,9 +139,10 @@ const PAGE: &str = "page";
 const SHELL: &str = "shell";
 /// Collects the positional arguments of the daemon, which kube-vip ignores.
 const POSITIONAL: &str = "positional";
-const PRECEDENCE: &str = "As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\nSet a \
-     boolean flag with \"=\", for example --bgp=false.\nAll other kube-vip flags are accepted too; `vipcast \
-     reference compatibility` lists their effects.";
+const PRECEDENCE: &str = "\
+    As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
+    Set a boolean flag with \"=\", for example --bgp=false.\n\
+    All other kube-vip flags are accepted too; `vipcast reference compatibility` lists their effects.";
 
 /// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
 /// manifests pass `/kube-vip` twice.
@@ -200,7 +201,8 @@ fn similar_flag(argument: &str) -> Option<&'static str> {
         .flat_map(|spec| [spec.flag].into_iter().chain(spec.aliases.iter().copied()));
     let (edits, flag) = flags.map(|flag| (distance(name, flag), flag)).min()?;
     // Two edits can turn a very short name into an unrelated flag.
-    (edits <= MAX_DISTANCE.min(name.len() / 2 + 1)).then_some(flag)
+    let max_edits = MAX_DISTANCE.min(name.len() / 2 + 1);
+    (edits <= max_edits).then_some(flag)
 }
 
 fn daemon_args(command: Command, global: &ArgMatches, own: &ArgMatches) -> DaemonArgs {
@@ -347,7 +349,7 @@ fn check(command: Clap) -> Clap {
 }
 
 fn arg(spec: &Spec) -> Arg {
-    let summary = COMMON.iter().find_map(|(flag, summary)| (*flag == spec.flag).then_some(*summary));
+    let summary = COMMON.iter().find(|(flag, _)| *flag == spec.flag).map(|(_, summary)| *summary);
     let arg = Arg::new(spec.flag)
         .long(spec.flag)
         .aliases(spec.aliases)

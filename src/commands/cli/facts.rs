@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::base::files;
 use crate::daemon::reload::passwords;
 use crate::host::net::altnames;
 use crate::host::sockopt::local_addresses;
@@ -36,7 +37,7 @@ pub(super) fn host_name() -> Option<String> {
 
 /// The interfaces of this network namespace. /sys/class/net may show another namespace.
 fn interfaces() -> Option<Vec<String>> {
-    let table = crate::base::files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
+    let table = files::read_to_string(Path::new("/proc/self/net/dev"), MAX_FILE_SIZE).ok()?;
     let rows = table.lines().filter_map(|line| line.split_once(':'));
     let mut names: Vec<String> = rows.map(|(name, _)| name.trim().to_owned()).collect();
     names.extend(altnames().unwrap_or_default());
@@ -44,7 +45,7 @@ fn interfaces() -> Option<Vec<String>> {
 }
 
 fn line(path: &str) -> Option<String> {
-    let text = crate::base::files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
+    let text = files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
     let text = text.trim();
     (!text.is_empty()).then(|| text.to_owned())
 }

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::facts::host_name;
+use crate::base::files;
 use crate::settings::options::{CONFIG_FILE, NODE_NAME};
 use crate::settings::{ConfigErrors, File, Finding, RawConfig, RuntimeInputs};
 
@@ -48,7 +49,7 @@ pub(super) fn merge(raw: &RawConfig, learned: &RuntimeInputs) -> Result<RawConfi
 
 /// Reads a text file.
 pub(super) fn read(path: &Path) -> Result<String, ReadError> {
-    let bytes = crate::base::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
+    let bytes = files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
         ErrorKind::NotFound => ReadError::NotFound,
         ErrorKind::IsADirectory => ReadError::IsDirectory,
         _ => ReadError::Io(error),

@@ -21,7 +21,7 @@ use config_file::ReadFile;
 use options::Options;
 
 use crate::settings::options::{ADDRESS, CONTROL_PLANE, Spec};
-use crate::settings::{ConfigErrors, Finding};
+use crate::settings::{ConfigErrors, Finding, Origin};
 
 /// What to print.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ fn advice(options: &Options<'_>) -> Vec<String> {
 
 /// A single error about an option.
 fn option_error(spec: &'static Spec, text: impl Into<String>) -> ConfigErrors {
-    ConfigErrors(vec![Finding { subject: crate::settings::Origin::Flag.name(spec), text: text.into() }])
+    ConfigErrors(vec![Finding { subject: Origin::Flag.name(spec), text: text.into() }])
 }
 
 #[cfg(test)]

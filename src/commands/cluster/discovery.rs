@@ -135,6 +135,12 @@ impl Pod {
         }
         items(self.0.pointer("/spec/containers")).find(|container| is_daemon(container))
     }
+
+    /// Why a container is not running, such as `CrashLoopBackOff`.
+    fn waiting_reason(&self) -> Option<&str> {
+        let mut statuses = items(self.0.pointer("/status/containerStatuses"));
+        statuses.find_map(|status| status.pointer("/state/waiting/reason")?.as_str())
+    }
 }
 
 /// Whether the container or its image has one of the daemon's names.
@@ -175,10 +181,15 @@ fn variable<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
 
 /// The processes that have a candidate Lease, a pod, or both.
 pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<Instance> {
-    // One process has a Lease for the control plane and one for Services. The newer one counts.
+    // One process has a Lease for the control plane and one for Services. The newer one takes precedence.
     let mut candidates: Vec<Instance> = leases.iter().filter_map(candidate).collect();
     candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
-    let mut all: Instances = candidates.into_iter().map(|it| ((it.node.clone(), it.port()), it)).collect();
+    let mut all = Instances::new();
+    for instance in candidates {
+        let key = (instance.node.clone(), instance.port());
+        all.insert(key, instance);
+    }
+
     for pod in pods {
         add_pod(&mut all, pod, namespace);
     }
@@ -195,18 +206,7 @@ fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
     let Some(name) = pod.text("/metadata/name") else { return };
     let node = Some(node.to_owned());
 
-    let may_have_other_port =
-        option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
-    let (host, port) = match option(container, &HTTP) {
-        Some(text) => split_host_port(text).filter(|(host, _)| !is_local(host)).unzip(),
-        None if may_have_other_port => {
-            // The file may set another port, which only the Lease reveals.
-            let unmatched = all.values().find(|instance| instance.node == node && instance.pod.is_none());
-            (None, unmatched.map_or(Some(DEFAULT_PORT), Instance::port))
-        }
-        None => (None, Some(DEFAULT_PORT)),
-    };
-    let host = host.filter(|host| host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified()));
+    let Listener { host, port } = status_listener(all, container, &node);
     let host = host.or(pod.text("/status/podIP"));
     let address = host.zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
 
@@ -220,10 +220,43 @@ fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
     }
 
     let instance = all.entry(key).or_insert(Instance { node, address: address.clone(), ..Instance::default() });
-    let mut statuses = items(pod.0.pointer("/status/containerStatuses"));
-    let waiting = statuses.find_map(|status| status.pointer("/state/waiting/reason")?.as_str());
-    let waiting = waiting.map(str::to_owned);
+    let waiting = pod.waiting_reason().map(str::to_owned);
     instance.pod = Some(PodInfo { namespace: namespace.to_owned(), name: name.to_owned(), address, waiting });
+}
+
+/// Where a container serves its status.
+struct Listener<'a> {
+    /// `None` unless it listens on one specific IP address.
+    host: Option<&'a str>,
+    /// `None` if other hosts cannot query it.
+    port: Option<u16>,
+}
+
+fn status_listener<'a>(all: &Instances, container: &'a Value, node: &Option<String>) -> Listener<'a> {
+    if let Some(text) = option(container, &HTTP) {
+        return parse_listener(text);
+    }
+
+    // A configuration file may set another port, which only the Lease reveals.
+    let may_have_other_port =
+        option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
+    if may_have_other_port
+        && let Some(unmatched) = all.values().find(|instance| instance.node == *node && instance.pod.is_none())
+    {
+        return Listener { host: None, port: unmatched.port() };
+    }
+    Listener { host: None, port: Some(DEFAULT_PORT) }
+}
+
+/// Parses the value of `--prometheusHTTPServer`.
+fn parse_listener(text: &str) -> Listener<'_> {
+    match split_host_port(text) {
+        Some((host, port)) if !is_local(host) => {
+            let is_specific = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
+            Listener { host: is_specific.then_some(host), port: Some(port) }
+        }
+        Some(_) | None => Listener { host: None, port: None },
+    }
 }
 
 fn is_local(host: &str) -> bool {
@@ -238,15 +271,16 @@ fn candidate(lease: &Lease) -> Option<Instance> {
         reason: annotations.get(REASON).cloned().unwrap_or_default(),
         written: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
     };
+    let (node, _) = annotations.get(INSTANCE)?.rsplit_once('/')?;
     Some(Instance {
-        node: Some(annotations.get(INSTANCE)?.rsplit_once('/')?.0.to_owned()),
+        node: Some(node.to_owned()),
         address: annotations.get(PAGE).and_then(|url| Address::from_page_url(url)),
         pod: None,
         report: Some(report),
     })
 }
 
-/// The candidates that the answers mention and that have not been queried.
+/// The candidates that the responses mention and that have not been queried.
 pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
     let mut known: BTreeSet<(&str, Option<u16>)> = responses.iter().map(|it| (it.node(), it.instance.port())).collect();
     let addresses: BTreeSet<&Address> = responses.iter().filter_map(|it| it.instance.address.as_ref()).collect();
@@ -261,7 +295,12 @@ pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
             Some(address) => addresses.contains(address),
             None => nodes.contains(other.node.as_str()),
         };
-        if !is_queried && known.insert((&other.node, address.as_ref().map(Address::port))) {
+        if is_queried {
+            continue;
+        }
+
+        let is_new = known.insert((&other.node, address.as_ref().map(Address::port)));
+        if is_new {
             new.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });
         }
     }

@@ -48,7 +48,10 @@ pub(super) struct NodeResponse {
 impl NodeResponse {
     /// The node's name. Empty if it is unknown.
     pub(super) fn node(&self) -> &str {
-        self.status.as_ref().map_or(self.instance.node.as_deref().unwrap_or_default(), |it| &it.node)
+        match &self.status {
+            Ok(status) => &status.node,
+            Err(_) => self.instance.node.as_deref().unwrap_or_default(),
+        }
     }
 }
 
@@ -75,9 +78,13 @@ impl Service {
 
     /// Whether it is meant for vipcast or kube-vip rather than for another load balancer.
     fn is_ours(&self) -> bool {
-        let class = self.text("/spec/loadBalancerClass");
-        let is_ignored = self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true");
-        !is_ignored && class.map_or(self.annotation().is_some(), |class| class.starts_with("kube-vip.io/"))
+        if self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true") {
+            return false;
+        }
+        match self.text("/spec/loadBalancerClass") {
+            Some(class) => class.starts_with("kube-vip.io/"),
+            None => self.annotation().is_some(),
+        }
     }
 
     /// The addresses that it requests or has.
@@ -116,7 +123,8 @@ pub(super) struct Election {
 pub(super) enum VipState {
     /// An owner announces it fully.
     Up,
-    /// It is announced, but not to all peers, or its hook fails, or its egress tunnel is blocked, or only by standby routes.
+    /// It is announced, but not to all peers, or its hook fails, or its egress tunnel is blocked, or only by standby
+    /// routes.
     Degraded,
     /// No reachable node announces it, but an unreachable one may.
     Unknown,
@@ -164,6 +172,12 @@ pub(super) struct Node {
     pub(super) peers: Vec<Peer>,
     /// What an unreachable process last wrote to its candidate Lease.
     pub(super) last_report: Option<LastReport>,
+}
+
+impl Node {
+    fn may_be_running(&self) -> bool {
+        self.last_report.as_ref().is_none_or(|report| report.seconds_ago < STOPPED_SECONDS)
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -221,12 +235,16 @@ impl Overview {
         let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
         let mut nodes: Vec<Node> = cluster.responses.iter().map(|response| node(response, now)).collect();
         nodes.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
-        let may_run = |node: &&Node| node.last_report.as_ref().is_none_or(|it| it.seconds_ago < STOPPED_SECONDS);
-        let unreachable =
-            nodes.iter().filter(|node| !node.reachable).filter(may_run).map(|it| it.node.as_str()).collect();
+
+        let unreachable = nodes
+            .iter()
+            .filter(|node| !node.reachable && node.may_be_running())
+            .map(|node| node.node.as_str())
+            .collect();
         let mut vips: Vec<Vip> =
             reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
+
         let taken = cluster.services.iter().flat_map(Service::addresses).collect();
         let config_maps = cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken));
         Self {
@@ -246,7 +264,10 @@ impl Overview {
             return Some("no node is reachable".to_owned());
         }
         let count = self.vips.iter().filter(|vip| vip.state != VipState::Up).count();
-        (count > 0).then(|| format!("{count} of {} VIPs are not up", self.vips.len()))
+        if count == 0 {
+            return None;
+        }
+        Some(format!("{count} of {} VIPs are not up", self.vips.len()))
     }
 }
 

@@ -116,14 +116,18 @@ fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
 
 fn node_row(node: &Node) -> Vec<String> {
     let up = node.peers.iter().filter(|peer| peer.state == "Established").count();
+    let name = if node.node.is_empty() { "-" } else { node.node.as_str() };
+    let health = if node.reachable { state_label(&node.state) } else { "UNREACHABLE" };
+    let vips = node.reachable.then_some(node.vips);
+    let sessions = if node.peers.is_empty() { "-".to_owned() } else { format!("{up}/{}", node.peers.len()) };
     vec![
-        or_dash(Some(&node.node).filter(|name| !name.is_empty())),
+        name.to_owned(),
         or_dash(node.address.as_ref()),
-        if node.reachable { state_label(&node.state) } else { "UNREACHABLE" }.to_owned(),
+        health.to_owned(),
         or_dash(node.vipcast.as_ref()),
         or_dash(node.priority),
-        or_dash(node.reachable.then_some(node.vips)),
-        or_dash((!node.peers.is_empty()).then(|| format!("{up}/{}", node.peers.len()))),
+        or_dash(vips),
+        sessions,
     ]
 }
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use super::{Check, Verdict};
 use crate::daemon::control::location;
+use crate::host::net::primary_name;
 use crate::settings::{Capability, Config};
 
 /// The first kernel version that supports address marks (IFA_PROTO).
@@ -115,7 +116,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 
 fn interface(name: &str) -> Check {
     let check = format!("interface {name}");
-    let name = crate::host::net::primary_name(name);
+    let name = primary_name(name);
     match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
         Ok(state @ ("up" | "unknown")) => Check::good(check, format!("state {state}")),
         Ok(state) => Check::warning(check, format!("state {state}"))
@@ -128,16 +129,24 @@ fn interface(name: &str) -> Check {
 /// A port in use is only a warning, because the process that this one replaces may hold it.
 fn balancer_port(port: u16) -> Check {
     let check = format!("load balancer port {port}");
-    let bind = |any: IpAddr| TcpListener::bind((any, port)).err();
-    // The host may have no IPv6.
-    let ipv6 = bind(Ipv6Addr::UNSPECIFIED.into()).filter(|error| error.kind() == ErrorKind::AddrInUse);
-    match ipv6.or_else(|| bind(Ipv4Addr::UNSPECIFIED.into())) {
+    match listen_error(port) {
         None => Check::good(check, "is available"),
         Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(check, "is already in use").remedy(
             format!("unless `ss -ltnp sport = :{port}` shows vipcast, free the port or change it in --loadBalancers"),
         ),
         Some(error) => Check::unknown(check, format!("failed to listen: {error}")),
     }
+}
+
+/// Why `port` cannot be bound on all addresses, if it cannot.
+fn listen_error(port: u16) -> Option<io::Error> {
+    // Other errors are ignored, because the host may have no IPv6.
+    if let Err(error) = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
+        && error.kind() == ErrorKind::AddrInUse
+    {
+        return Some(error);
+    }
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).err()
 }
 
 #[cfg(test)]

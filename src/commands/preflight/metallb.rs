@@ -122,8 +122,8 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
         }
     }
     if !model.l2.is_empty() {
-        let finding = "an address is answered on one interface: that of its subnet, or else a listed or the default one; \
-                       MetalLB answers on all";
+        let finding = "an address is answered on one interface: that of its subnet, or else a listed or the \
+                       default one; MetalLB answers on all";
         checks.push(Check::good("L2 interfaces", finding));
     }
     checks
@@ -134,18 +134,20 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
     let mut checks = Vec::new();
     let mut has_internal_peer = false;
     for peer in store.objects(Kind::Peer) {
-        let field = |name: &str| peer.spec.get(name).filter(|value| **value != "" && **value != false);
-        let subject = || subject(Kind::Peer, peer.name());
-        if field("peerASN") == field("myASN") || field("dynamicASN").is_some_and(|it| it == "internal") {
+        let is_dynamic_internal = spec_field(peer, "dynamicASN").is_some_and(|mode| mode == "internal");
+        if spec_field(peer, "peerASN") == spec_field(peer, "myASN") || is_dynamic_internal {
             has_internal_peer = true;
         }
 
-        for name in ["sourceAddress", "localASN"].into_iter().filter(|name| field(name).is_some()) {
-            checks.push(Check::good(subject(), format!("{name} applies; MetalLB's frr-k8s backend disregards it")));
+        for name in ["sourceAddress", "localASN"] {
+            if spec_field(peer, name).is_some() {
+                let finding = format!("{name} applies; MetalLB's frr-k8s backend disregards it");
+                checks.push(Check::good(subject(Kind::Peer, peer.name()), finding));
+            }
         }
-        if field("enableGracefulRestart").is_some() && config.bgp.is_on && !config.vips.is_empty() {
+        if spec_field(peer, "enableGracefulRestart").is_some() && config.bgp.is_on && !config.vips.is_empty() {
             let finding = "Graceful Restart is not offered, because the session also carries the control-plane VIP";
-            checks.push(Check::warning(subject(), finding));
+            checks.push(Check::warning(subject(Kind::Peer, peer.name()), finding));
         }
     }
 
@@ -157,6 +159,11 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
         }
     }
     checks
+}
+
+/// A field of the object's spec. An empty string and `false` count as unset.
+fn spec_field<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
+    object.spec.get(name).filter(|value| **value != "" && **value != false)
 }
 
 /// FRR configuration that users have added to MetalLB's. An account that cannot read it is not MetalLB's operator.

@@ -98,20 +98,9 @@ impl<'a> Requirement<'a> {
 
 fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
-    let mut elections = BTreeSet::from_iter(config.lease_in_kubernetes().map(|lease| Some(lease.namespace.as_str())));
-    if let Some(services) = &config.services
-        && config.lease_store == LeaseStoreKind::Kubernetes
-        && let Some(lease) = &services.lease
-    {
-        elections.insert(Some(lease.namespace.as_str()));
-        // A per-Service Lease is in the namespace of its Service.
-        if services.has_own_leases() {
-            elections.insert(services.namespace.as_deref());
-        }
+    for namespace in lease_namespaces(config) {
+        requirements.push(Requirement::new(LEASES, ELECT, namespace, "leader election fails"));
     }
-    requirements.extend(
-        elections.into_iter().map(|namespace| Requirement::new(LEASES, ELECT, namespace, "leader election fails")),
-    );
     if config.lease_in_kubernetes().is_some() {
         let requirement = Requirement::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
         requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
@@ -126,13 +115,32 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
         requirements.push(Requirement::new(NODES, READ, None, "--drainOnCordon has no effect"));
     } else if config.services.is_some() {
         // Only a note, because a namespaced Role is a supported setup and cannot grant this.
-        requirements
-            .push(Requirement { verdict: Verdict::Good, ..Requirement::new(NODES, READ, None, WITHOUT_ADDRESSES) });
+        let requirement = Requirement::new(NODES, READ, None, WITHOUT_ADDRESSES);
+        requirements.push(Requirement { verdict: Verdict::Good, ..requirement });
     }
     if config.labels_node {
         requirements.push(Requirement::new(NODES, &["get", "patch"], None, "--enableNodeLabeling has no effect"));
     }
     requirements
+}
+
+/// The namespaces in which elections use Leases. `None` stands for all namespaces.
+fn lease_namespaces(config: &Config) -> BTreeSet<Option<&str>> {
+    let mut namespaces = BTreeSet::new();
+    if let Some(lease) = config.lease_in_kubernetes() {
+        namespaces.insert(Some(lease.namespace.as_str()));
+    }
+    if let Some(services) = &config.services
+        && config.lease_store == LeaseStoreKind::Kubernetes
+        && let Some(lease) = &services.lease
+    {
+        namespaces.insert(Some(lease.namespace.as_str()));
+        // A per-Service Lease is in the namespace of its Service.
+        if services.has_own_leases() {
+            namespaces.insert(services.namespace.as_deref());
+        }
+    }
+    namespaces
 }
 
 fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {

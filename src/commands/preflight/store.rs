@@ -7,7 +7,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::{Api, PostParams};
 use tokio::time::timeout;
 
-use super::{Check, LeaseState};
+use super::{Check, LeaseState, Verdict};
 use crate::integrations::kube::{CallError, Endpoint, Rejection, Vips};
 use crate::ownership::election::store::etcd::{EtcdStore, is_http_only};
 use crate::ownership::election::store::kubernetes;
@@ -31,12 +31,12 @@ pub(super) async fn members(config: &MembersConfig) -> Check {
         return Check::good(name, format!("all {count} members are reachable"));
     }
 
-    let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Check::warning } else { Check::wrong };
+    let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Verdict::Warning } else { Verdict::Wrong };
     let failed: Vec<String> = failed.iter().map(|(member, error)| format!("{member}: {error}")).collect();
-    verdict(name, failed.join("; ")).remedy(format!(
-        "a quorum needs {} of {count} members that run vipcast, list each other's addresses, and have synchronised clocks \
-         and the same --memberKeyFile (member_key_file)",
-        count / 2 + 1
+    let quorum = count / 2 + 1;
+    Check::new(name, verdict, failed.join("; ")).remedy(format!(
+        "a quorum needs {quorum} of {count} members that run vipcast, list each other's addresses, and have \
+         synchronised clocks and the same --memberKeyFile (member_key_file)"
     ))
 }
 
@@ -66,19 +66,22 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
     let http_only = results.iter().find(|(_, result)| result.as_ref().is_err_and(is_http_only));
     if let Some((url, Err(error))) = http_only {
         let is_any_usable = results.iter().any(|(_, result)| result.is_ok());
-        let verdict = if is_any_usable { Check::warning } else { Check::wrong };
-        return vec![verdict(name, format!("{url}: {error}"))];
+        let verdict = if is_any_usable { Verdict::Warning } else { Verdict::Wrong };
+        return vec![Check::new(name, verdict, format!("{url}: {error}"))];
     }
 
     let mut errors = Vec::new();
     for (url, result) in results {
         match result {
             Ok(probe) => {
-                let lease = config.election.as_ref().map(|lease| match probe.kube_vip_leader {
-                    Some(node) => Check::good(title(lease), format!("is held by kube-vip on {node}")),
-                    None => holder(lease, probe.lease.as_ref()),
-                });
-                return [Check::good(name, format!("{url} is healthy"))].into_iter().chain(lease).collect();
+                let mut checks = vec![Check::good(name, format!("{url} is healthy"))];
+                if let Some(lease) = &config.election {
+                    checks.push(match probe.kube_vip_leader {
+                        Some(node) => Check::good(title(lease), format!("is held by kube-vip on {node}")),
+                        None => holder(lease, probe.lease.as_ref()),
+                    });
+                }
+                return checks;
             }
             Err(CallError::Denied(error)) => {
                 return vec![Check::wrong(name, format!("{url}: {error}")).remedy(format!(
@@ -165,10 +168,14 @@ fn holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
     match holder_of(lease) {
         "" => Check::good(name, "has no holder"),
         holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),
-        holder => Check::warning(
-            name,
-            format!("is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for the longer one"),
-        )
-        .remedy(format!("set --leaseDuration (vip_leaseduration) to {theirs} on this node, or to {ours} on {holder}")),
+        holder => {
+            let finding = format!(
+                "is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for \
+                 the longer one"
+            );
+            let remedy =
+                format!("set --leaseDuration (vip_leaseduration) to {theirs} on this node, or to {ours} on {holder}");
+            Check::warning(name, finding).remedy(remedy)
+        }
     }
 }

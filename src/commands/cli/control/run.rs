@@ -127,9 +127,9 @@ fn drain_one(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcom
     for Reply { socket, .. } in serving {
         let socket = escape(&socket.to_string_lossy());
         text.push_str(&format!(
-"the vipcast process at {socket} is not drained; run `vipcast drain --controlSocket {socket}`, or drain all \
-             processes by setting neither --controlSocket nor control_socket\n"
-));
+            "the vipcast process at {socket} is not drained; run `vipcast drain --controlSocket {socket}`, or drain \
+             all processes by setting neither --controlSocket nor control_socket\n"
+        ));
     }
     Ok(Outcome { text, ..Outcome::default() })
 }
@@ -226,7 +226,8 @@ fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) ->
     for Process { control_socket, status } in &processes {
         let socket = escape(control_socket);
         let text = describe(operation, status)?;
-        outcome.text += &if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
+        let section = if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
+        outcome.text.push_str(&section);
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 
 use super::super::args;
 use super::{ManifestKind, ManifestRequest};
+use crate::settings::go_bool;
 
 const IN_CLUSTER: &str = "inCluster";
 const IMAGE: &str = "image";
@@ -18,8 +19,9 @@ const JOIN: &str = "join";
 const OWN: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
 
 /// The footer of each help text.
-const OUTPUT: &str = "YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\nAs \
-     in kube-vip, environment variables take precedence over flags.";
+const OUTPUT: &str = "\
+    YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\n\
+    As in kube-vip, environment variables take precedence over flags.";
 
 /// `manifest`, `kubeadm`, `sample`.
 pub(in super::super) fn commands() -> [Clap; 3] {
@@ -80,7 +82,7 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 
 /// Parses a Go boolean.
 fn boolean(text: &str) -> Result<bool, &'static str> {
-    crate::settings::go_bool(text).ok_or("expected true or false")
+    go_bool(text).ok_or("expected true or false")
 }
 
 fn value(name: &'static str, value: &'static str, help: &'static str) -> Arg {

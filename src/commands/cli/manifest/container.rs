@@ -1,5 +1,7 @@
 //! The pod spec: one host-network container with only the capabilities and mounts that the configuration needs.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::{
     Affinity, Capabilities, ConfigMapProjection, ConfigMapVolumeSource, Container, ExecAction, HostAlias,
     HostPathVolumeSource, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Probe,
@@ -213,12 +215,12 @@ fn mount(
     mount_control_socket(options, mounts)?;
 
     if !secrets.files.is_empty() {
-        secret_directory(options, mounts, NAME, DIRECTORY);
+        mount_secret_directory(options, mounts, NAME, DIRECTORY);
     }
     let secret_files = options.secret_files();
     for (n, file) in secret_files.iter().enumerate() {
         match own_directory(file) {
-            Some(directory) => secret_directory(options, mounts, &format!("passwords-{n}"), directory),
+            Some(directory) => mount_secret_directory(options, mounts, &format!("passwords-{n}"), directory),
             None => mounts.host(&format!("password-{n}"), file, "File", file),
         }
     }
@@ -230,8 +232,8 @@ fn mount(
         }
     }
 
-    configuration(options, mounts, notes);
-    hook_programs(options, mounts, notes)?;
+    mount_configuration(options, mounts, notes);
+    mount_hook_programs(options, mounts, notes)?;
     if options.is_given(&NODE_NAME) {
         notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
     }
@@ -243,7 +245,7 @@ fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<()
         if !options.is_vipcast() || socket == "off" {
             continue;
         }
-        match std::path::Path::new(socket).parent().and_then(|parent| parent.to_str()) {
+        match Path::new(socket).parent().and_then(|parent| parent.to_str()) {
             None | Some("/") => {
                 let text = "is in the root directory; expected a path in a directory of its own";
                 return Err(option_error(&CONTROL_SOCKET, text));
@@ -255,7 +257,11 @@ fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<()
 }
 
 /// Mounts the programs of the hooks from the node.
-fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) -> Result<(), ConfigErrors> {
+fn mount_hook_programs(
+    options: &Options<'_>,
+    mounts: &mut Mounts,
+    notes: &mut Vec<String>,
+) -> Result<(), ConfigErrors> {
     for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
         let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
@@ -280,7 +286,7 @@ fn hook_programs(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
 }
 
 /// Mounts a directory of password files: a hostPath for a static pod, otherwise a Secret.
-fn secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
+fn mount_secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
     if options.request.what == ManifestKind::Pod {
         mounts.host(volume, directory, "Directory", directory);
     } else {
@@ -288,8 +294,8 @@ fn secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, di
     }
 }
 
-/// The files of `--config-file` and `--provider-config`.
-fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
+/// Mounts the files of `--config-file` and `--provider-config`.
+fn mount_configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let is_static = options.request.what == ManifestKind::Pod;
     if let Some(path) = options.text("provider_config") {
         match own_directory(path) {
@@ -307,8 +313,8 @@ fn configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<Str
 
     let Some(path) = options.text("config_file") else { return };
     notes.push(
-        "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a feature or \
-         changing a path there. Files that an override refers to must exist on every node"
+        "note: capabilities, mounts and probes depend on --config-file; regenerate the manifest after enabling a \
+         feature or changing a path there. Files that an override refers to must exist on every node"
             .to_owned(),
     );
     if status_command(options).is_some() {
@@ -386,8 +392,11 @@ fn tolerations(options: &Options<'_>) -> Option<Vec<Toleration>> {
         return Some(["NoSchedule", "NoExecute"].map(tolerate).to_vec());
     }
     // MetalLB's speakers also run on control-plane nodes, so advertisements and peers may select those.
-    let key = Some("node-role.kubernetes.io/control-plane".to_owned());
-    options.metallb_namespace().map(|_| vec![Toleration { key, ..tolerate("NoSchedule") }])
+    if options.metallb_namespace().is_some() {
+        let key = Some("node-role.kubernetes.io/control-plane".to_owned());
+        return Some(vec![Toleration { key, ..tolerate("NoSchedule") }]);
+    }
+    None
 }
 
 fn tolerate(effect: &str) -> Toleration {

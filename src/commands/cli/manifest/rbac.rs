@@ -116,8 +116,8 @@ fn metallb_role(options: &Options<'_>) -> Vec<String> {
 
 /// What Roles cannot grant.
 fn role_notes(options: &Options<'_>) -> Vec<String> {
-    let nodes = "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node annotations and \
-                 the protection of node addresses from Services need the ClusterRole";
+    let nodes = "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node \
+                 annotations and the protection of node addresses from Services need the ClusterRole";
     let mut notes = vec![nodes.to_owned()];
     if options.has_services() && options.text("svc_namespace").is_none() {
         let services = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in \
@@ -170,11 +170,16 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if !options.has_services() {
         return Vec::new();
     }
-    let endpoints = options.is_on_by("enable_endpoints").then_some(ENDPOINTS);
-    let rules = [LEASES, EVENTS].into_iter().chain(SERVICES).chain(endpoints);
-    let pool = options.text("svc_pool").map(|name| (pool_namespace(name), POOL));
     let namespace = options.text("svc_namespace").unwrap_or(options.namespace());
-    rules.map(|rule| (namespace, rule)).chain(pool).collect()
+    let mut rules = vec![(namespace, LEASES), (namespace, EVENTS)];
+    rules.extend(SERVICES.map(|rule| (namespace, rule)));
+    if options.is_on_by("enable_endpoints") {
+        rules.push((namespace, ENDPOINTS));
+    }
+    if let Some(pool) = options.text("svc_pool") {
+        rules.push((pool_namespace(pool), POOL));
+    }
+    rules
 }
 
 /// The namespace in `[NAMESPACE/]NAME`.
@@ -238,8 +243,10 @@ fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     for rule in rules {
         let resource_names = if rule == POOL {
             pool.map(|name| list(&[name]))
+        } else if rule == DEFINITIONS {
+            Some(Kind::CONFIGURATION.map(Kind::definition).to_vec())
         } else {
-            (rule == DEFINITIONS).then(|| Kind::CONFIGURATION.map(Kind::definition).to_vec())
+            None
         };
         policies.push(PolicyRule {
             api_groups: Some(list(&[rule.group])),

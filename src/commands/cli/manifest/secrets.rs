@@ -63,8 +63,8 @@ impl Secrets {
             url.is_ok_and(|url| url.has_credentials())
         });
         if let Some(spec) = with_credentials {
-            let text = "the URL contains credentials, which the manifest would expose; move them to --hookHeadersFile, or \
-                 set --passwordInManifest";
+            let text = "the URL contains credentials, which the manifest would expose; move them to \
+                        --hookHeadersFile, or set --passwordInManifest";
             return Err(option_error(spec, text));
         }
 
@@ -76,8 +76,8 @@ impl Secrets {
         }
         if !options.is_vipcast() && !secrets.files.is_empty() {
             let spec = if options.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
-            let text = "kube-vip reads passwords only from its environment, which would expose them in the manifest; remove \
-                 them and add them manually, or set --passwordInManifest";
+            let text = "kube-vip reads passwords only from its environment, which would expose them in the \
+                        manifest; remove them and add them manually, or set --passwordInManifest";
             return Err(option_error(spec, text));
         }
 
@@ -106,8 +106,9 @@ impl Secrets {
                 continue;
             };
             let is_generated = self.files.contains_key(&key);
-            let other = self.own.insert(key.clone(), file.clone()).filter(|other| *other != file);
-            if is_generated || other.is_some() {
+            let previous = self.own.insert(key.clone(), file.clone());
+            let is_taken = previous.is_some_and(|previous| previous != file);
+            if is_generated || is_taken {
                 let text = format!(
                     "{file:?}: the Secret {NAME} stores password files by name, and two files are named {key:?}; \
                      rename one"
