@@ -24,7 +24,11 @@ const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;
 enum RangeError<'a> {
     #[error("bfd {name} {value} is out of range; expected {MIN_INTERVAL} to {MAX_INTERVAL} (milliseconds)")]
     Interval { name: &'static str, value: &'a str },
-    #[error("bfd multiplier {0} is out of range; expected {min} to {max}", min = MULTIPLIERS.start(), max = MULTIPLIERS.end())]
+    #[error(
+        "bfd multiplier {0} is out of range; expected {min} to {max}",
+        min = MULTIPLIERS.start(),
+        max = MULTIPLIERS.end()
+    )]
     Multiplier(&'a str),
 }
 

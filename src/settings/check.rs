@@ -1,4 +1,7 @@
 //! Validation: turns raw options into a [`Config`], or reports all errors at once.
+//!
+//! A validator returns `None` after it has recorded an error. For an optional feature, `Some(None)` means that the
+//! options are valid and the feature is off.
 
 mod balancers;
 mod bgp;
@@ -132,7 +135,10 @@ pub(crate) fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Res
     loop {
         match check_strictly(&raw, command, facts) {
             Ok(checked) => return Ok(checked),
-            Err(errors) => raw = fallback::without_tolerated(&Reader::new(&raw, facts), &errors).ok_or(errors)?,
+            Err(errors) => {
+                let reader = Reader::new(&raw, facts);
+                raw = fallback::without_tolerated(&reader, &errors).ok_or(errors)?;
+            }
         }
     }
 }
@@ -161,8 +167,8 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     Some(config)
 }
 
-/// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None` has
-/// recorded its error.
+/// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None`
+/// has recorded its error.
 #[expect(clippy::too_many_lines, reason = "two lines for each field, without logic")]
 fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     let has_control_plane = enabled::has_control_plane(reader, command);
@@ -247,7 +253,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
         graceful_restart: graceful_restart?,
         detects_path_fence: reader.text(&AS_PATH_FENCE).is_none(),
         symmetric_return_path: symmetric_return_path?,
-        selects_interface: reader.text(&SERVICES_INTERFACE).map_or(enabled::has_metallb(reader), |name| name == "auto"),
+        selects_interface: selects_interface(reader),
         honors_exclude_label: honors_exclude_label?,
         shares_control_plane_vip: shares_control_plane_vip?,
         metallb_namespace: metallb_namespace?,
@@ -261,6 +267,14 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
         hooks: hooks?,
         egress: egress?,
     })
+}
+
+/// Whether Service addresses go on the interface of their subnet, which is the default with MetalLB's objects.
+fn selects_interface(reader: &Reader<'_>) -> bool {
+    match reader.text(&SERVICES_INTERFACE) {
+        Some(name) => name == "auto",
+        None => enabled::has_metallb(reader),
+    }
 }
 
 /// A provider supplies BGP peers, so it is not used without BGP.

@@ -1,7 +1,7 @@
 //! The settings of the hooks that run when this node gains or loses a VIP.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -145,6 +145,7 @@ impl Url {
             return Err(HookError::UrlScheme);
         }
 
+        // Braces are valid only in placeholders, so check the characters with a dummy value in their place.
         let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
         if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>\\^`{|}".contains(&byte)) {
             return Err(HookError::UrlCharacter);
@@ -189,7 +190,7 @@ fn is_address(text: &str) -> bool {
 
     let literal = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let is_host = match literal {
-        Some(ip) => ip.parse::<std::net::Ipv6Addr>().is_ok(),
+        Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
         None => is_host_name(host),
     };
     is_host && port.is_none_or(|port| matches!(decimal(port), Some(1..=65_535)))
@@ -225,9 +226,11 @@ impl Placeholder {
 
     /// The placeholder that `text` starts with, after the opening braces, and the text that follows it.
     fn strip(text: &str) -> Option<(Self, &str)> {
-        Self::ALL
-            .into_iter()
-            .find_map(|placeholder| Some((placeholder, text.strip_prefix(placeholder.name())?.strip_prefix("}}")?)))
+        Self::ALL.into_iter().find_map(|placeholder| {
+            let after_name = text.strip_prefix(placeholder.name())?;
+            let rest = after_name.strip_prefix("}}")?;
+            Some((placeholder, rest))
+        })
     }
 }
 

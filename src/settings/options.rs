@@ -1,6 +1,6 @@
 //! The option table. One row declares an option's flag, variables, default, range, file keys and reload class (see
-//! [`Declaration`]). Parsing, both file formats, the JSON schema, help, completions, the reference pages and reloads are
-//! derived from it.
+//! [`Declaration`]). Parsing, both file formats, the JSON schema, help, completions, the reference pages and reloads
+//! are derived from it.
 //!
 //! It lists every current and former kube-vip flag and variable with its support status ([`Class`]).
 

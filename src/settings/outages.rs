@@ -199,8 +199,11 @@ pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
 
 /// The control-plane lease, or the Service lease if there are no control-plane VIPs.
 fn lease(config: &Config) -> Option<&LeaseConfig> {
-    let services = config.services.as_ref().filter(|services| services.election != Election::None);
-    if has_control_plane(config) { config.election.as_ref() } else { services?.lease.as_ref() }
+    if has_control_plane(config) {
+        return config.election.as_ref();
+    }
+    let services = config.services.as_ref()?;
+    if services.election == Election::None { None } else { services.lease.as_ref() }
 }
 
 /// Whether there is a control-plane VIP, including one whose name is not resolved yet.
@@ -215,7 +218,7 @@ pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
     longest_period * health.fall + health.timeout
 }
 
-fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> OutageEstimate {
+fn server_dead(health: Option<&HealthConfig>, recovery_time: Duration, recovery: &str) -> OutageEstimate {
     let failure = Failure::ServerDead;
     let Some(health) = health else {
         return OutageEstimate {
@@ -226,8 +229,8 @@ fn server_dead(health: Option<&HealthConfig>, more: Duration, then: &str) -> Out
     };
     let HealthConfig { period, timeout, fall, .. } = health;
     let checks = format!("{fall} checks fail, one every {} for {} each", seconds(*period), seconds(*timeout));
-    let worst = Outage::AtMost(health_detection_time(health) + more);
-    OutageEstimate { failure, worst, how: format!("{checks}, then {then}") }
+    let worst = Outage::AtMost(health_detection_time(health) + recovery_time);
+    OutageEstimate { failure, worst, how: format!("{checks}, then {recovery}") }
 }
 
 /// How a peer handles a stale route.

@@ -117,7 +117,8 @@ impl Config {
         is_elected && self.lease_store == LeaseStoreKind::Kubernetes
     }
 
-    /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot see each other's announcements.
+    /// Whether VIPs attract traffic by other means than ARP and NDP, so that nodes cannot see each other's
+    /// announcements.
     pub(crate) const fn has_routes(&self) -> bool {
         self.bgp.is_on || self.table.is_some() || self.eip.is_some()
     }

@@ -141,9 +141,10 @@ fn kube_vip_balancer(reader: &mut Reader<'_>) -> Option<BalancerConfig> {
     if let Some(error) = servers.iter().find(|server| !is_host_port(server)) {
         return reader.reject(&LB_BACKENDS, format!("{error:?} is not a valid backend; expected HOST:PORT"));
     }
-    let is_http = parse_is_http(reader.text(&LB_TYPE).unwrap_or_default())
-        .map_err(|reason| reader.error(&LB_TYPE, reason))
-        .ok()?;
+    let is_http = match parse_is_http(reader.text(&LB_TYPE).unwrap_or_default()) {
+        Ok(is_http) => is_http,
+        Err(reason) => return reader.reject(&LB_TYPE, reason),
+    };
     Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
 }
 

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::enabled;
 use super::reader::Reader;
+use super::{enabled, lease_store};
 use crate::base::vip::Vip;
 use crate::settings::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
@@ -79,7 +79,7 @@ fn disabled_reason(reader: &Reader<'_>, address: Option<&str>) -> Option<&'stati
 
     // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
     let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
-    if address.is_none() && (super::lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
+    if address.is_none() && (lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
         return Some(
             "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
              enable them",
@@ -118,9 +118,11 @@ fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, defa
     if reader.is_default(spec) { Some(default) } else { reader.number(spec) }
 }
 
+/// The TLS server name. `Some(None)` stands for the host of the URL.
 fn server_name(reader: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {
     let Some(name) = reader.text(&HEALTH_SERVER_NAME) else {
-        return Some(address.is_none().then(|| SERVER_NAME.to_owned()));
+        let default = if address.is_none() { Some(SERVER_NAME.to_owned()) } else { None };
+        return Some(default);
     };
     if is_dns_subdomain(name) || name.parse::<IpAddr>().is_ok() {
         return Some(Some(name.to_owned()));

@@ -67,7 +67,10 @@ fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> 
     }
 
     let method = http_method(reader, method);
-    let url = Url::parse(address).map_err(|error| reader.error(url, error)).ok();
+    let url = match Url::parse(address) {
+        Ok(url) => Some(url),
+        Err(error) => reader.reject(url, error),
+    };
     let body = parsed(reader, body, Template::parse);
     Some(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
 }
@@ -117,8 +120,11 @@ pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
     let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
     for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
         let Some(Hook::Http(HttpCall { method, url, body })) = hook else { continue };
-        // Without a configured body, all methods but GET and DELETE send the event, which names the VIP.
-        let names_vip = body.as_ref().map_or(!matches!(*method, "GET" | "DELETE"), Template::names_vip);
+        let names_vip = match body {
+            Some(body) => body.names_vip(),
+            // All methods but GET and DELETE then send the event, which names the VIP.
+            None => !matches!(*method, "GET" | "DELETE"),
+        };
         if has_several && !names_vip && !url.target.names_vip() {
             reader.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
         }

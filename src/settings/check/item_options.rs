@@ -227,13 +227,14 @@ pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipO
     let mut attributes = BTreeMap::new();
     let mut leases = BTreeMap::new();
     for vip in vips {
-        let mut given = Attributes::default();
-        let chosen = [Selector::All, Selector::Host(*vip)];
-        let chosen = chosen.iter().filter_map(|selector| items.get(selector));
-        let from_file = file_settings.remove(vip).into_iter().flatten();
-        let settings = from_file.chain(chosen.flat_map(|item| item.settings.values()));
+        // Later settings take precedence: the file's, then those for all VIPs, then those for this VIP.
+        let from_file = file_settings.remove(vip).unwrap_or_default();
+        let selectors = [Selector::All, Selector::Host(*vip)];
+        let selected = selectors.iter().filter_map(|selector| items.get(selector));
+        let from_items = selected.flat_map(|item| item.settings.values());
 
-        for setting in settings {
+        let mut given = Attributes::default();
+        for setting in from_file.into_iter().chain(from_items) {
             match setting {
                 Setting::Lease(name) => {
                     leases.insert(*vip, name.clone());
@@ -418,7 +419,8 @@ fn apply(
             peer.password = password.secret;
             peer.password_file = password.file;
         }
-        Setting::Bfd(on) => peer.bfd = on.then(|| peer.bfd.unwrap_or_default()),
+        Setting::Bfd(true) => peer.bfd = Some(peer.bfd.unwrap_or_default()),
+        Setting::Bfd(false) => peer.bfd = None,
         Setting::BfdRx(time) => bfd(peer, "bfd-rx")?.rx = time,
         Setting::BfdTx(time) => bfd(peer, "bfd-tx")?.tx = time,
         Setting::BfdMultiplier(times) => bfd(peer, "bfd-multiplier")?.multiplier = times,

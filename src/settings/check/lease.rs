@@ -124,9 +124,9 @@ pub(super) fn of_vips(
         if let Some((vip, name)) = leases.first_key_value() {
             let on = reader.name(&LEADER_ELECTION);
             let text = format!("{}: lease {name:?} has no effect without election; set {on}", vip.address());
-            reader.error(&VIP_OPTIONS, text);
+            return reader.reject(&VIP_OPTIONS, text);
         }
-        return leases.is_empty().then_some(leases);
+        return Some(leases);
     };
     leases.retain(|_, name| *name != main.name);
     Some(leases)
@@ -231,13 +231,14 @@ fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
     if pod_namespace != configured {
         let text = if reader.is_default(&NAMESPACE) {
             format!(
-                "as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}, but static pods use {configured:?}, \
-                 so mixing them causes split brain; set --leaseName {configured}/NAME to share one lease"
+                "as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}, but static pods use \
+                 {configured:?}, so mixing them causes split brain; set --leaseName {configured}/NAME to share one \
+                 lease"
             )
         } else {
             format!(
-                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}; set \
-                 --leaseName {configured}/NAME to override that"
+                "{configured:?} is ignored: as in kube-vip, the lease is in this pod's namespace {pod_namespace:?}; \
+                 set --leaseName {configured}/NAME to override that"
             )
         };
         reader.warn(&NAMESPACE, text);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::balancers::is_host_port;
 use super::reader::Reader;
 use super::{enabled, members, vips};
-use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY, Spec};
+use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY};
 use crate::settings::scalar::listed;
 use crate::settings::{EtcdConfig, LeaseStoreKind};
 
@@ -47,20 +47,26 @@ pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
 }
 
 fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
-    let path = |reader: &Reader<'_>, spec: &'static Spec| reader.text(spec).map(PathBuf::from);
-    let authority = path(reader, &ETCD_CA);
-    let certificate = path(reader, &ETCD_CERT);
-    let key = path(reader, &ETCD_KEY);
+    let authority = reader.text(&ETCD_CA).map(PathBuf::from);
+    let certificate = reader.text(&ETCD_CERT).map(PathBuf::from);
+    let key = reader.text(&ETCD_KEY).map(PathBuf::from);
+
     let has_certificate = certificate.is_some();
     let has_key = key.is_some();
-    if has_certificate != has_key {
+    let is_incomplete = has_certificate != has_key;
+    if is_incomplete {
         let spec = if has_key { &ETCD_CERT } else { &ETCD_KEY };
         let other = if has_key { &ETCD_KEY } else { &ETCD_CERT };
         reader.error(spec, format!("is required with {}: set both the certificate and its key", reader.name(other)));
     }
+
+    // Validate the endpoints in any case, so that all errors are reported together.
     let scheme = if authority.is_some() || has_certificate || has_key { "https" } else { "http" };
     let endpoints = endpoints(reader, scheme)?;
-    (has_certificate == has_key).then(|| EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
+    if is_incomplete {
+        return None;
+    }
+    Some(EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
 }
 
 /// The etcd URLs. `scheme` is the default scheme.

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::enabled;
 use super::reader::Reader;
+use super::{enabled, metal};
 use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
 use crate::settings::scalar::{decimal, is_host_name, listed};
 use crate::settings::{MemberConfig, MembersConfig, Origin};
@@ -25,7 +25,7 @@ pub(super) fn is_implied(reader: &Reader<'_>) -> bool {
     let has_local_peer = reader.text(&LOCAL_PEER).is_some() && !is_generated;
     let are_listed = has_local_peer || reader.text(&REMOTE_PEERS).is_some();
 
-    let has_routing_mode = enabled::has_bgp(reader) || enabled::has_table(reader) || super::metal::is_eip(reader);
+    let has_routing_mode = enabled::has_bgp(reader) || enabled::has_table(reader) || metal::is_eip(reader);
     are_listed && !has_routing_mode && !enabled::is_on(reader, &LEADER_ELECTION)
 }
 
@@ -149,8 +149,8 @@ fn member(text: &str) -> Option<MemberConfig> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
     let port = u16::try_from(decimal(port)?).ok()?;
-    if port == 0 {
+    if id.is_empty() || !is_host || port == 0 {
         return None;
     }
-    (!id.is_empty() && is_host).then(|| MemberConfig { id: id.to_owned(), host: host.to_owned(), port })
+    Some(MemberConfig { id: id.to_owned(), host: host.to_owned(), port })
 }

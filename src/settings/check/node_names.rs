@@ -11,7 +11,10 @@ use crate::settings::scalar::{is_host_name, shortened};
 pub(super) enum NearMiss<'a> {
     #[error("{} matches no node, because it is not a single node name; {remedy}", shortened(.name))]
     NotOneName { name: &'a str, remedy: &'static str },
-    #[error("{} does not match this node, whose name is {node:?}; write that name if this node is meant", shortened(.name))]
+    #[error(
+        "{} does not match this node, whose name is {node:?}; write that name if this node is meant",
+        shortened(.name)
+    )]
     OtherSpelling { name: &'a str, node: &'a str },
 }
 

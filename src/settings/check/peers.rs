@@ -245,7 +245,8 @@ fn parse_candidates(reader: &mut Reader<'_>, text: &str) -> Option<Vec<Candidate
 fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
-    let asn = if reader.text(&PEER_AS) == Some("0") { Some(None) } else { asn(reader, &PEER_AS).map(Some) };
+    let accepts_any_as = reader.text(&PEER_AS) == Some("0");
+    let asn = if accepts_any_as { Some(None) } else { asn(reader, &PEER_AS).map(Some) };
     let password = password(reader);
     let Some(text) = reader.text(&PEER_ADDRESS) else {
         warn_of_unused_password(reader);
@@ -258,7 +259,7 @@ fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     let Some((address, port)) = parse_address(text) else {
         return reader.reject(&PEER_ADDRESS, invalid_address_error(text));
     };
-    if asn == Some(None) {
+    if accepts_any_as {
         reader.warn(&PEER_AS, ANY_AS);
     }
 

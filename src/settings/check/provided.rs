@@ -29,7 +29,13 @@ pub(super) enum ProviderState<'a> {
 
 /// The option that turns the provider on; `None`: there is no provider.
 pub(super) fn spec(reader: &Reader<'_>) -> Option<&'static Spec> {
-    if metal::is_on(reader) { Some(&METAL) } else { reader.text(&ANNOTATIONS).map(|_| &ANNOTATIONS) }
+    if metal::is_on(reader) {
+        Some(&METAL)
+    } else if reader.text(&ANNOTATIONS).is_some() {
+        Some(&ANNOTATIONS)
+    } else {
+        None
+    }
 }
 
 pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {

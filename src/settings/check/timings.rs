@@ -12,25 +12,25 @@ use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, Pee
 
 /// Warns about timers that have no effect or prolong an outage.
 pub(super) fn timings(reader: &mut Reader<'_>, config: &Config) {
-    keepalive(reader, &config.bgp);
+    warn_of_capped_keepalive(reader, &config.bgp);
     for peer in &config.bgp.peers {
-        bfd(reader, peer, config.bgp.hold_time);
+        warn_of_slow_bfd(reader, peer, config.bgp.hold_time);
     }
 
     let services_lease = config.services.as_ref().and_then(|services| services.lease.as_ref());
     if let Some(lease) = config.election.as_ref().or(services_lease) {
-        duration(reader, lease);
+        warn_of_long_lease(reader, lease);
     }
     if let Some(lease) = &config.election {
-        hold(reader, config, lease);
+        warn_of_slow_detection(reader, config, lease);
     }
     if let Some(health) = &config.health {
-        health_checks(reader, health);
+        warn_of_slow_health_checks(reader, health);
     }
 }
 
 /// Warns about a duration that was probably meant as milliseconds.
-fn duration(reader: &mut Reader<'_>, lease: &LeaseConfig) {
+fn warn_of_long_lease(reader: &mut Reader<'_>, lease: &LeaseConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(300);
     if lease.duration > WARN_ABOVE {
         let text =
@@ -40,7 +40,7 @@ fn duration(reader: &mut Reader<'_>, lease: &LeaseConfig) {
 }
 
 /// Warns about very slow health checks.
-fn health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
+fn warn_of_slow_health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
     const WARN_ABOVE: Duration = Duration::from_secs(30);
     let longest = health_detection_time(health);
     if longest > WARN_ABOVE {
@@ -57,7 +57,7 @@ fn health_checks(reader: &mut Reader<'_>, health: &HealthConfig) {
 }
 
 /// Warns if the keepalive interval is capped at a third of the hold time.
-fn keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
+fn warn_of_capped_keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
     let longest = bgp.hold_time / KEEPALIVES_PER_HOLD_TIME;
     if bgp.keepalive > longest && !longest.is_zero() {
         let hold = reader.name(&HOLD_TIME);
@@ -72,7 +72,7 @@ fn keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
 }
 
 /// Warns if BFD is slower than the hold timer.
-fn bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
+fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration) {
     let Some(bfd) = peer.bfd else { return };
     if hold.is_zero() {
         return;
@@ -101,7 +101,7 @@ fn bfd_option(reader: &Reader<'_>) -> &'static Spec {
 }
 
 /// Warns if BFD or the hold timer takes much longer than the lease duration to detect a silent uplink failure.
-fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
+fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     /// Detection times up to this many lease durations cause no warning.
     const MAX_LEASE_DURATIONS: u32 = 2;
     // The operator has not tuned anything, so there is nothing to correct.
@@ -111,8 +111,8 @@ fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
 
     let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
     let slowest = detections.max_by_key(|(_, detection)| detection.after);
-    let Some((name, Detection { after: after @ Outage::AtMost(_), by })) = slowest else { return };
-    if after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
+    let Some((name, Detection { after, by })) = slowest else { return };
+    if after == Outage::Unbounded || after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
 
@@ -121,7 +121,8 @@ fn hold(reader: &mut Reader<'_>, config: &Config, lease: &LeaseConfig) {
     let duration = lease.duration.as_secs();
     let text = format!(
         "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
-         and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold time of {} s or less",
+         and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold \
+         time of {} s or less",
         (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS),
     );
     reader.warn(&HOLD_TIME, text);

@@ -85,7 +85,7 @@ pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
                 Err(_) => reader.warn(
                     spec,
                     "contains an invalid IP address; without --controlplane, it lists the addresses that \
-                         Services cannot use",
+                     Services cannot use",
                 ),
             }
         }
@@ -116,8 +116,14 @@ fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_na
             _ => vip(entry),
         };
         match parsed {
-            Ok(vip) if !seen.insert(vip) => reader.warn(spec, format!("{entry:?} is listed twice; remove one")),
-            Ok(vip) => vips.push(vip),
+            Ok(vip) => {
+                let is_new = seen.insert(vip);
+                if is_new {
+                    vips.push(vip);
+                } else {
+                    reader.warn(spec, format!("{entry:?} is listed twice; remove one"));
+                }
+            }
             Err(reason) => {
                 reader.error(spec, format!("{} {reason}", shown(entry)));
                 is_valid = false;
@@ -136,13 +142,18 @@ fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_na
 
 /// Parses an address that has brackets or a port.
 fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
-    let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    text.parse().map(|at: SocketAddr| at.ip()).ok().or_else(in_brackets)
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Some(address.ip());
+    }
+    text.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
 }
 
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
 fn shown(entry: &str) -> String {
-    let (address, _) = entry.split_once('/').filter(|(_, mask)| is_ipv6_group(mask)).unwrap_or((entry, ""));
+    let address = match entry.split_once('/') {
+        Some((address, mask)) if is_ipv6_group(mask) => address,
+        Some(_) | None => entry,
+    };
     if address.parse::<IpAddr>().is_ok() || parse_with_brackets_or_port(address).is_some() {
         return format!("{entry:?}");
     }

@@ -88,7 +88,8 @@ fn joined(node: &Node) -> String {
     }
 }
 
-/// The value of an option. A list is joined by commas or, for a command, whose items may contain any character, as JSON.
+/// The value of an option. A list is joined by commas or, for a command, whose items may contain any character, as
+/// JSON.
 fn option_value(spec: &Spec, node: &Node) -> String {
     let items: Vec<&str> = node.items().iter().map(text).collect();
     match &node.value {
