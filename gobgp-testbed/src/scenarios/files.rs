@@ -21,13 +21,14 @@ use crate::site::{PREFIX, Site};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "51-files-of-kube-vip",
-        description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with two \
-             routers",
+        description: "unmodified files from three kube-vip versions (two for `start -c`) establish MD5 sessions with \
+             two routers",
         run: Run::Site(kube_vip_formats),
     },
     Scenario {
         name: "51-files-native",
-        description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and colons",
+        description: "one file for three nodes, with a per-node VIP and community, and passwords containing commas and \
+             colons",
         run: Run::Site(native_format),
     },
     Scenario {
@@ -76,20 +77,58 @@ fn write(node: &Host, name: &str, text: &str) -> Result<PathBuf> {
 /// A file with the keys of kube-vip 0.1, plus the BGP keys that were added later.
 fn raft_config() -> String {
     format!(
-        "remotePeers:\n- id: n2\n  address: 10.77.0.12\n  port: 10000\nlocalPeer:\n  id: n1\n  address: 10.77.0.11\n  port: \
-         10000\nvip: {VIP}\ngratuitousARP: false\nsingleNode: true\nstartAsLeader: true\ninterface: lo\nenableBGP: \
-         true\nbgpConfig: {{as: 65000, routerID: 10.77.0.11}}\nbgpPeers:\n- '10.77.0.1:65001:{SIMPLE_PASSWORD}:false'\n- \
-         '10.77.0.2:65002:{SIMPLE_PASSWORD}:false'\nloadBalancers:\n- name: Kubernetes Control Plane\n  type: tcp\n  port: 6443\n  \
-         bindToVip: false\n  backends:\n  - {{port: 6444, address: 10.77.0.11}}\n"
+        "\
+remotePeers:
+- id: n2
+  address: 10.77.0.12
+  port: 10000
+localPeer:
+  id: n1
+  address: 10.77.0.11
+  port: 10000
+vip: {VIP}
+gratuitousARP: false
+singleNode: true
+startAsLeader: true
+interface: lo
+enableBGP: true
+bgpConfig: {{as: 65000, routerID: 10.77.0.11}}
+bgpPeers:
+- '10.77.0.1:65001:{SIMPLE_PASSWORD}:false'
+- '10.77.0.2:65002:{SIMPLE_PASSWORD}:false'
+loadBalancers:
+- name: Kubernetes Control Plane
+  type: tcp
+  port: 6443
+  bindToVip: false
+  backends:
+  - {{port: 6444, address: 10.77.0.11}}
+"
     )
 }
 
 /// A file as `kube-vip sample config` has printed it since 0.1.5, with the Go field names as keys.
 fn pascal_case_config() -> String {
     format!(
-        "AddPeersAsBackends: false\nEnableBGP: yes\nEnableControlPane: true\nVIP: {VIP}\nVIPCIDR: \"32\"\nInterface: lo\n\
-         EnableLeaderElection: false\nBGPConfig:\n  AS: 65000\n  RouterID: 10.77.0.12\n  Peers:\n  - Address: 10.77.0.1\n    \
-         AS: 65001\n    Password: {SIMPLE_PASSWORD}\n  - Address: 10.77.0.2\n    AS: 65002\n    Password: {SIMPLE_PASSWORD}\n"
+        "\
+AddPeersAsBackends: false
+EnableBGP: yes
+EnableControlPane: true
+VIP: {VIP}
+VIPCIDR: \"32\"
+Interface: lo
+EnableLeaderElection: false
+BGPConfig:
+  AS: 65000
+  RouterID: 10.77.0.12
+  Peers:
+  - Address: 10.77.0.1
+    AS: 65001
+    Password: {SIMPLE_PASSWORD}
+  - Address: 10.77.0.2
+    AS: 65002
+    Password: {SIMPLE_PASSWORD}
+"
     )
 }
 
@@ -148,11 +187,27 @@ fn kube_vip_formats(site: &mut Site) -> Result<()> {
 
 fn native_config() -> String {
     format!(
-        "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{VIP}]\ninterface: lo\nhealth: {{enabled: false}}\nbgp:\n  \
-         localAS: 65000\n  holdTimeSeconds: 9\n  keepaliveSeconds: 3\n  peerDefaults:\n    password: \"{PASSWORD}\"\n  peers:\n  \
-         - {{address: 10.77.0.1, as: 65001, description: \"leaf 1, rack 2; left\"}}\n  - {{address: 10.77.0.2, as: \
-         \"65002\"}}\noverrides:\n- nodes: [N3]\n  vips: [{{address: {OTHER_VIP}, communities: [\"65000:3\", no-peer]}}]\n- nodes: \
-         [n9]\n  bgp: {{localAS: 65009}}\n"
+        "\
+apiVersion: vipcast.io/v1alpha1
+kind: Config
+vips: [{VIP}]
+interface: lo
+health: {{enabled: false}}
+bgp:
+  localAS: 65000
+  holdTimeSeconds: 9
+  keepaliveSeconds: 3
+  peerDefaults:
+    password: \"{PASSWORD}\"
+  peers:
+  - {{address: 10.77.0.1, as: 65001, description: \"leaf 1, rack 2; left\"}}
+  - {{address: 10.77.0.2, as: \"65002\"}}
+overrides:
+- nodes: [N3]
+  vips: [{{address: {OTHER_VIP}, communities: [\"65000:3\", no-peer]}}]
+- nodes: [n9]
+  bgp: {{localAS: 65009}}
+"
     )
 }
 
@@ -185,10 +240,19 @@ fn native_format(site: &mut Site) -> Result<()> {
 
 fn rack_config() -> String {
     format!(
-        "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{VIP}]\ninterface: lo\nhealth: {{enabled: false}}\nbgp: \
-         {{localAS: 65000, holdTimeSeconds: 9}}\noverrides:\n- nodeSelector: {{{RACK_LABEL}: r1}}\n  bgp: {{peers: [{{address: \
-         10.77.0.1, as: 65001}}]}}\n- nodeSelector: {{{RACK_LABEL}: r2}}\n  bgp: {{localAS: 65100, peers: [{{address: \
-         10.77.0.2, as: 65002}}]}}\n"
+        "\
+apiVersion: vipcast.io/v1alpha1
+kind: Config
+vips: [{VIP}]
+interface: lo
+health: {{enabled: false}}
+bgp: {{localAS: 65000, holdTimeSeconds: 9}}
+overrides:
+- nodeSelector: {{{RACK_LABEL}: r1}}
+  bgp: {{peers: [{{address: 10.77.0.1, as: 65001}}]}}
+- nodeSelector: {{{RACK_LABEL}: r2}}
+  bgp: {{localAS: 65100, peers: [{{address: 10.77.0.2, as: 65002}}]}}
+"
     )
 }
 
@@ -233,6 +297,24 @@ struct InvalidFile {
     errors: Vec<&'static str>,
 }
 
+/// Valid YAML with unknown keys and invalid values.
+fn config_with_schema_errors() -> String {
+    format!(
+        "\
+apiVersion: vipcast.io/v1alpha1
+kind: Config
+vips: [10.88.0.400]
+bgp:
+  localAs: 1
+  routerID: 0.0.0.0
+  peers:
+  - {{address: 10.77.0.1, as: 0, passwrod: {SIMPLE_PASSWORD}}}
+  - {{address: 10.77.0.2:65002:{SIMPLE_PASSWORD}, as: 65002}}
+election: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}
+"
+    )
+}
+
 fn invalid_files() -> Vec<InvalidFile> {
     vec![
         InvalidFile {
@@ -257,11 +339,7 @@ fn invalid_files() -> Vec<InvalidFile> {
         },
         InvalidFile {
             name: "d.yaml",
-            text: format!(
-                "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [10.88.0.400]\nbgp:\n  localAs: 1\n  routerID: \
-                 0.0.0.0\n  peers:\n  - {{address: 10.77.0.1, as: 0, passwrod: {SIMPLE_PASSWORD}}}\n  - {{address: \
-                 10.77.0.2:65002:{SIMPLE_PASSWORD}, as: 65002}}\nelection: {{leaseDurationSeconds: 3, renewDeadlineSeconds: 3}}\n"
-            ),
+            text: config_with_schema_errors(),
             errors: vec![
                 ":5:3 bgp.localAs: unknown key; did you mean localAS?",
                 ":8:30 bgp.peers[0].as: \"0\" is not valid; expected a number, 1 to 4294967295",
