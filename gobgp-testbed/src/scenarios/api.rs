@@ -37,7 +37,8 @@ use crate::{clock, wait};
 pub(super) const RECOVERY: &[Scenario] = &[
     Scenario {
         name: "06-api-restart-arp",
-        description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is logged",
+        description: "--arp: the only API server restarts; no lease or address moves, and no permission advice is \
+             logged",
         run: Run::Cluster(restart::restart_arp),
     },
     Scenario {
@@ -93,6 +94,7 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) ->
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let monitor = UpdateMonitor::start(&gobgpd, PREFIX)?;
 
+    // The leader starts first, so that it acquires the lease.
     let mut vipcasts = Vec::new();
     for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
         let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);

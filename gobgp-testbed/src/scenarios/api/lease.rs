@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
 use super::{Fixture, PING_INTERVAL, fixture, print_timing};
-use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -15,6 +14,7 @@ use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::update_monitor::UpdateMonitor;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
+use crate::{clock, wait};
 
 /// The lease duration: how long the other nodes wait after the last change.
 const LEASE_DURATION: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ fn replace(api: &Api, holder: &str) -> Result<()> {
     api.create(LEASES, &lease)?;
     let current = api.lease()?.context("there is no Lease")?;
     if !holder.is_empty() && current.holder() != holder {
-        return Err(anyhow::anyhow!("a node recreated the Lease first: {current:?}")).context(SetupFailed);
+        return Err(anyhow!("a node recreated the Lease first: {current:?}")).context(SetupFailed);
     }
     Ok(())
 }
@@ -129,8 +129,8 @@ pub(in crate::scenarios) fn restored_to_nothing(cluster: &mut Cluster) -> Result
 /// Calls `run`, which must end by restoring etcd, and checks that the cluster recovers.
 fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixture>) -> Result<()> {
     let outcome = run(cluster).and_then(|fixture| {
-        let med =
-            fixture.monitor.updates()?.iter().filter_map(|update| update.med).min().context("no node advertised")?;
+        let updates = fixture.monitor.updates()?;
+        let med = updates.iter().filter_map(|update| update.med).min().context("no node advertised")?;
         expect_recovery(cluster, &fixture, med)?;
         fixture.expect_same_sessions()
     });
@@ -146,7 +146,7 @@ fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixtu
 ///
 /// Also checks that no two nodes have advertised at the same time.
 fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
-    let newer = crate::wait::until("a newer announcement", RECOVERY, || {
+    let newer = wait::until("a newer announcement", RECOVERY, || {
         let updates = fixture.monitor.updates()?;
         let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med)).copied();
         newer.with_context(|| format!("gobgpd received {updates:?}"))

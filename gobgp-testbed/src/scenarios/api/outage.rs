@@ -104,10 +104,8 @@ impl Outage {
         }
         let holder = cluster.wait_leader(TIMEOUT)?;
         let new_med = fixture.expect_only(holder)?;
-        ensure!(
-            new_med < med || (holder == 1 && new_med == med),
-            "MED {new_med} of n{holder} does not win against {med}"
-        );
+        let is_same_term = holder == 1 && new_med == med;
+        ensure!(new_med < med || is_same_term, "MED {new_med} of n{holder} does not win against {med}");
         fixture.monitor.expect_one_at_a_time()?;
         fixture.expect_same_sessions()
     }

@@ -109,9 +109,8 @@ impl Fixture {
     fn owners(&self, cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
         if let Some(router) = &self.router {
             let paths = router.paths(&format!("{address}/32"))?;
-            return Ok((1..=3)
-                .filter(|number| paths.iter().any(|path| path.next_hop == node_address(*number)))
-                .collect());
+            let advertises = |number: &u8| paths.iter().any(|path| path.next_hop == node_address(*number));
+            return Ok((1..=3).filter(advertises).collect());
         }
         let mut owners = Vec::new();
         for number in 1..=3 {

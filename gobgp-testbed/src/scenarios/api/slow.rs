@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::{fixture, fixture_of, print_timing};
 use crate::cluster::Cluster;
@@ -31,7 +31,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
     let med = fixture.expect_only(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
 
-    let [leader_proxy, others @ ..] = &proxies[..] else { anyhow::bail!("no API server") };
+    let [leader_proxy, others @ ..] = &proxies[..] else { bail!("no API server") };
     for latency in LATENCIES {
         for proxy in others {
             proxy.set_delay(latency)?;
