@@ -21,23 +21,23 @@ use serde_json::json;
 use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::events::event;
+use crate::events::{Pattern, event};
 use crate::lab::{VIP, node_address};
-use crate::parts::api::Api;
+use crate::parts::api::{Api, LEASE};
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::pki::Pair;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::{Spec, socket};
 use crate::process::Process;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::{clock, paths, wait};
 
 /// The scenarios of this module.
 pub(super) const BOOTSTRAP: &[Scenario] = &[
     Scenario {
         name: "56-before-the-api",
-        description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), then \
-             advertises",
+        description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), \
+             then advertises",
         run: Run::Cluster(starts_before_api),
     },
     Scenario {
@@ -53,7 +53,8 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-in-the-lan",
-        description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and keeps it",
+        description: "kubeadm bootstrap with --arp: the first node owns the VIP before a lease can be written, and \
+             keeps it",
         run: Run::Cluster(rbac::arp_mode),
     },
     Scenario {
@@ -73,21 +74,21 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
     },
     Scenario {
         name: "56-kubeadm-members",
-        description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through the load \
-             balancer on port 8443",
+        description: "docs/without-kubernetes.md on three nodes: member election, then kubeadm init and join through \
+             the load balancer on port 8443",
         run: Run::Site(members::as_documented),
     },
     Scenario {
         name: "56-ordinary-cluster",
-        description: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny firewall: both VIPs \
-                answer by ARP and by BGP, no Node address changes, and vipcast logs no warning; the guides then move \
-                to Helm, upgrade and uninstall",
+        description: "the README's commands on a kubeadm cluster with a worker, kube-proxy, CNI and a default-deny \
+             firewall: both VIPs answer by ARP and by BGP, no Node address changes, and vipcast logs no warning; the \
+             guides then move to Helm, upgrade and uninstall",
         run: Run::Site(ordinary::run),
     },
     Scenario {
         name: "56-packages",
-        description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services DaemonSet on a \
-             kubeadm cluster",
+        description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services \
+             DaemonSet on a kubeadm cluster",
         run: Run::Site(machines::packages),
     },
     Scenario {
@@ -181,6 +182,10 @@ fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Resul
     Ok(())
 }
 
+fn api_unavailable(reason: &str) -> Pattern {
+    event("api_unavailable").level("ERROR").field_has("reason", reason)
+}
+
 /// Counts the log lines of a level.
 fn count_lines(vipcast: &Process, level: &str) -> usize {
     vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
@@ -199,13 +204,12 @@ fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
 
     // The kubeconfig is missing, then a directory, then empty, and finally valid.
     let path = kubeadm.admin_conf();
-    vipcast
-        .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
+    vipcast.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
     fs::create_dir(&path)?;
-    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is a directory"), TIMEOUT)?;
+    vipcast.wait_log(&api_unavailable("it is a directory"), TIMEOUT)?;
     fs::remove_dir(&path)?;
     fs::write(&path, "")?;
-    vipcast.wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "it is empty"), TIMEOUT)?;
+    vipcast.wait_log(&api_unavailable("it is empty"), TIMEOUT)?;
     kubeadm.write(cluster, "admin.conf", &masters)?;
     vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
@@ -254,8 +258,7 @@ fn join(cluster: &mut Cluster) -> Result<()> {
 
     let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
     bird.wait_established(node_address(3), TIMEOUT)?;
-    joining
-        .wait_log(&event("api_unavailable").level("ERROR").field_has("reason", "there is no kubeconfig"), TIMEOUT)?;
+    joining.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
     let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
     ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
 
@@ -275,7 +278,7 @@ fn join(cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until a node reports in its own Lease that it is healthy.
 fn wait_healthy(cluster: &Cluster, number: u8) -> Result<()> {
-    let path = format!("{}.n{number}", crate::parts::api::LEASE);
+    let path = format!("{LEASE}.n{number}");
     wait::until(&format!("n{number} to be a healthy candidate"), TIMEOUT, || {
         let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
         let health = lease.annotation("vipcast.io/fitness").unwrap_or_default();
@@ -295,10 +298,10 @@ fn etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
 /// Starts vipcast on a node with `etc` mounted over `/etc`.
 fn with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Process> {
     let host = cluster.site.node(number)?;
-    let program = crate::paths::vipcast()?;
+    let program = paths::vipcast()?;
     host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {
         command.args(["-m", "sh", "-c", "mount --bind \"$1\" /etc && shift && exec \"$@\"", "sh"]);
         command.arg(etc).arg(program).args(spec.args());
-        command.env("control_socket", crate::parts::vipcast::socket("vipcast", host));
+        command.env("control_socket", socket("vipcast", host));
     })
 }

@@ -34,7 +34,11 @@ pub(super) fn follow(node: &Node, page: &str, section: &str) -> Result<String> {
 /// Follows a section of the upgrade guide, and waits until the only vipcast pod is ready with the new image.
 pub(super) fn upgrade(node: &Node, section: &str) -> Result<()> {
     follow(node, UPGRADE, section)?;
-    let format = r#"{range .items[*]}{.metadata.name} {.spec.containers[0].image} {.status.containerStatuses[0].ready}{"\n"}{end}"#;
+    let format = concat!(
+        "{range .items[*]}",
+        "{.metadata.name} {.spec.containers[0].image} {.status.containerStatuses[0].ready}",
+        r#"{"\n"}{end}"#,
+    );
     wait::until("the pod to be ready with the new image", POD_TIMEOUT, || {
         let pods = node.run(&format!("kubectl -n kube-system get pods --request-timeout 5s -o jsonpath='{format}'"))?;
         let own: Vec<&str> = pods.lines().filter(|line| line.starts_with("kube-vip")).collect();

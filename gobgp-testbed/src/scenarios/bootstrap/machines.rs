@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Error, Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::guides::{self, HELM, UNINSTALL};
 use crate::lab::Net;
@@ -68,7 +68,8 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated manifests.
+/// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
+/// manifests.
 pub(super) fn packages(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let machines = machines(site, 1)?;
@@ -88,7 +89,9 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
         let from = clock::now();
         guides::follow(machine, HELM, install)?;
         wait_for_kubernetes(machine, ROLLOUT)?;
-        print_timing(&format!("installation with {tool}"), probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
+        let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
+        print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(from));
+
         guides::upgrade(machine, tool)?;
         let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
         wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || {
@@ -97,7 +100,7 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
 
         guides::follow(machine, UNINSTALL, tool)?;
         let node = site.node(1)?;
-        wait::until("the VIP to be unbound", TIMEOUT, || node.expect_address(Net::Data.device(), lan::vip(), false))?;
+        wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))?;
     }
 
     service(machine, &probe)?;
@@ -109,8 +112,8 @@ pub(super) fn packages(site: &mut Site) -> Result<()> {
 /// Waits until vipcast's DaemonSet has a ready pod.
 const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
 
-/// Runs a blocking `kubectl` command. `kubeadm init` returns before the controllers and the scheduler have started, so a
-/// pod can take much longer than vipcast may.
+/// Runs a blocking `kubectl` command. `kubeadm init` returns before the controllers and the scheduler have started, so
+/// a pod can take much longer than vipcast may.
 fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
     machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
 }
@@ -124,15 +127,8 @@ const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
 
 /// The first two commands of docs/services.md, and its Service with this lab's address.
 fn service(machine: &Node, probe: &Probe) -> Result<()> {
-    let block = |language| {
-        let block = blocks("docs/services.md", "# ", language)?
-            .into_iter()
-            .next()
-            .context("no code block in docs/services.md")?;
-        Ok::<_, Error>(block.replace("192.168.0.80", &lan::vip().to_string()))
-    };
-    let commands = block("sh")?;
-    let service = block("yaml")?;
+    let commands = services_block("sh")?;
+    let service = services_block("yaml")?;
     let (commands, _) = commands.split_once("# Or with BGP").context("no BGP variant in docs/services.md")?;
 
     // The control-plane VIP has been removed, and the Service reuses its address.
@@ -147,12 +143,20 @@ fn service(machine: &Node, probe: &Probe) -> Result<()> {
     machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
     wait_for_kubernetes(machine, ROLLOUT)?;
     wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
-    print_timing("the documented Service", probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from));
+    let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
+    print_timing("the documented Service", first_reply.saturating_sub(from));
     wait::until("the Service's status", TIMEOUT, || {
         let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
         ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "{status}");
         Ok(())
     })
+}
+
+/// The first code block of docs/services.md in this language, with this lab's address for the Service.
+fn services_block(language: &str) -> Result<String> {
+    let all = blocks("docs/services.md", "# ", language)?;
+    let first = all.first().context("no code block in docs/services.md")?;
+    Ok(first.replace("192.168.0.80", &lan::vip().to_string()))
 }
 
 /// A document's text with this lab's address and interface.

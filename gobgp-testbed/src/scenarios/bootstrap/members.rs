@@ -71,14 +71,17 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     let directory = copied.display();
     let examples = examples.display();
     let workstation = machines.first().context("there is no machine")?;
-    workstation
-        .run(&format!("cat >vipcast.yaml <<'EOF'\n{file}EOF\nscp() {{ cp \"$1\" \"$2\" {directory}; }}\n{copy}"))?;
+    // Instead of `scp`, the nodes exchange the files through a shared directory.
+    let fake_scp = format!("scp() {{ cp \"$1\" \"$2\" {directory}; }}");
+    workstation.run(&format!("cat >vipcast.yaml <<'EOF'\n{file}EOF\n{fake_scp}\n{copy}"))?;
 
     for (number, machine) in (1..=3).zip(machines).rev() {
         let local_peer = |number| format!("localPeer: {{id: server{number}, address: {}", member_address(number));
         let set_local_peer = format!("sed -i 's/{}/{}/' vipcast.yaml", local_peer(1), local_peer(number));
         let output =
             machine.run(&format!("{ALLOW_WARNINGS}\ncp {examples}/* {directory}/* .\n{set_local_peer}\n{start}"))?;
+
+        // The second member to start completes the quorum, so the last one finds a leader.
         match number {
             2 => wait::until("one of the two members to own the VIP", TIMEOUT, || {
                 ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");

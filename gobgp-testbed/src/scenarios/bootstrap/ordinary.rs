@@ -66,7 +66,8 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     })
 }
 
-/// The chart replaces the generated DaemonSet beside the static pod. Every `kubectl` command goes through that pod's VIP.
+/// The chart replaces the generated DaemonSet beside the static pod. Every `kubectl` command goes through that
+/// pod's VIP.
 fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     guides::prepare(&cluster.control_plane)?;
     guides::follow(&cluster.control_plane, HELM, "Replacing a generated DaemonSet")?;
