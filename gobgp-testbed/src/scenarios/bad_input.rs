@@ -4,6 +4,7 @@ mod advisories;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -209,7 +210,7 @@ fn read_until_ipv6_eor(session: &mut Session) -> Result<Vec<u8>> {
 }
 
 /// Host numbers of the misbehaving peers. Each peer has its own backoff, so many connections get as far as an OPEN.
-const PEER_NUMBERS: std::ops::Range<u8> = 100..200;
+const PEER_NUMBERS: Range<u8> = 100..200;
 
 /// Connects `count` times with malformed data, cycling through the passive peers' addresses, and checks for leaks.
 /// The session with a well-behaved peer must stay up.
@@ -242,8 +243,8 @@ pub(super) fn churn(site: &mut Site, count: u32) -> Result<()> {
     let start = clock::now();
     let ConnectionCounts { opened, refused } = host.in_namespace(|| connect_repeatedly(count))?;
     println!(
-        "    figure: {count} connections in {:.1} s: an OPEN came on {opened}, {refused} were refused or waited; of the \
-         first 1000 on {}",
+        "    figure: {count} connections in {:.1} s: an OPEN came on {opened}, {refused} were refused or waited; of \
+         the first 1000 on {}",
         clock::since(start).as_secs_f64(),
         warm_up.opened
     );

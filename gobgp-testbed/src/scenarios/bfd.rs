@@ -333,6 +333,7 @@ fn resources(vipcast: &Process) -> Result<Resources> {
 
 /// Sends one BFD Down packet with no remote discriminator from `from` to `to`.
 fn send_down(host: &Host, from: IpAddr, to: (IpAddr, u16), ttl: u32) -> Result<()> {
+    // RFC 5880 §4.1: version 1, state Down, multiplier 3, discriminator 9, both intervals 1 s, no echo.
     const DOWN: [u8; 24] = [0x20, 0x40, 3, 24, 0, 0, 0, 9, 0, 0, 0, 0, 0, 15, 66, 64, 0, 15, 66, 64, 0, 0, 0, 0];
     host.in_namespace(|| {
         let socket = UdpSocket::bind((from, 0))?;

@@ -98,13 +98,14 @@ pub(super) const ROWS: &[Scenario] = &[
     },
     Scenario {
         name: "20-collision",
-        description: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown peers get \
-             6/5",
+        description: "RFC 4271 6.8, RFC 6286: the higher Identifier wins a collision, the loser gets 6/7; unknown \
+             peers get 6/5",
         run: Run::Site(opt_in::collision),
     },
     Scenario {
         name: "20-keepalive",
-        description: "RFC 4271 4.4: a third of the hold time, or the configured interval; never faster than one a second; 0: none",
+        description: "RFC 4271 4.4: a third of the hold time, or the configured interval; never faster than one a \
+             second; 0: none",
         run: Run::Site(timers::keepalive),
     },
     Scenario {
@@ -350,10 +351,14 @@ fn malformed_updates(session: Session, vipcast: &Process, mark: u64, port: u16) 
     drop(session);
     vipcast.wait_log_since(mark, &event("session_state").field("peer", &peer).field("from", "Established"), TIMEOUT)?;
     let lines = vipcast.logged_since(mark, &event("bgp_update_malformed").field("peer", peer));
-    Ok(lines
-        .iter()
-        .map(|line| ["outcome", "reason"].map(|key| field(line, key).unwrap_or_default()).join(": "))
-        .collect())
+
+    let mut updates = Vec::new();
+    for line in &lines {
+        let outcome = field(line, "outcome").unwrap_or_default();
+        let reason = field(line, "reason").unwrap_or_default();
+        updates.push(format!("{outcome}: {reason}"));
+    }
+    Ok(updates)
 }
 
 /// Runs all cases against one vipcast and reports every failure.
@@ -448,6 +453,8 @@ pub(super) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> 
             received.push(message.body);
         }
     }
+
+    // The route is followed by the IPv4 End-of-RIB marker, whose body is four zero octets.
     let route = routes.first().context("no route was received")?;
     ensure!(received == [route.as_slice(), &[0; 4]], "the session is out of sync: {received:02x?}");
     Ok(())

@@ -53,6 +53,7 @@ pub(in super::super) fn length(site: &mut Site) -> Result<()> {
         ]);
     }
 
+    // The UPDATE's header and length fields take 23 octets, and the attribute's header takes 4.
     let filled = wire::update(&[], &wire::attribute(0xd0, 77, &[0; 4096 - 23 - 4]), &[]);
     let filtered = message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0, 0]);
     cases.extend([

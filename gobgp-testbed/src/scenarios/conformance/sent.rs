@@ -28,8 +28,8 @@ const AFI_IPV6: u16 = 2;
 const SAFI_UNICAST: u8 = 1;
 
 /// The UPDATE for an eBGP peer: ORIGIN IGP, `AS_PATH` 65000, `NEXT_HOP` 10.77.0.11, prefix 10.88.0.40/32.
-const EXTERNAL: &[u8] =
-    b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\x40\x03\x04\x0a\x4d\x00\x0b\x20\x0a\x58\x00\x28";
+const EXTERNAL: &[u8] = b"\x00\x00\x00\x14\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8\
+    \x40\x03\x04\x0a\x4d\x00\x0b\x20\x0a\x58\x00\x28";
 /// `MP_REACH_NLRI` first: next hop fd77::11, fd88::40/128; ORIGIN IGP, `AS_PATH` 65000.
 const EXTERNAL6: &[u8] = b"\x00\x00\x00\x36\x80\x0e\x26\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x11\x00\
     \x80\xfd\x88\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\x40\x01\x01\x00\x40\x02\x06\x02\x01\x00\x00\xfd\xe8";
@@ -75,10 +75,10 @@ struct Shape {
 }
 
 fn shape(body: &[u8]) -> Result<Shape> {
-    let length = |at: usize| Some(usize::from(u16::from_be_bytes(*body.get(at..)?.first_chunk()?)));
-    let withdrawn = length(0).context("no length")?;
+    // The withdrawn routes and the attributes each follow a two-octet length (RFC 4271 §4.3).
+    let withdrawn = length_at(body, 0).context("no length")?;
     let block = 4 + withdrawn;
-    let end = block + length(2 + withdrawn).context("no length of attributes")?;
+    let end = block + length_at(body, 2 + withdrawn).context("no length of attributes")?;
     let mut rest = body.get(block..end).context("attributes beyond the message")?;
 
     let mut types = Vec::new();
@@ -91,6 +91,11 @@ fn shape(body: &[u8]) -> Result<Shape> {
     let sections = [withdrawn > 0, body.len() > end, types.contains(&MP_REACH), types.contains(&MP_UNREACH)];
     let route_sections = sections.into_iter().filter(|present| *present).count();
     Ok(Shape { types, route_sections })
+}
+
+fn length_at(body: &[u8], offset: usize) -> Option<usize> {
+    let octets = body.get(offset..)?.first_chunk::<2>()?;
+    Some(usize::from(u16::from_be_bytes(*octets)))
 }
 
 /// Splits the length field off the start of `bytes`.
