@@ -17,13 +17,14 @@ use super::{Run, Scenario};
 pub(super) const FAST: &[Scenario] = &[
     Scenario {
         name: "72-fast-bgp",
-        description: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link and loss of the leader's address",
+        description: "dual-stack BGP: early takeover after SIGKILL, power loss, a silent link and loss of the leader's \
+             address",
         run: Run::Cluster(takeover::bgp),
     },
     Scenario {
         name: "72-fast-arp",
-        description: "dual-stack ARP: early takeover after power loss, a silent link and loss of the leader's address; a leader \
-             that returns after 1.5 s does not answer",
+        description: "dual-stack ARP: early takeover after power loss, a silent link and loss of the leader's address; \
+             a leader that returns after 1.5 s does not answer",
         run: Run::Cluster(takeover::arp),
     },
     Scenario {
@@ -43,32 +44,32 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "72-fast-degraded",
-        description: "the leader hands over when one of two routers drops its session; its successor does so without a dwell \
-             time when its API server dies",
+        description: "the leader hands over when one of two routers drops its session; its successor does so without a \
+             dwell time when its API server dies",
         run: Run::Cluster(takeover::degraded),
     },
     Scenario {
         name: "72-fast-steady",
-        description: "BGP and ARP: nothing moves with a follower's dead link, 5% loss, saturated CPUs, datagrams from an \
-             unknown host, a firewall that drops heartbeats, or no followers",
+        description: "BGP and ARP: nothing moves with a follower's dead link, 5% loss, saturated CPUs, datagrams from \
+             an unknown host, a firewall that drops heartbeats, or no followers",
         run: Run::Cluster(steady::run),
     },
     Scenario {
         name: "72-fast-upgrade",
-        description: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its leader is not \
-             preempted",
+        description: "BGP: a rolling upgrade from the previous release and the rollback lose no traffic, and its \
+             leader is not preempted",
         run: Run::Cluster(upgrade::run),
     },
     Scenario {
         name: "73-holdover-arp",
-        description: "a Service and a preserved control-plane VIP survive 20 s of frozen etcd; a successor replaces a Service \
-             owner that dies during an outage",
+        description: "a Service and a preserved control-plane VIP survive 20 s of frozen etcd; a successor replaces a \
+             Service owner that dies during an outage",
         run: Run::Cluster(holdover::arp),
     },
     Scenario {
         name: "73-holdover-bgp",
-        description: "an elected Service survives frozen etcd while the control-plane VIP is withdrawn; at 15/10/2, nothing \
-             moves after a 7 s freeze",
+        description: "an elected Service survives frozen etcd while the control-plane VIP is withdrawn; at 15/10/2, \
+             nothing moves after a 7 s freeze",
         run: Run::Cluster(holdover::bgp),
     },
     Scenario {
@@ -98,13 +99,14 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "75-fabric-host-router",
-        description: "a BIRD on the host is the only peer: the route and heartbeats work, and a power loss costs under 1 s",
+        description: "a BIRD on the host is the only peer: the route and heartbeats work, and a power loss costs under \
+             1 s",
         run: Run::Cluster(racks::host_router),
     },
     Scenario {
         name: "75-fabric-upgrade",
-        description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping to the \
-             VIP or to Services",
+        description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
+             to the VIP or to Services",
         run: Run::Cluster(upgrade::fenced_fabric),
     },
     Scenario {

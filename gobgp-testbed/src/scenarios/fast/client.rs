@@ -38,10 +38,13 @@ impl Client {
     pub(super) fn on_lan(site: &mut Site, host: u8, address: u8) -> Result<Self> {
         // The nodes' gateway, which is their witness.
         site.router_host(Kind::Bird)?;
-        let host = site.host(if host == 70 { "neighbour" } else { "neighbour2" }, host)?;
+
+        let name = if host == 70 { "neighbour" } else { "neighbour2" };
+        let host = site.host(name, host)?;
         let responders = Some(Responders::watch(site, vec![Net::Data.v4(address)])?);
         let address = Net::Data.v4(address).into();
-        Ok(Self { probe: Probe::start(&host, address, PING_INTERVAL)?, probe6: None, host, address, responders })
+        let probe = Probe::start(&host, address, PING_INTERVAL)?;
+        Ok(Self { probe, probe6: None, host, address, responders })
     }
 
     /// A client behind BIRD, for [`VIP`].
@@ -52,7 +55,8 @@ impl Client {
     /// A client behind BIRD or a fabric.
     pub(super) fn routed_to(site: &Site, address: IpAddr) -> Result<Self> {
         let host = site.lab.client.clone();
-        Ok(Self { probe: Probe::start(&host, address, PING_INTERVAL)?, probe6: None, host, address, responders: None })
+        let probe = Probe::start(&host, address, PING_INTERVAL)?;
+        Ok(Self { probe, probe6: None, host, address, responders: None })
     }
 
     /// Also pings the IPv6 VIP of this mode.

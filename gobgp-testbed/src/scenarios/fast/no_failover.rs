@@ -52,8 +52,11 @@ const RESTARTS: [Restart; 4] = [
 
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let specs = (1..=3).map(|node| Ok(setups::with_elected_services(cluster.spec(node, &[&bird])?)));
-    let specs = specs.collect::<Result<Vec<_>>>()?;
+    let mut specs = Vec::new();
+    for node in 1..=3 {
+        let spec = cluster.spec(node, &[&bird])?;
+        specs.push(setups::with_elected_services(spec));
+    }
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
     let control_plane = Client::routed(&cluster.site)?;
     fixture.wait_ready(&cluster.site, &control_plane)?;

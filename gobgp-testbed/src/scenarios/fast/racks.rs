@@ -40,7 +40,10 @@ impl Racks {
     pub(super) fn start(cluster: &mut Cluster, layout: Layout, configure: impl Fn(Spec) -> Spec) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
-        let spec = |cluster: &Cluster, node| anyhow::Ok(configure(fabric.peered(cluster.spec(node, &[])?, node)));
+        let spec = |cluster: &Cluster, node: u8| -> Result<Spec> {
+            let base = cluster.spec(node, &[])?;
+            Ok(configure(fabric.peered(base, node)))
+        };
         let first = spec(cluster, 1)?;
 
         let mut fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, [first])?;

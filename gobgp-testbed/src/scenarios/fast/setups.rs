@@ -42,7 +42,8 @@ fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
 pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let fixture = start(cluster, Role::Leader, |cluster, number| {
-        Ok(configure(cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"))))
+        let spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
+        Ok(configure(spec))
     })?;
     Ok((fixture, Client::routed(&cluster.site)?.dual_stack()?))
 }
@@ -61,7 +62,8 @@ pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result
     create_service(cluster, Net::Data.v4(SERVICE).into())?;
     let client = Client::on_lan(&mut cluster.site, NEIGHBORS[0], SERVICE)?;
     let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
-        Ok(configure(cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services")))
+        let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services");
+        Ok(configure(spec))
     })?;
     Ok((fixture, client))
 }
@@ -71,7 +73,7 @@ pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Failo
     create_service(cluster, VIP.into())?;
     let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         let spec = cluster.spec(number, &[bird])?.flag("address", OTHER_VIP);
-        Ok(spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface"))
+        Ok(with_elected_services(spec))
     })?;
     Ok((fixture, Client::routed(&cluster.site)?))
 }
@@ -87,14 +89,17 @@ pub(super) fn elected_services(cluster: &Cluster, fixture: &FailoverFixture) -> 
     for vipcast in fixture.nodes.all() {
         vipcast.wait_log(&event("placement_active"), TIMEOUT)?;
     }
+
     let mut clients = Vec::new();
     for (address, number) in ELECTED.into_iter().zip(1..) {
         let service = Service::at(&cluster.api(1)?, &format!("web-{number}"), &address.to_string())?;
         service.set_endpoints("a", &[ready_on("n3")])?;
         clients.push(Client::routed_to(&cluster.site, address.into())?);
     }
+
     for client in &clients {
-        heartbeats::wait_ready(fixture.nodes.vipcast(client.owner()?)?, Role::ServiceOwner, 2, TIMEOUT)?;
+        let owner = client.owner()?;
+        heartbeats::wait_ready(fixture.nodes.vipcast(owner)?, Role::ServiceOwner, 2, TIMEOUT)?;
     }
     Ok(clients)
 }

@@ -117,7 +117,12 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     wait::until(&format!("a heartbeat to {}", node.name()), TIMEOUT, || {
         let mut packet = [0; 2048];
         let length = socket.read(&mut packet)?;
-        let udp = packet.get(usize::from(packet[0] & 0x0f) * 4..length).context("a short packet")?;
+
+        // A raw socket includes the IP header. Its IHL field gives its length in 32-bit words.
+        let ip_header_length = usize::from(packet[0] & 0x0f) * 4;
+        let udp = packet.get(ip_header_length..length).context("a short packet")?;
+
+        // The UDP header has 8 bytes, and the destination port is its second field.
         ensure!(udp.get(2..4) == Some(&PORT.to_be_bytes()[..]), "a datagram to another port");
         Ok(udp.get(8..).context("a short datagram")?.to_vec())
     })

@@ -90,6 +90,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let client = Client::routed(&cluster.site)?;
     let first = fixture.wait_ready(&cluster.site, &client)?;
 
+    // One router drops the leader's session.
     let session = Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address());
     let from = clock::now();
     let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
@@ -104,6 +105,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_best(PREFIX, node_address(second), TIMEOUT)?;
     bird.wait_gone(PREFIX, Some(node_address(first)), TIMEOUT)?;
 
+    // The new leader's API server dies right after the first handover.
     let killed = clock::now();
     cluster.servers.get_mut(usize::from(second) - 1).context("no API server")?.kill();
     let (third, moved_again) = client.wait_other(second, killed)?;

@@ -56,7 +56,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let from = clock::now();
     fixture.replace(cluster, &mut nodes, leader, Release::Current)?;
-    nodes.vipcast(cluster.wait_leader(TIMEOUT)?)?.wait_log(&event("fast_failover_ready"), TIMEOUT)?;
+    let successor = cluster.wait_leader(TIMEOUT)?;
+    nodes.vipcast(successor)?.wait_log(&event("fast_failover_ready"), TIMEOUT)?;
     expect_no_outage(&client, "upgrade of the leader", from)?;
 
     let from = clock::now();
