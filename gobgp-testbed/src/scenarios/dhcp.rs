@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
-use super::{Run, Scenario, TIMEOUT};
+use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
@@ -20,19 +20,20 @@ use crate::wait;
 pub(super) const DHCP: &[Scenario] = &[
     Scenario {
         name: "62-dhcp",
-        description: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, a \
-             simultaneous start and a failover",
+        description: "--ddns with dnsmasq and Kea, IPv4 and IPv6: nodes share one DHCP lease across an address change, \
+             a simultaneous start and a failover",
         run: Run::Site(ddns),
     },
     Scenario {
         name: "62-dhcp-conflict",
-        description: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals restore the \
-                leases on a restarted non-authoritative Kea",
+        description: "occupied IPv4 and IPv6 addresses are declined, the VIP's owner is not a conflict, and renewals \
+             restore the leases on a restarted non-authoritative Kea",
         run: Run::Site(conflict_and_restart),
     },
     Scenario {
         name: "62-dhcp-service",
-        description: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on deletion",
+        description: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on \
+             deletion",
         run: Run::Cluster(service),
     },
 ];
@@ -44,7 +45,8 @@ const NUMBER: u8 = 60;
 const FIRST_POOL: (u8, u8) = (200, 209);
 const SECOND_POOL: (u8, u8) = (210, 219);
 /// A pool whose first address, which Kea offers first, belongs to another host.
-const OCCUPIED_POOL: (u8, u8) = (220, 229);
+const OCCUPIED_POOL: (u8, u8) = (OCCUPANT, 229);
+const OCCUPANT: u8 = 220;
 
 fn prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
@@ -67,9 +69,7 @@ fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> 
         vipcasts.push(site.vipcast(number, &dual_stack_spec(site, number, &bird))?);
         wait::until(&format!("n{number} to advertise the leased addresses"), TIMEOUT, || {
             let leases = server.leases()?;
-            let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else {
-                anyhow::bail!("unexpected leases: {leases:?}")
-            };
+            let [v4 @ IpAddr::V4(_), v6 @ IpAddr::V6(_)] = leases[..] else { bail!("unexpected leases: {leases:?}") };
             [v4, v6].into_iter().try_for_each(|address| expect_route(&bird, address, number))
         })?;
     }
@@ -115,7 +115,8 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
     wait_owner(site, &server, Some(first))?;
 
     // Kea offers a different address for each request, even if all come from the same client identifier.
-    let pool = (FIRST_POOL.0..=FIRST_POOL.1).map(|number| Net::Data.v4(number).to_string());
+    let (lowest, highest) = FIRST_POOL;
+    let pool = (lowest..=highest).map(|number| Net::Data.v4(number).to_string());
     let logs: Vec<String> = vipcasts.iter().map(|vipcast| vipcast.output()).collect();
     let used: Vec<String> = pool.filter(|address| logs.iter().any(|log| log.contains(address))).collect();
     ensure!(used.len() == 1, "expected one address, but the nodes used {used:?}");
@@ -126,20 +127,20 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
 fn wait_owner(site: &Site, server: &Server, previous: Option<u8>) -> Result<u8> {
     wait::until("another node to bind the leased address", TIMEOUT, || {
         let leases = server.leases()?;
-        let [address] = leases[..] else { anyhow::bail!("unexpected leases: {leases:?}") };
+        let [address] = leases[..] else { bail!("unexpected leases: {leases:?}") };
         for number in (1..=3).filter(|number| Some(*number) != previous) {
             if site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
                 return Ok(number);
             }
         }
-        anyhow::bail!("no other node has {address}")
+        bail!("no other node has {address}")
     })
 }
 
 fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", NUMBER)?;
-    site.host("occupant", OCCUPIED_POOL.0)?;
-    let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPIED_POOL.0).into(), Net::Data.v6(OCCUPIED_POOL.0).into()];
+    site.host("occupant", OCCUPANT)?;
+    let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPANT).into(), Net::Data.v6(OCCUPANT).into()];
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
@@ -171,6 +172,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     })?;
     second.never_logged(&event("dhcp_declined"))?;
 
+    // The server restarts without its leases.
     drop(server);
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait::until("renewals to restore both leases", TIMEOUT, || {
@@ -194,7 +196,7 @@ fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, 
     wait_link_local(&node)?;
     node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
 
-    let spec = on_data_network(site.spec(3, &[bird])).flag("address", NAME).switch("ddns").flag("dhcpMode", "dual");
+    let spec = dual_stack_spec(site, 3, bird);
     let vipcast = site.vipcast(3, &spec)?;
     let bound = wait::until("n3 to bind the registered addresses", TIMEOUT, || {
         [v4, v6].into_iter().try_for_each(|address| node.expect_bound(Net::Data.device(), address))
@@ -250,13 +252,13 @@ fn service(cluster: &mut Cluster) -> Result<()> {
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = on_data_network(super::services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
+        let spec = on_data_network(services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
     let address = wait::until("the Service's address to be announced", TIMEOUT, || {
         let leases = server.leases()?;
-        let [address] = leases[..] else { anyhow::bail!("the server's leases: {leases:?}") };
+        let [address] = leases[..] else { bail!("the server's leases: {leases:?}") };
         expect_route(&bird, address, 1)?;
         Ok(address)
     })?;
@@ -285,14 +287,16 @@ fn service(cluster: &mut Cluster) -> Result<()> {
         },
     )?;
 
+    // An offered address that another host uses is declined, and reported in an Event.
     drop(server);
-    cluster.site.host("occupant", OCCUPIED_POOL.0)?;
+    cluster.site.host("occupant", OCCUPANT)?;
     let server = Server::start(Program::Kea, &host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED"])?;
+
     let conflicting = Service::at(&api, "conflicting", "0.0.0.0")?;
     wait::until("an Event about the declined address", TIMEOUT, || {
         let events = conflicting.events()?;
-        let address = Net::Data.v4(OCCUPIED_POOL.0).to_string();
+        let address = Net::Data.v4(OCCUPANT).to_string();
         let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
         ensure!(events.iter().any(is_decline), "Events: {events:?}");
         Ok(())

@@ -29,14 +29,14 @@ pub(super) const FABRIC: &[Scenario] = &[
     },
     Scenario {
         name: "45-reach",
-        description: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and eBGP \
-             with ECMP",
+        description: "best-path selection between a dead leader (vipcast or kube-vip) and its successor, over iBGP and \
+             eBGP with ECMP",
         run: Run::Site(reach::reach),
     },
     Scenario {
         name: "45-path-fence-bird",
-        description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth finds \
-             the fence exhausted",
+        description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth \
+             finds the fence exhausted",
         run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Bird, 5)),
     },
     Scenario {
@@ -46,7 +46,8 @@ pub(super) const FABRIC: &[Scenario] = &[
     },
     Scenario {
         name: "45-margin-restored",
-        description: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease after two",
+        description: "the long AS path is advertised again after one stale-route interval, and recorded in the Lease \
+             after two",
         run: Run::Cluster(holders::restored),
     },
     Scenario {

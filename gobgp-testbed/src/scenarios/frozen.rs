@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 
 use super::pair::{LO, Pair, Takeover, VIP_ADDRESS};
@@ -19,7 +19,8 @@ use crate::{clock, wait};
 pub(super) const FROZEN: &[Scenario] = &[
     Scenario {
         name: "05-frozen",
-        description: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed node",
+        description: "SIGSTOP for longer than the lease but within the hold time: no traffic returns to the resumed \
+             node",
         run: Run::Cluster(within_the_hold_time),
     },
     Scenario {
@@ -40,6 +41,9 @@ pub(super) const FROZEN: &[Scenario] = &[
 ];
 
 const ROUTERS: [Kind; 2] = [Kind::Gobgpd, Kind::Bird];
+/// BGP hold times in seconds: one that outlasts the freeze, and one that expires during it.
+const LONG_HOLD: u16 = 60;
+const SHORT_HOLD: u16 = 6;
 /// How long a route may outlive the leader's grant, even if the process hangs.
 const BOUND: Duration = Duration::from_millis(200);
 /// The tolerance for reading two routing tables on a busy machine.
@@ -47,7 +51,7 @@ const TOLERANCE: Duration = Duration::from_millis(500);
 
 /// The session stays up and the stale route remains. The new leader's lower MED keeps the traffic away from it.
 fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &ROUTERS, 60)?;
+    let pair = Pair::start(cluster, &ROUTERS, LONG_HOLD)?;
     let frozen = clock::now();
     pair.n1.freeze()?;
     let takeover = pair.wait_takeover(cluster)?;
@@ -60,7 +64,7 @@ fn within_the_hold_time(cluster: &mut Cluster) -> Result<()> {
 
 /// The routers' hold timers expire before the process resumes.
 fn beyond_the_hold_time(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &ROUTERS, 6)?;
+    let pair = Pair::start(cluster, &ROUTERS, SHORT_HOLD)?;
     let frozen = clock::now();
     pair.n1.freeze()?;
     let takeover = pair.wait_takeover(cluster)?;
@@ -112,7 +116,7 @@ fn supervised(site: &mut Site) -> Result<()> {
 
     // Notifications sent before the hang may still be queued.
     wait::until("notifications to systemd to stop", TIMEOUT, || match receive(&socket) {
-        Ok(notification) => anyhow::bail!("{notification}"),
+        Ok(notification) => bail!("{notification}"),
         Err(_) => vipcast.alive(),
     })?;
 
@@ -142,7 +146,7 @@ fn wait_notification(socket: &UnixDatagram, expected: &str) -> Result<()> {
 
 /// Every runtime thread blocks. The watchdog's own thread must remove the routes without them.
 fn hung(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::with_lease_timer(cluster, &ROUTERS, 60)?;
+    let pair = Pair::with_lease_timer(cluster, &ROUTERS, LONG_HOLD)?;
     let mark = pair.n1.log().mark();
     let hung_at = clock::now();
     pair.n1.signal(Signal::USR2)?;

@@ -17,18 +17,19 @@ use crate::{clock, paths, wait};
 pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-stopped",
-        description: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic returns",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, Duration::from_secs(1), 3)),
+        description: "SIGTERM on the leader loses no ping at 500 per second, on the LAN or behind a router; no traffic \
+             returns",
+        run: Run::Cluster(|cluster| run(cluster, Failure::Stopped, MAX_SHUTDOWN_OUTAGE, SHUTDOWNS)),
     },
     Scenario {
         name: "70-lan-killed",
         description: "SIGKILL on the leader: the address expires in its kernel before another node binds it",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Killed, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::Killed, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-frozen",
         description: "the leader is frozen for 12 s: the address expires and the resumed process does not reclaim it",
-        run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::Frozen, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-resumed",
@@ -38,30 +39,38 @@ pub(super) const LAN: &[Scenario] = &[
     Scenario {
         name: "70-lan-api-lost",
         description: "a leader partitioned from the API releases the VIP before another node takes over",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ApiLost, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-no-carrier",
         description: "carrier loss on the leader with the API reachable: another node takes over immediately",
-        run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::NoCarrier, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-server-dead",
         description: "the leader's API server hangs: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerDead, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-server-killed",
         description: "the leader's API server is killed: another node takes over and no ping is lost",
-        run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, Duration::from_millis(1500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::ServerKilled, MAX_OUTAGE, 1)),
     },
     Scenario {
         name: "70-lan-power-loss",
         description: "the leader's node fails: a successor takes over before the lease expires",
-        run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, Duration::from_millis(2500), 1)),
+        run: Run::Cluster(|cluster| run(cluster, Failure::PowerLoss, MAX_POWER_LOSS_OUTAGE, 1)),
     },
 ];
 
+/// The bound for every failure other than a shutdown or a power loss.
+const MAX_OUTAGE: Duration = Duration::from_millis(1500);
+const MAX_SHUTDOWN_OUTAGE: Duration = Duration::from_secs(1);
+const MAX_POWER_LOSS_OUTAGE: Duration = Duration::from_millis(2500);
+/// How long two nodes may own the VIP during a handover.
+const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(100);
+/// How many leaders are shut down in a row. The other failures are injected once.
+const SHUTDOWNS: usize = 3;
 /// Longer than the kernel keeps an address whose lifetime is not renewed.
 const ADDRESS_EXPIRY: Duration = Duration::from_secs(5);
 
@@ -76,7 +85,7 @@ fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration, times: usi
 
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
-        let overlap = if is_handover { Duration::from_millis(100) } else { Duration::ZERO };
+        let overlap = if is_handover { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
         ensure!(!is_lossless || lost == 0, "{lost} pings were lost");
         ensure!(dual_owned <= overlap, "two owners for {dual_owned:?}");
         ensure!(stale_replies == 0, "{stale_replies} pings returned to the former leader");

@@ -29,6 +29,9 @@ const MARGIN: u8 = 4;
 const FENCE_STEP: u8 = 3;
 /// How many ASes the first leader prepends.
 const FULL_PREPEND: u8 = MARGIN * FENCE_STEP;
+/// The AS path length of the first leader, which includes its own AS, and that of its successor.
+const FULL_LENGTH: usize = FULL_PREPEND as usize + 1;
+const SUCCESSOR_LENGTH: usize = FULL_LENGTH - FENCE_STEP as usize;
 
 /// Partitions one leader after another, all within one hold time.
 pub(super) fn fence(cluster: &mut Cluster, kind: Kind, takeovers: u8) -> Result<()> {
@@ -42,7 +45,7 @@ pub(super) fn fence(cluster: &mut Cluster, kind: Kind, takeovers: u8) -> Result<
         }
         fabric.leaf_of(node).wait_established(node_address(node), TIMEOUT)?;
     }
-    wait_lengths(&fabric, 1, usize::from(FULL_PREPEND) + 1)?;
+    wait_lengths(&fabric, 1, FULL_LENGTH)?;
 
     let started = clock::now();
     let mut holder = 1;
@@ -133,14 +136,14 @@ const SHORT_HOLD: u16 = 3;
 pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     let router = cluster.site.router(Kind::Bird, Conf { hold: SHORT_HOLD, ..Conf::new(Kind::Bird) })?;
     let one = start_with_short_hold_time(cluster, &router, 1)?;
-    wait_length(&router, 1, 13)?;
+    wait_length(&router, 1, FULL_LENGTH)?;
     start_with_short_hold_time(cluster, &router, 2)?;
     router.wait_established(node_address(2), TIMEOUT)?;
 
     one.kill();
-    wait_length(&router, 2, 10)?;
+    wait_length(&router, 2, SUCCESSOR_LENGTH)?;
     let taken_over = clock::now();
-    wait_length(&router, 2, 13)?;
+    wait_length(&router, 2, FULL_LENGTH)?;
     print_timing("from the take-over to the long path", clock::since(taken_over));
 
     let before = recorded_prepend(cluster)?;
@@ -221,7 +224,7 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
             continue;
         }
         for router in &routers {
-            wait_length(router, 2, 10)?;
+            wait_length(router, 2, SUCCESSOR_LENGTH)?;
             let paths = router.paths(PREFIX)?;
             ensure!(paths.iter().any(|path| path.next_hop == node_address(1)), "no dead path: {paths:?}");
         }
