@@ -24,8 +24,8 @@ use crate::{clock, wait};
 pub(super) const ANNOTATIONS: &[Scenario] = &[
     Scenario {
         name: "53-annotations-awaited",
-        description: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the election \
-             starts afterwards",
+        description: "a missing Node or missing annotations appear in the log and status; SIGTERM ends the wait; the \
+             election starts afterwards",
         run: Run::Cluster(waits_for_annotations),
     },
     Scenario {
@@ -124,8 +124,8 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) to the \
-                  name of this Node";
+    let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) \
+         to the name of this Node";
     wait_startup_blocked(&vipcast, no_node_error)?;
     expect_waiting_status(&Control::of(cluster.site.node(1)?), started, no_node_error)?;
 

@@ -23,14 +23,14 @@ use crate::{clock, wait};
 pub(super) const BALANCERS: &[Scenario] = &[
     Scenario {
         name: "81-balancer",
-        description: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one costs at \
-             most 3 s",
+        description: "--enableLoadBalancer on the API server port: a dead backend fails no request, and a frozen one \
+             costs at most 3 s",
         run: Run::Cluster(run),
     },
     Scenario {
         name: "81-balancer-streams",
-        description: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails within 1 s \
-             if none is left",
+        description: "--loadBalancers forwards data and closes unchanged, skips unresponsive backends, and fails \
+             within 1 s if none is left",
         run: Run::Site(streams::run),
     },
 ];

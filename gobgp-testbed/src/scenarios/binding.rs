@@ -1,6 +1,8 @@
 //! Scenarios 60: VIP binding under interface changes, RTNL contention and large numbers of VIPs.
 
-use std::net::IpAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -34,8 +36,8 @@ pub(super) const BINDING: &[Scenario] = &[
     },
     Scenario {
         name: "60-cannot-serve",
-        description: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the address \
-             family",
+        description: "another node takes over if IPv6 is disabled, CAP_NET_ADMIN is missing or no session carries the \
+             address family",
         run: Run::Cluster(cannot_serve),
     },
     Scenario {
@@ -251,6 +253,7 @@ fn many(cluster: &mut Cluster) -> Result<()> {
     wait::until("no routes", TIMEOUT * 6, || expect_route_count(&bird, 0))?;
     print_timing("API partition to all VIPs withdrawn", clock::since(cut));
     wait::until("all to be unbound", TIMEOUT * 2, || {
+        // 127.0.0.1 and ::1 stay.
         let remaining = node.addresses("lo")?.len();
         ensure!(remaining <= 2, "{remaining} addresses are still bound");
         Ok(())
@@ -272,7 +275,7 @@ fn expect_one_session(log: &str) -> Result<()> {
     Ok(())
 }
 
-fn write_vips(file: &std::path::Path, vips: &[String]) -> Result<()> {
+fn write_vips(file: &Path, vips: &[String]) -> Result<()> {
     let head = "apiVersion: vipcast.io/v1alpha1\nkind: Config\n";
     Ok(std::fs::write(file, format!("{head}vips: [{}]\n", vips.join(", ")))?)
 }
@@ -379,17 +382,18 @@ fn other_copy(site: &mut Site) -> Result<()> {
     create_device(&node)?;
     node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
     let (mut client, mut server) = node.in_namespace(|| {
-        let listener = std::net::TcpListener::bind((VIP, 7000))?;
-        let client = std::net::TcpStream::connect((VIP, 7000))?;
+        let listener = TcpListener::bind((VIP, 7000))?;
+        let client = TcpStream::connect((VIP, 7000))?;
         Ok((client, listener.accept()?.0))
     })?;
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
     node.expect_unbound("lo", IpAddr::V4(VIP))?;
-    std::io::Write::write_all(&mut client, b"still here")?;
+
+    client.write_all(b"still here")?;
     let mut received = [0; 10];
-    std::io::Read::read_exact(&mut server, &mut received).context("the connection was reset")?;
+    server.read_exact(&mut received).context("the connection was reset")?;
     ensure!(&received == b"still here", "received {received:?}");
     delete_device(&node)
 }

@@ -16,7 +16,8 @@ use crate::{clock, wait};
 /// The scenarios of this module.
 pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
     name: "25-without-capabilities",
-    description: "without NET_RAW and NET_BIND_SERVICE, unnumbered and passive peers report the cause and other peers work",
+    description: "without NET_RAW and NET_BIND_SERVICE, unnumbered and passive peers report the cause and other peers \
+         work",
     run: Run::Site(without_capabilities),
 }];
 
@@ -24,9 +25,10 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let passive_peer = Kind::Frr.address();
     let uplink = Net::Data.device();
-    let spec =
-        site.spec(1, &[&bird]).plain_peer(passive_peer, Kind::Frr.asn()).peer_text(format!("unnumbered:{uplink}"));
-    let spec = spec
+    let spec = site
+        .spec(1, &[&bird])
+        .plain_peer(passive_peer, Kind::Frr.asn())
+        .peer_text(format!("unnumbered:{uplink}"))
         .flag("bgpPeerOptions", format!("{passive_peer};connect=passive"))
         .drop_capability("net_raw")
         .drop_capability("net_bind_service");

@@ -25,7 +25,8 @@ use crate::{clock, lan, wait};
 pub(super) const COEXISTENCE: &[Scenario] = &[
     Scenario {
         name: "03-node-address-first",
-        description: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never a source",
+        description: "the node's IPv4 address stays first after an upgrade and after it is re-added; the VIP is never \
+             a source",
         run: Run::Site(ipv4_order),
     },
     Scenario {
@@ -40,17 +41,20 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
     },
     Scenario {
         name: "07-local-daemon",
-        description: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to the router",
+        description: "docs/routers.md: a BIRD on the node receives both VIPs over 127.0.0.1 or ::1 and passes them to \
+             the router",
         run: Run::Site(local_daemon::over_loopback),
     },
     Scenario {
         name: "07-shared-peer-list",
-        description: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with its router",
+        description: "peers that never come up leave the VIP up; a lost session does not, and returns promptly with \
+             its router",
         run: Run::Site(racks::shared_peer_list),
     },
     Scenario {
         name: "07-beside-cni",
-        description: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and name the remedy",
+        description: "vipcast and `check` leave a CNI's sessions with FRR and BIRD alone, whichever starts first, and \
+             name the remedy",
         run: Run::Site(other_speaker::beside_a_cni),
     },
     Scenario {
@@ -60,7 +64,8 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
     },
     Scenario {
         name: "08-shared-lease",
-        description: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name stays passive",
+        description: "IPv4 and IPv6 pods share a lease and hand over together; a second host with the same node name \
+             stays passive",
         run: Run::Cluster(shared_lease),
     },
 ];
@@ -144,6 +149,7 @@ fn ipv6_order(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
+    // Neighbor solicitations go to the VIP's solicited-node multicast group (RFC 4291 §2.7.1).
     let groups = node.ip("-6 maddress show dev data0")?;
     ensure!(groups.contains(&format!("ff02::1:ff00:{:x}", Net::Data.v6(VIP).segments()[7])), "{groups}");
     vipcast.terminate(TIMEOUT)?;

@@ -38,8 +38,8 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
 
     node.nft(
         "table inet watch { counter attempts { }; chain out { type filter hook output priority 0; \
-         tcp dport 179 counter name attempts; ip daddr { 10.78.0.12, 10.78.0.13 } tcp dport 6443 counter name attempts; \
-         }; }",
+         tcp dport 179 counter name attempts; \
+         ip daddr { 10.78.0.12, 10.78.0.13 } tcp dport 6443 counter name attempts; }; }",
     )?;
 
     // The kernel may still be assigning addresses to new links.
@@ -69,8 +69,8 @@ fn error_case(spec: Spec, output: &[&str]) -> ErrorCase {
 
 const BAD_ADDRESS: &str =
     "--address (address): \"10.88.0.400\" is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40";
-const RENEW_TOO_LONG: &str = "--leaseRenewDuration (vip_renewdeadline): 5 s is not shorter than the 5 s of --leaseDuration \
-     (vip_leaseduration): the leader would announce after its lease expires";
+const RENEW_TOO_LONG: &str = "--leaseRenewDuration (vip_renewdeadline): 5 s is not shorter than the 5 s of \
+     --leaseDuration (vip_leaseduration): the leader would announce after its lease expires";
 const AS_ZERO: &str = "--localAS (bgp_as): AS number \"0\" is reserved (RFC 7607); expected 1 to 4294967295";
 const BOTH_SOURCES: &str =
     "--sourceIP (bgp_sourceip): \"10.77.0.11\" conflicts with --sourceIF (bgp_sourceif); set only one of them";

@@ -7,11 +7,11 @@ mod socket;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::bfd::FAST;
-use super::expect::external;
+use super::expect::{PREFIX6, external, wait_paths};
 use super::monitoring::expect_metrics;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
@@ -19,7 +19,7 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast;
+use crate::parts::{bird, vipcast};
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
@@ -27,7 +27,8 @@ use crate::{clock, paths, wait};
 pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "44-status",
-        description: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot be sent",
+        description: "`vipcast status` agrees with each router, and reports a wrong password and a route that cannot \
+             be sent",
         run: Run::Site(status),
     },
     Scenario {
@@ -37,8 +38,8 @@ pub(super) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "44-drain",
-        description: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; undrain \
-             restores it",
+        description: "`vipcast drain` marks, withdraws and unbinds the VIP with no session reset or packet loss; \
+             undrain restores it",
         run: Run::Site(drain::manual),
     },
     Scenario {
@@ -48,7 +49,8 @@ pub(super) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "44-drain-lease",
-        description: "status of leader and follower; a drained leader hands over and leaves the election until undrained",
+        description: "status of leader and follower; a drained leader hands over and leaves the election until \
+             undrained",
         run: Run::Cluster(lease::drain),
     },
     Scenario {
@@ -176,7 +178,8 @@ fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
         Value::Object(fields) => {
             if let Some(ago) = fields.get("seconds_ago").and_then(Value::as_f64) {
                 ensure!((0.0..=max_age.as_secs_f64()).contains(&ago), "{fields:?} is older than {max_age:?}");
-                clock::parse(fields.get("time").and_then(Value::as_str).context("a timestamp without a time field")?)?;
+                let time = fields.get("time").and_then(Value::as_str).context("a timestamp without a time field")?;
+                clock::parse(time)?;
                 *value = json!(MASKED);
                 return Ok(());
             }
@@ -259,7 +262,7 @@ pub(super) fn take_events(document: &mut Value) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for event in events.as_array().context("the events are not a list")? {
         let (Some(Value::String(kind)), Some(Value::String(text))) = (event.get("kind"), event.get("text")) else {
-            anyhow::bail!("malformed event {event}");
+            bail!("malformed event {event}");
         };
         lines.push(format!("{kind}: {text}"));
     }
@@ -272,7 +275,7 @@ fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
         let routes = up.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
         let session = router.session(node_address(1))?;
         ensure!(session.established == routes.is_some(), "{} has {session:?}", router.kind());
-        for prefix in [PREFIX, super::expect::PREFIX6] {
+        for prefix in [PREFIX, PREFIX6] {
             let paths = router.paths(prefix)?;
             let expected = usize::from(routes.is_some_and(|routes| routes.contains(&prefix)));
             ensure!(paths.len() == expected, "{} has {paths:?} to {prefix}", router.kind());
@@ -281,8 +284,8 @@ fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
     Ok(())
 }
 
-const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
-     or filtered";
+const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, \
+     or the peer is down or filtered";
 
 /// Three routers: one receives both routes, one does not negotiate IPv6, and one has a different password.
 fn status(site: &mut Site) -> Result<()> {
@@ -305,7 +308,7 @@ fn status(site: &mut Site) -> Result<()> {
     let control = Control::of(site.node(1)?);
 
     let mut document = control.wait(started, "/peers/2/last_error", &json!(MD5_TIMEOUT))?;
-    let both = [PREFIX, super::expect::PREFIX6];
+    let both = [PREFIX, PREFIX6];
     expect_routers(&[&gobgpd, &bird, &frr], &[(Kind::Gobgpd, &both), (Kind::Bird, &[PREFIX])])?;
 
     // The session is either between two attempts or in one.
@@ -410,8 +413,8 @@ fn shutdown_message(site: &mut Site) -> Result<()> {
     vipcast.alive()?;
 
     control.run_ok(&["log", "debug"])?;
-    crate::parts::bird::query(bird.host(), &["enable", "peer0"])?;
-    super::expect::wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
+    bird::query(bird.host(), &["enable", "peer0"])?;
+    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
     vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
     let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
 

@@ -20,8 +20,8 @@ use crate::{clock, wait};
 pub(super) const CRASHES: &[Scenario] = &[
     Scenario {
         name: "43-resume",
-        description: "without heartbeats, a killed and restarted leader resumes immediately; after a second crash it waits \
-             like any candidate",
+        description: "without heartbeats, a killed and restarted leader resumes immediately; after a second crash it \
+             waits like any candidate",
         run: Run::Cluster(resume_once),
     },
     Scenario {

@@ -20,8 +20,8 @@ use crate::wait;
 pub(super) const DECODERS: &[Scenario] = &[
     Scenario {
         name: "24-exabgp",
-        description: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a wrong \
-             password",
+        description: "ExaBGP receives advertisements and withdrawals over IPv4 and IPv6 with TCP-MD5, but not with a \
+             wrong password",
         run: Run::Site(exabgp),
     },
     Scenario {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::dhcp::on_data_network;
 use super::{Run, Scenario, TIMEOUT};
@@ -85,7 +85,7 @@ fn arp_mode(site: &mut Site) -> Result<()> {
                 return Ok(*number);
             }
         }
-        anyhow::bail!("no node has {old}")
+        bail!("no node has {old}")
     })?;
 
     let first_reply = first.wait_reply(leader, Duration::ZERO, TIMEOUT)?;

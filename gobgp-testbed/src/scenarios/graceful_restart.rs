@@ -24,8 +24,8 @@ use crate::{clock, wait};
 
 pub(super) const GRACEFUL_RESTART: Scenario = Scenario {
     name: "80-services-graceful-restart",
-    description: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove routes \
-         after End-of-RIB, a drain or the restart time",
+    description: "--bgpGracefulRestart: BIRD and FRR lose no packet while vipcast is stopped or killed, and remove \
+         routes after End-of-RIB, a drain or the restart time",
     run: Run::Cluster(graceful_restart),
 };
 
@@ -74,19 +74,26 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let behind_frr = site.lab.host("client2", &[(Net::Client, 11)])?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
     behind_frr.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
-    let pairs = [&site.lab.client, &behind_frr].into_iter().flat_map(|client| served.map(|vip| (client, vip)));
-    let probes = pairs.map(|(client, vip)| Probe::start(client, vip, interval)).collect::<Result<Vec<_>>>()?;
+    let mut probes = Vec::new();
+    for client in [&site.lab.client, &behind_frr] {
+        for vip in served {
+            probes.push(Probe::start(client, vip, interval)?);
+        }
+    }
     for probe in &probes {
         wait::until("a reply", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
     }
     let from = clock::now();
 
+    // The routers keep the routes after a crash and after a shutdown.
     vipcast.kill();
     fixture.hold_routes("after SIGKILL", &served)?;
     vipcast = fixture.start(LONG_RESTART_TIME)?;
     vipcast.terminate(TIMEOUT)?;
     obsolete.delete()?;
     fixture.hold_routes("after SIGTERM", &all)?;
+
+    // The deleted Service's route stays until End-of-RIB, which has to wait for the API.
     vipcast = fixture.start_without_api(&all)?;
     fixture.wait_routes(&deleted, Routes::Absent)?;
     for probe in &probes {
@@ -138,8 +145,8 @@ impl<'a> Fixture<'a> {
         let _outage = Undo::table(self.cluster.site.node(1)?, &chain)?;
         let vipcast = self.spawn(LONG_RESTART_TIME)?;
         for router in &self.routers {
-            vipcast
-                .wait_log(&event("session_state").field("peer", peer(router)).field("to", "Established"), TIMEOUT)?;
+            let established = event("session_state").field("peer", peer(router)).field("to", "Established");
+            vipcast.wait_log(&established, TIMEOUT)?;
         }
         self.hold_routes("without the API", stale)?;
         vipcast.never_logged(&event("end_of_rib"))?;

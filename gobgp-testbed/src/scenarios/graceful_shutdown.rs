@@ -39,8 +39,8 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
     },
     Scenario {
         name: "38-drain-lease",
-        description: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and drains \
-             until the renew deadline at most",
+        description: "graceful shutdown with a lease: a follower exits immediately; the leader keeps renewing and \
+             drains until the renew deadline at most",
         run: Run::Cluster(drain_with_lease),
     },
 ];

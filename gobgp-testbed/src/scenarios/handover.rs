@@ -21,19 +21,21 @@ pub(super) const HANDOVERS: &[Scenario] = &[
     },
     Scenario {
         name: "42-sigterm-bird",
-        description: "three graceful leader shutdowns lose no ping or new connection; established connections are reset (BIRD)",
+        description: "three graceful leader shutdowns lose no ping or new connection; established connections are \
+             reset (BIRD)",
         run: Run::Cluster(moves::sigterm_bird),
     },
     Scenario { name: "42-sigterm-frr", description: "as above, with FRR", run: Run::Cluster(moves::sigterm_frr) },
     Scenario {
         name: "42-drain",
-        description: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD and FRR)",
+        description: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD \
+             and FRR)",
         run: Run::Cluster(causes::drained),
     },
     Scenario {
         name: "42-unfit",
-        description: "the leader's API server dies: it renews through another until a healthy node takes over, with no outage \
-             (BIRD and FRR)",
+        description: "the leader's API server dies: it renews through another until a healthy node takes over, with no \
+             outage (BIRD and FRR)",
         run: Run::Cluster(causes::local_api_failure),
     },
     Scenario {
@@ -53,7 +55,8 @@ pub(super) const HANDOVERS: &[Scenario] = &[
     },
     Scenario {
         name: "42-successor-dies",
-        description: "the successor dies after acquiring the lease: the third node takes over within the lease duration",
+        description: "the successor dies after acquiring the lease: the third node takes over within the lease \
+             duration",
         run: Run::Cluster(faults::successor_dies),
     },
     Scenario {

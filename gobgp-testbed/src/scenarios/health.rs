@@ -24,8 +24,8 @@ pub(super) const HEALTH: &[Scenario] = &[
     },
     Scenario {
         name: "40-all-unhealthy",
-        description: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a healthy \
-             node's",
+        description: "no election, all nodes unhealthy: no route, or with fail-open a route less preferred than a \
+             healthy node's",
         run: Run::Site(anycast::all_unhealthy),
     },
     Scenario {
@@ -45,17 +45,20 @@ pub(super) const HEALTH: &[Scenario] = &[
     },
     Scenario {
         name: "40-hardened-api",
-        description: "--bind-address with kubernetes_addr, P-521 keys, no anonymous access: no warning, also on a worker",
+        description: "--bind-address with kubernetes_addr, P-521 keys, no anonymous access: no warning, also on a \
+             worker",
         run: Run::Cluster(hardened::run),
     },
     Scenario {
         name: "40-unhealthy-claims-last",
-        description: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node takes over",
+        description: "a node with a dead API server leaves a free lease to others for 30 s; the first healthy node \
+             takes over",
         run: Run::Cluster(claim::unhealthy_last),
     },
     Scenario {
         name: "40-worker-proxy",
-        description: "a worker with an API proxy on loopback is no candidate for the VIP, unless it runs the load balancer",
+        description: "a worker with an API proxy on loopback is no candidate for the VIP, unless it runs the load \
+             balancer",
         run: Run::Cluster(proxy::worker_proxy),
     },
     Scenario {

@@ -23,8 +23,8 @@ use crate::{clock, lan, wait};
 
 pub(super) const HOOKS: Scenario = Scenario {
     name: "75-hooks",
-    description: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging command \
-         times out, delays no handover and is killed on loss; the lease timer respects priorities",
+    description: "an HTTPS hook is retried until it assigns a floating IP, and no output has its token; a hanging \
+         command times out, delays no handover and is killed on loss; the lease timer respects priorities",
     run: Run::Site(run),
 };
 

@@ -30,7 +30,8 @@ pub(super) const IMAGE: &[Scenario] = &[
     },
     Scenario {
         name: "59-image-name",
-        description: "a health check whose host name resolves to the VIP is reported and never sent, even by the leader",
+        description: "a health check whose host name resolves to the VIP is reported and never sent, even by the \
+             leader",
         run: Run::Cluster(name_resolves_to_vip),
     },
 ];
@@ -90,9 +91,11 @@ fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
     // Simulate an address left by a former leader, so that a request to the VIP would succeed.
     cluster.site.node(1)?.ip(&format!("address add {VIP}/32 dev lo"))?;
     let url = format!("https://{ENDPOINT}:6443/readyz");
-    let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, url);
-    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
-    let spec = spec.flag("controlPlaneHealthCheckServerName", "kubernetes");
+    let spec = cluster
+        .spec(1, &[&bird])?
+        .flag(HEALTH_CHECK_FLAG, url)
+        .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display())
+        .flag("controlPlaneHealthCheckServerName", "kubernetes");
     let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
 
     vipcast.wait_log(&event("health_check_invalid").field_has("reason", ENDPOINT).field_has("reason", VIP), TIMEOUT)?;

@@ -68,8 +68,11 @@ fn with_password(kind: Kind, password: Option<&str>) -> Conf {
 
 /// Configures node 1 with the given routers as peers.
 fn spec(site: &Site, kinds: &[Kind], password: &str, peer_options: &str) -> Spec {
-    let spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
-    kinds.iter().fold(spec, |spec, kind| spec.md5_peer(kind.address(), kind.asn(), password))
+    let mut spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
+    for kind in kinds {
+        spec = spec.md5_peer(kind.address(), kind.asn(), password);
+    }
+    spec
 }
 
 fn node_port(port: u16) -> SocketAddr {
@@ -271,7 +274,7 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
     let chains = ["input", "output"].map(|hook| {
         format!(
             "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
-                         tcp sport 179 tcp flags & psh == psh drop; }}"
+             tcp sport 179 tcp flags & psh == psh drop; }}"
         )
     });
     let drop_payload = Undo::table(&node, &chains.join("; "))?;
@@ -295,7 +298,7 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
     }
 
     vipcast.term()?;
-    vipcast.wait_exit(TIMEOUT).map(drop)?;
+    vipcast.wait_exit(TIMEOUT)?;
     for router in routers {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }

@@ -63,7 +63,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
         offset.expect(what, RETRY, SLACK)?;
     }
 
-    node.expect_address(LO, VIP_ADDRESS, false)?;
+    node.expect_unbound(LO, VIP_ADDRESS)?;
 
     let takeover = pair.wait_takeover(cluster)?;
     println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);
@@ -91,7 +91,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
         offset.expect("a route was gone", RETRY + SLACK, SLACK)?;
     }
 
-    wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_address(LO, VIP_ADDRESS, false))?;
+    wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
     let takeover = pair.wait_takeover(cluster)?;
     println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);

@@ -23,7 +23,8 @@ use crate::{clock, paths, wait};
 pub(super) const LAST_RESORT: &[Scenario] = &[
     Scenario {
         name: "60-cluster-of-one",
-        description: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes succeed",
+        description: "a single control-plane node using the API's Service keeps the VIP while /readyz fails but writes \
+             succeed",
         run: Run::Cluster(cluster_of_one),
     },
     Scenario {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::TIMEOUT;
 use super::expect::external;
@@ -103,7 +103,7 @@ pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first: u32) -> Result<()> {
-    let [one, two] = fixture.vipcasts.as_slice() else { anyhow::bail!("two vipcasts are needed") };
+    let [one, two] = fixture.vipcasts.as_slice() else { bail!("two vipcasts are needed") };
     shut_down(cluster, fixture, one, 1)?;
     let second = expect_only(&fixture.gobgpd, 2, None)?;
     expect_only(&fixture.bird, 2, BIRD_PREF)?;
@@ -198,6 +198,7 @@ pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
 
     vipcast.term()?;
     let status = vipcast.wait_exit(TIMEOUT)?;
+    // 143 is 128 + SIGTERM.
     ensure!(status.code() == Some(143), "vipcast ended with {status}");
     vipcast.wait_log(&event("shutdown_forced"), TIMEOUT)?;
     fixture.gobgpd.thaw()

@@ -58,12 +58,12 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 
     let web = Healthz::start(&node1, Response::Hang)?;
     let unreachable: Vec<String> = (201..=208).map(|number| format!("{}:1", Net::Data.v4(number))).collect();
-    let balancers = format!(
-        "{PORT};vip;type=TCP;backends={second} {third},{HTTP_PORT};type=HTTP;backends=127.0.0.1:{},{UNUSED_PORT};backends={}",
-        healthz::PORT,
-        unreachable.join(" ")
-    );
-    let spec = site.spec(1, &[&bird]).flag("loadBalancers", balancers);
+    let balancers = [
+        format!("{PORT};vip;type=TCP;backends={second} {third}"),
+        format!("{HTTP_PORT};type=HTTP;backends=127.0.0.1:{}", healthz::PORT),
+        format!("{UNUSED_PORT};backends={}", unreachable.join(" ")),
+    ];
+    let spec = site.spec(1, &[&bird]).flag("loadBalancers", balancers.join(","));
     let vipcast = start_with_port_in_use(site, &spec, started)?;
     vipcast.wait_log(&event("balancer_listening").field("port", UNUSED_PORT), TIMEOUT)?;
 
@@ -121,6 +121,8 @@ fn virtual_ip() -> SocketAddr {
 /// Backends are used round-robin, and both data and closes are forwarded unchanged.
 fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()> {
     wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, virtual_ip()).map(drop))?;
+
+    // This function makes three more connections, so the status must report `CONNECTIONS` in total.
     let mut durations = Vec::new();
     for _ in 3..CONNECTIONS {
         let (_, duration) = connect(client, virtual_ip())?;

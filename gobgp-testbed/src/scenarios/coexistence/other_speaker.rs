@@ -91,7 +91,7 @@ fn cni() -> Conf {
 fn cni_session(kind: Kind) -> String {
     format!(
         "protocol bgp {kind}_router {{ local as {NODE_AS}; neighbor {} as {}; graceful restart on;\n\
-                 connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
+         connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
         kind.address(),
         kind.asn()
     )

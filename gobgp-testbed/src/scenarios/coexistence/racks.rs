@@ -35,6 +35,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
         spec = spec.plain_peer(peer, 65001);
     }
 
+    // Peers are listed by address, so the unreachable ones come first and last.
     let node = site.node(1)?.clone();
     let findings = inspect(&node, &spec)?.checks;
     let peers = findings.iter().filter(|(check, _)| check.starts_with("peer "));
@@ -60,6 +61,7 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
         ensure!(why_not.starts_with("10.77.0.2:179 is ") && !why_not.contains("; 10."), "{why_not:?}");
         Ok(())
     })?;
+
     sleep(DOWNTIME);
     bird.restart()?;
     let restarted = clock::now();

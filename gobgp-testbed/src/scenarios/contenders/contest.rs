@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::clock;
@@ -248,7 +248,7 @@ fn terms(changes: &[Change]) -> Result<usize> {
         match change.transition {
             Transition::Started => {
                 if let Some(other) = leader {
-                    anyhow::bail!("{} led while {other} did: {changes:?}", change.candidate);
+                    bail!("{} led while {other} did: {changes:?}", change.candidate);
                 }
                 leader = Some(change.candidate.as_str());
                 terms += 1;

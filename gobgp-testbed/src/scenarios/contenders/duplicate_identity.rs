@@ -1,8 +1,10 @@
 //! A second candidate with the same identity as the node.
 
 use std::net::IpAddr;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 use super::contest::text;
 use crate::cluster::Cluster;
@@ -27,6 +29,8 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
 
     let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
     let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
+
+    // Either process may step down. Each poll swaps them and checks the first, so the loser ends up in front.
     let mut pair = [(&*first, &gobgpd), (&second, &bird)];
     let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", TIMEOUT, || {
         pair.reverse();
@@ -81,14 +85,14 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()
 }
 
-fn duplicate_line(vipcast: &Process) -> Result<serde_json::Value> {
+fn duplicate_line(vipcast: &Process) -> Result<Value> {
     let line = vipcast.wait_log(&event("duplicate_identity"), TIMEOUT)?;
     Ok(serde_json::from_str(&line)?)
 }
 
 /// Starts recording every address change on n1.
 fn watch_addresses(cluster: &Cluster) -> Result<Process> {
-    let monitor = cluster.site.node(1)?.spawn("addresses", std::path::Path::new("/usr/sbin/ip"), |command| {
+    let monitor = cluster.site.node(1)?.spawn("addresses", Path::new("/usr/sbin/ip"), |command| {
         command.args(["monitor", "address"]);
     })?;
 

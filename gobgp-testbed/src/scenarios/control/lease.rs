@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::{CommandOutput, Control, MASKED, expect_status_table, peer, take_events, vip, with};
@@ -46,7 +46,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
         cluster.wait_holder("n1", TIMEOUT)?;
         controls.push(Control::of(cluster.site.node(number)?));
     }
-    let [n1, n2] = controls.as_slice() else { anyhow::bail!("two nodes are needed") };
+    let [n1, n2] = controls.as_slice() else { bail!("two nodes are needed") };
     wait_paths(&bird, PREFIX, &[external(node_address(1), Some(fence(cluster)?.med))])?;
     bird.wait_established(node_address(2), TIMEOUT)?;
     expect_leader_and_follower(n1, n2, started)?;

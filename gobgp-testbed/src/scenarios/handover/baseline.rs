@@ -1,5 +1,6 @@
 //! Baseline without vipcast: gobgpd moves the route between two nodes that both keep the VIPs bound.
 
+use std::path::Path;
 use std::rc::Rc;
 use std::thread::sleep;
 use std::time::Duration;
@@ -105,7 +106,7 @@ fn wait_best(router: &Router, number: u8) -> Result<()> {
 /// Starts recording the changes to the router's IPv4 and IPv6 kernel routes.
 fn monitor_kernel_routes(router: &Router) -> Result<[Process; 2]> {
     let monitor = |family: &str, name| {
-        router.host().spawn(name, std::path::Path::new("/sbin/ip"), |command| {
+        router.host().spawn(name, Path::new("/sbin/ip"), |command| {
             command.args([family, "monitor", "route"]);
         })
     };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::moves::HandoverFixture;
 use super::traffic::Impact;
@@ -130,7 +130,7 @@ fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result
 
         let annotations =
             ["vipcast.io/fitness", "vipcast.io/reason", "vipcast.io/instance"].map(|name| lease.annotation(name));
-        let [Some(reported), Some(reason), Some(instance)] = annotations else { anyhow::bail!("got {annotations:?}") };
+        let [Some(reported), Some(reason), Some(instance)] = annotations else { bail!("got {annotations:?}") };
 
         let is_expected = reported == expected && !reason.is_empty() && instance.starts_with(&format!("n{number}/"));
         ensure!(is_expected && lease.holder().is_empty(), "got {annotations:?}, held by {:?}", lease.holder());

@@ -7,6 +7,7 @@ use super::causes::Cause;
 use super::document::{self, Sample};
 use super::moves::HandoverFixture;
 use super::traffic::{Impact, Reconnect, is_unreachable};
+use crate::bench;
 use crate::cluster::Cluster;
 use crate::parts::router::Kind;
 use crate::parts::tcp_traffic::TrafficPattern;
@@ -23,7 +24,7 @@ const ROUTER_ALONE: &str = "router alone";
 /// Fails if a handover fails or the cluster does not start.
 pub fn handovers(times: u32) -> Result<()> {
     check_tools()?;
-    let description = crate::bench::description()?;
+    let description = bench::description()?;
     println!("{description}");
 
     let mut cluster = Cluster::start(Site::build()?)?;

@@ -7,9 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
-use crate::events::{Pattern, event};
+use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address};
+use crate::parts::apiserver;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
 use crate::parts::router::{Conf, Kind, Path, Router};
@@ -24,7 +25,7 @@ const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
 const LO: &str = "lo";
 const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
 /// The API server's port.
-const API_PORT: u16 = crate::parts::apiserver::PORT;
+const API_PORT: u16 = apiserver::PORT;
 /// How long the health check's connection is observed.
 const OBSERVATION: Duration = Duration::from_secs(5);
 
@@ -236,7 +237,10 @@ pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
     for (spec, fragments) in cases {
         let vipcast = cluster.site.vipcast(1, &spec)?;
         bird.wait_established(node_address(1), TIMEOUT)?;
-        let error = fragments.into_iter().fold(event("health_check_invalid").level("ERROR"), Pattern::mentions);
+        let mut error = event("health_check_invalid").level("ERROR");
+        for fragment in fragments {
+            error = error.mentions(fragment);
+        }
         vipcast.wait_log(&error, TIMEOUT)?;
         ensure!(bird.paths(PREFIX)?.is_empty(), "the VIP is advertised although the certificate is not verified");
         vipcast.kill();

@@ -36,10 +36,15 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     fs::write(&kubeconfig, text.replace(&ca, "bundle.crt"))?;
 
     // Generous timeouts: a P-521 handshake in a debug build takes seconds on a busy host.
-    let spec = cluster.spec(1, &[&bird])?.flag("leaseDuration", 40).flag("leaseRenewDuration", 30);
-    let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 10).flag("controlPlaneHealthCheckTimeoutSeconds", 10);
-    let spec = spec.flag("k8sConfigPath", kubeconfig.display()).flag("controlPlaneHealthCheckFailureThreshold", 1);
-    let spec = spec.env("kubernetes_addr", format!("https://{address}"));
+    let spec = cluster
+        .spec(1, &[&bird])?
+        .flag("leaseDuration", 40)
+        .flag("leaseRenewDuration", 30)
+        .flag("controlPlaneHealthCheckPeriodSeconds", 10)
+        .flag("controlPlaneHealthCheckTimeoutSeconds", 10)
+        .flag("k8sConfigPath", kubeconfig.display())
+        .flag("controlPlaneHealthCheckFailureThreshold", 1)
+        .env("kubernetes_addr", format!("https://{address}"));
 
     let with_documented_url =
         spec.clone().flag("controlPlaneHealthCheckAddress", format!("https://127.0.0.1:{PORT}/livez"));
