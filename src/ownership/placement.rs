@@ -6,8 +6,8 @@
 //! every node:   Plan, own epoch ─► Duties ─► claims and grants
 //! ```
 //!
-//! A node serves an address while the plan assigns it to the node's current epoch and the node's last renewal is recent.
-//! An address changes owner only after the owner has acknowledged the change, or after its epoch was revoked by
+//! A node serves an address while the plan assigns it to the node's current epoch and the node's last renewal is
+//! recent. An address changes owner only after the owner has acknowledged the change, or after its epoch was revoked by
 //! compare-and-swap. Safety therefore does not depend on there being a single coordinator.
 //!
 //! [`agent::Agent`] makes all decisions without I/O; the Services controller connects it to the API and the announcer.

@@ -227,8 +227,14 @@ impl Agent {
                 self.store.observe_head(lease);
                 self.is_dirty = true;
             }
-            WatchEvent::Shard { slot, lease } => self.is_dirty |= self.store.observe_shard(slot, lease),
-            WatchEvent::Member(lease) => self.is_dirty |= self.roster.observe(at, *lease, Source::Event),
+            WatchEvent::Shard { slot, lease } => {
+                let is_changed = self.store.observe_shard(slot, lease);
+                self.is_dirty |= is_changed;
+            }
+            WatchEvent::Member(lease) => {
+                let is_changed = self.roster.observe(at, *lease, Source::Event);
+                self.is_dirty |= is_changed;
+            }
             WatchEvent::MemberGone(node) => {
                 self.roster.remove(&node);
                 self.is_dirty = true;
@@ -339,14 +345,14 @@ impl Agent {
         let command = self.command(at.now);
 
         let deadlines = [
-            request.as_ref().err().copied().flatten(),
-            command.as_ref().err().copied().flatten(),
+            request.deadline(),
+            command.deadline(),
             self.next_evaluation(),
             self.failover_deadline(at.now),
             self.watch_check.deadline(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
-        Actions { request: request.ok(), command: command.ok(), deadline, is_changed, is_watch_stale }
+        Actions { request: request.into_due(), command: command.into_due(), deadline, is_changed, is_watch_stale }
     }
 
     /// The state to publish. Only an active member is entitled to serve, and an idle one spares the API its renewals.
@@ -376,7 +382,8 @@ impl Agent {
     }
 
     fn is_denied(&self) -> bool {
-        [&self.member_failure, &self.command_failure].iter().any(|one| matches!(one, Some(RequestFailure::Denied(_))))
+        matches!(self.member_failure, Some(RequestFailure::Denied(_)))
+            || matches!(self.command_failure, Some(RequestFailure::Denied(_)))
     }
 
     fn evaluate(&mut self, at: Moment, inputs: &AgentInputs<'_>, profile: &Profile) {

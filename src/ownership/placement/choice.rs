@@ -259,7 +259,8 @@ impl<'a> Chooser<'a> {
                 }
             }
         }
-        (lacks_carrier || lowest < self.penalty(member, unit)).then_some(Displaced { member, lacks_carrier })
+        let is_displaced = lacks_carrier || lowest < self.penalty(member, unit);
+        is_displaced.then_some(Displaced { member, lacks_carrier })
     }
 
     /// Whether `other` is a better place than `owner`, apart from the faults that they share.
@@ -282,12 +283,10 @@ impl<'a> Chooser<'a> {
 
     /// Whether `node` can serve the whole unit and no node is healthier. This spares most units a scan of all nodes.
     fn is_ideal(&self, node: &Node, unit: &[&Demand]) -> bool {
-        self.inputs.roster.get(node).is_some_and(|member| {
-            let can_serve = |demand: &&Demand| self.obstacle(node, member, demand).is_none();
-            self.inputs.can_follow(member)
-                && Some(self.penalty(member, unit)) == self.lowest_penalty
-                && unit.iter().all(can_serve)
-        })
+        let Some(member) = self.inputs.roster.get(node) else { return false };
+        self.inputs.can_follow(member)
+            && Some(self.penalty(member, unit)) == self.lowest_penalty
+            && unit.iter().all(|demand| self.obstacle(node, member, demand).is_none())
     }
 
     /// The nodes that can serve the unit. A demand that would leave no node is skipped, so that it cannot take down
@@ -298,15 +297,21 @@ impl<'a> Chooser<'a> {
 
         let mut unserved = Vec::new();
         for demand in unit {
-            let is_on_a_lan = OnceCell::new();
+            // `is_on_a_lan` searches the links of all nodes, so it runs at most once per demand.
+            let cached = OnceCell::new();
             let obstacle = |(node, member): &(&Node, &Member)| {
-                let is_on_a_lan = || *is_on_a_lan.get_or_init(|| self.is_on_a_lan(demand.address));
+                let is_on_a_lan = || *cached.get_or_init(|| self.is_on_a_lan(demand.address));
                 self.candidate(node, member).obstacle(demand, is_on_a_lan)
             };
             let remaining: Vec<_> = nodes.iter().copied().filter(|node| obstacle(node).is_none()).collect();
             if !remaining.is_empty() {
                 nodes = remaining;
-            } else if self.alive.iter().any(|one| !one.1.report.profile.is_leaving() && obstacle(one).is_none()) {
+                continue;
+            }
+
+            let mut staying = self.alive.iter().filter(|(_, member)| !member.report.profile.is_leaving());
+            let is_servable_alone = staying.any(|node| obstacle(node).is_none());
+            if is_servable_alone {
                 let reason = format!(
                     "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
                      node selectors of their Services",
@@ -335,16 +340,23 @@ impl<'a> Chooser<'a> {
         self.inputs.links().any(|link| link.contains(address))
     }
 
-    /// A failure counts if it concerns the unit's oldest Service. It moves working addresses only once: if a second node
-    /// fails too, the fault is probably not the node's.
-    fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
-        let fails_here = |demand: &Demand| member.report.progress.failed.contains(&demand.address);
-        let mut oldest = unit.iter().filter(|demand| unit.first().is_some_and(|first| first.service == demand.service));
-        let has_failed = unit.iter().all(|demand| fails_here(demand))
-            || oldest.any(|demand| fails_here(demand) && !self.fails_on_several_nodes(demand));
+    /// Whether the member has failed to announce the whole unit, or an address of its oldest Service.
+    fn has_failed(&self, member: &Member, unit: &[&Demand]) -> bool {
+        let failed = &member.report.progress.failed;
+        if unit.iter().all(|demand| failed.contains(&demand.address)) {
+            return true;
+        }
 
+        // Working addresses move only once. If a second node fails too, the fault is probably not the node's.
+        let Some(oldest) = unit.first() else { return false };
+        let mut of_oldest = unit.iter().filter(|demand| demand.service == oldest.service);
+        of_oldest.any(|demand| failed.contains(&demand.address) && !self.fails_on_several_nodes(demand))
+    }
+
+    /// The member's penalty as the owner of `unit`.
+    fn penalty(&self, member: &Member, unit: &[&Demand]) -> Penalty {
         let penalty = member.report.profile.penalty();
-        if has_failed { penalty.with(Impairment::Failed) } else { penalty }
+        if self.has_failed(member, unit) { penalty.with(Impairment::Failed) } else { penalty }
     }
 
     fn fails_on_several_nodes(&self, demand: &Demand) -> bool {

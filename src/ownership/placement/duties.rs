@@ -35,7 +35,7 @@ impl Duty {
     /// What remains of the duty under `entry`, unless the entry renews it. `is_stalled` if the API is down.
     fn remainder(self, now: Instant, entry: Option<&Entry>, node: &str, is_stalled: bool) -> Option<Self> {
         // A duty that is already ending runs until its limit.
-        let if_limited = self.limit.map(|_| self);
+        let if_limited = if self.limit.is_some() { Some(self) } else { None };
         let Some(entry) = entry else { return if_limited };
         let is_owner = *entry.owner == *node;
         match &entry.phase {
@@ -59,7 +59,11 @@ impl Duty {
 
     /// The duty during a handover. An address that still needs a conflict probe is not served at all.
     fn ending(self, limit: Instant) -> Option<Self> {
-        (self.tenure != Tenure::First).then(|| Self { tenure: Tenure::Ending, ..self }.limited(limit))
+        if self.tenure == Tenure::First {
+            return None;
+        }
+        let ending = Self { tenure: Tenure::Ending, ..self };
+        Some(ending.limited(limit))
     }
 }
 
@@ -155,7 +159,10 @@ impl Duties {
             && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. })
         {
             let tenure = if *needs_probe { Tenure::First } else { Tenure::Settled };
-            let since = before.filter(|duty| duty.term == *term).map_or(now, |duty| duty.since);
+            let since = match before {
+                Some(duty) if duty.term == *term => duty.since,
+                Some(_) | None => now,
+            };
             return Some(Duty { term: *term, prepend: *prepend, tenure, limit: None, since });
         }
 

@@ -4,7 +4,10 @@ use std::net::IpAddr;
 
 use super::demand::Demand;
 use super::hints::{INTERFACE, Labels, NODE_SELECTOR};
-use super::report::Profile;
+use super::report::{Attachment, Profile};
+
+/// How many nodes with an endpoint an explanation names.
+const MAX_NAMED_NODES: usize = 3;
 
 /// Why a node cannot serve an address, in the order of the checks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,17 +63,33 @@ impl Candidate<'_> {
         }
 
         let attached = || profile.links.iter().filter(|link| link.contains(address));
-        let used = named.or_else(|| profile.link(&profile.interface));
-        // An interface without an address of the family may be on any network.
-        let is_numbered = used.is_none_or(|link| link.subnets.iter().any(|(ip, _)| ip.is_ipv6() == address.is_ipv6()));
-        let is_bare = !is_numbered && (named.is_some() || used.is_some_and(|link| link.subnets.is_empty()));
-        if attached().next().is_none() && !is_bare && is_on_a_lan() {
+        let configured = named.or_else(|| profile.link(&profile.interface));
+
+        // An unnumbered interface may be on any network. For one that the Service names, only this family counts.
+        let is_unnumbered = match named {
+            Some(link) => !has_family_of(link, address),
+            None => configured.is_some_and(|link| link.subnets.is_empty()),
+        };
+        let is_attached = attached().next().is_some();
+        if !is_attached && !is_unnumbered && is_on_a_lan() {
             return Some(Obstacle::OtherNetwork);
         }
 
-        let link = named.or_else(|| attached().max_by_key(|link| link.has_carrier)).or(used)?;
-        (!link.has_carrier).then(|| Obstacle::NoCarrier(link.names.first().cloned().unwrap_or_default()))
+        let link = match named {
+            Some(link) => link,
+            None => attached().max_by_key(|link| link.has_carrier).or(configured)?,
+        };
+        if link.has_carrier {
+            return None;
+        }
+        let name = link.names.first().cloned().unwrap_or_default();
+        Some(Obstacle::NoCarrier(name))
     }
+}
+
+/// Whether `link` has a subnet in the IP family of `address`.
+fn has_family_of(link: &Attachment, address: IpAddr) -> bool {
+    link.subnets.iter().any(|(ip, _)| ip.is_ipv6() == address.is_ipv6())
 }
 
 /// Explains why no node can serve `demand`. `obstacle` is that of the node that passed the most checks.
@@ -82,7 +101,7 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
         None => "no node is available; check the vipcast pods".to_owned(),
         Some(Obstacle::NoEndpoint) => {
             let all = demand.endpoints.iter().flatten();
-            let names: Vec<&str> = all.clone().take(3).map(String::as_str).collect();
+            let names: Vec<&str> = all.clone().take(MAX_NAMED_NODES).map(String::as_str).collect();
             let more = if all.count() > names.len() { " and others" } else { "" };
             format!(
                 "externalTrafficPolicy is Local and the endpoints are on {}{more}; run vipcast there, or move the pods",

@@ -16,7 +16,8 @@ pub(crate) struct Fence {
 impl Fence {
     /// `configured` is the step that the operator has set; zero turns the fence off.
     pub(crate) fn new(configured: Option<u8>, roster: &Roster) -> Self {
-        // The step applies even if the fence is not needed now, because the failed owner may have been the reason for it.
+        // The step applies even if the fence is not needed now, because the failed owner may have been the reason for
+        // it.
         let step = FenceStep::new(configured);
         let is_on = configured.is_some() || is_needed(roster);
         Self { step, full: if is_on { step.full() } else { 0 } }

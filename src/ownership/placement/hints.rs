@@ -60,8 +60,10 @@ impl Hints {
             return usize::MAX - usize::try_from(weight).unwrap_or(usize::MAX);
         }
 
-        let distance = if self.near.is_empty() || self.near.contains(node) { 0 } else { MAX_ITEMS + 1 };
-        distance + self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS)
+        let position = self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS);
+        let is_near = self.near.is_empty() || self.near.contains(node);
+        // The other nodes rank behind every position that a near one can have.
+        if is_near { position } else { MAX_ITEMS + 1 + position }
     }
 }
 
@@ -87,7 +89,11 @@ impl Selector {
         // A comma in parentheses separates values, not requirements.
         let mut in_set = false;
         let parts = text.split(|c| {
-            in_set = (in_set || c == '(') && c != ')';
+            match c {
+                '(' => in_set = true,
+                ')' => in_set = false,
+                _ => {}
+            }
             c == ',' && !in_set
         });
         let parts = parts.take(MAX_ITEMS + 1);
@@ -97,10 +103,8 @@ impl Selector {
 
     /// Whether a node matches. A node with unknown labels matches only the empty selector.
     pub(crate) fn matches(&self, labels: Option<&Labels>) -> bool {
-        self.0.iter().all(|Requirement { key, values, is_negated }| {
-            let is_listed = |value: &String| values.as_ref().is_none_or(|values| values.contains(value));
-            labels.is_some_and(|labels| labels.get(key).is_some_and(is_listed) != *is_negated)
-        })
+        let Some(labels) = labels else { return self.0.is_empty() };
+        self.0.iter().all(|requirement| requirement.matches(labels))
     }
 }
 
@@ -134,6 +138,14 @@ impl Requirement {
 
     fn negated(self) -> Self {
         Self { is_negated: true, ..self }
+    }
+
+    fn matches(&self, labels: &Labels) -> bool {
+        let is_present = match &self.values {
+            Some(values) => labels.get(&self.key).is_some_and(|value| values.contains(value)),
+            None => labels.contains_key(&self.key),
+        };
+        if self.is_negated { !is_present } else { is_present }
     }
 
     fn is_valid(&self) -> bool {

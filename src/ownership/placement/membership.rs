@@ -1,7 +1,7 @@
 //! Maintains this node's member Lease, and derives how long the node may serve addresses.
 //!
-//! A successful write of an active record entitles the node to serve, by the rules of [`Session`]. The coordinator revokes
-//! an epoch only after observing no change for the whole lease duration.
+//! A successful write of an active record entitles the node to serve, by the rules of [`Session`]. The coordinator
+//! revokes an epoch only after observing no change for the whole lease duration.
 
 use std::time::Duration;
 
@@ -22,6 +22,32 @@ const SUSPICION_TIME: Duration = Duration::from_millis(500);
 
 /// Limits the lease duration that another process's report can make this one wait for.
 const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
+
+/// When the next request to the API is due.
+pub(super) enum NextRequest<T> {
+    Send(T),
+    /// Poll again at this time.
+    At(Instant),
+    /// A request is in flight, or there is nothing to send.
+    Idle,
+}
+
+impl<T> NextRequest<T> {
+    pub(super) const fn deadline(&self) -> Option<Instant> {
+        match self {
+            Self::At(at) => Some(*at),
+            Self::Send(_) | Self::Idle => None,
+        }
+    }
+
+    /// The request to send now, if any.
+    pub(super) fn into_due(self) -> Option<T> {
+        match self {
+            Self::Send(request) => Some(request),
+            Self::At(_) | Self::Idle => None,
+        }
+    }
+}
 
 /// A request for this node's member Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,29 +232,33 @@ impl Membership {
     /// Starts a new epoch, which invalidates all assignments to this node.
     pub(crate) fn renew_epoch(&mut self, at: Moment) {
         let next = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
-        self.epoch = Some(Epoch(next.max(u64::try_from(at.wall.0 / 1000).unwrap_or_default())));
+        let wall_millis = u64::try_from(at.wall.0 / 1000).unwrap_or_default();
+        self.epoch = Some(Epoch(next.max(wall_millis)));
     }
 
-    /// The request to send now, if any, and otherwise when to ask again.
-    pub(crate) fn poll(&mut self, now: Instant, content: ReportContent<'_>) -> Result<Request, Option<Instant>> {
+    /// The request to send now, if any, and otherwise when to poll again.
+    pub(super) fn poll(&mut self, now: Instant, content: ReportContent<'_>) -> NextRequest<Request> {
         if self.in_flight.is_some() {
-            return Err(None);
+            return NextRequest::Idle;
         }
         if now < self.not_before {
-            return Err(Some(self.not_before));
+            return NextRequest::At(self.not_before);
         }
-        let Some(epoch) = self.epoch else { return Ok(self.read(now)) };
-        let StoredLease::Writable { version, report: stored } = &self.known else { return Ok(self.read(now)) };
+        let Some(epoch) = self.epoch else { return NextRequest::Send(self.read(now)) };
+        let StoredLease::Writable { version, report: stored } = &self.known else {
+            return NextRequest::Send(self.read(now));
+        };
 
         // The epoch must not be revoked while a previous process's addresses may still be bound.
         let is_inheriting = self.inherited_until.is_some_and(|until| now < until);
         let state = if is_inheriting { MemberState::Active } else { content.state };
         let content = ReportContent { state, ..content };
+
         let is_current = stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.shows(stored, content));
         let write_at = self.session.write_at(self.renew_at);
         // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
         if (is_current || self.session.is_fenced()) && now < write_at {
-            return Err(Some(write_at));
+            return NextRequest::At(write_at);
         }
 
         // Nobody has revoked the epoch, so the other nodes may have lost their path too. Fenced nodes are silent and
@@ -249,7 +279,7 @@ impl Membership {
             self.session.relinquish();
         }
         self.in_flight = Some(InFlight { sent: now, report: Some(report.clone()), is_tentative });
-        Ok(Request::Write { version, report })
+        NextRequest::Send(Request::Write { version, report })
     }
 
     fn read(&mut self, now: Instant) -> Request {
@@ -316,7 +346,8 @@ impl Membership {
             self.session.renew(now, sent);
         }
 
-        self.renew_at = sent + if is_active { self.config.retry_period } else { PERIOD };
+        let period = if is_active { self.config.retry_period } else { PERIOD };
+        self.renew_at = sent + period;
         self.not_before = self.not_before.max(sent + MIN_INTERVAL);
         self.known = StoredLease::Writable { version: Some(version), report: Some(report) };
     }
@@ -376,8 +407,8 @@ impl Membership {
         self.known = StoredLease::Writable { version, report: None };
     }
 
-    /// Leaves the Lease to the process that wrote `report`, unless it has stayed unchanged until it has expired. Returns
-    /// whether the Lease is still taken.
+    /// Leaves the Lease to the process that wrote `report`, unless it has stayed unchanged until it has expired.
+    /// Returns whether the Lease is still taken.
     fn defer_to(&mut self, now: Instant, version: &Version, report: &Report) -> bool {
         let free_at = match &self.known {
             StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,

@@ -17,7 +17,9 @@ pub(crate) const ENTRY_BUDGET: usize = WHOLE_PLAN_ADDRESSES * entry_size(&IpAddr
 /// The longest stored form of the entry for `address`, in bytes.
 pub(crate) const fn entry_size(address: &IpAddr) -> usize {
     const FIELDS: usize = 39;
-    FIELDS + if address.is_ipv6() { 39 } else { 15 }
+    const IPV4_TEXT: usize = 15;
+    const IPV6_TEXT: usize = 39;
+    FIELDS + if address.is_ipv6() { IPV6_TEXT } else { IPV4_TEXT }
 }
 
 /// A node name.

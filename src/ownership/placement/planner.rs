@@ -1,7 +1,7 @@
 //! The coordinator's protocol: revokes the epochs of failed nodes, and moves each address towards its chosen node.
 //!
-//! Each round starts from the stored plan, and evaluates only the addresses that `changes` finds. A rule that reads a new
-//! input must be matched there; the tests compare every round with one that evaluates all addresses.
+//! Each round starts from the stored plan, and evaluates only the addresses that `changes` finds. A rule that reads a
+//! new input must be matched there; the tests compare every round with one that evaluates all addresses.
 
 mod changes;
 mod fence;
@@ -153,8 +153,8 @@ impl<'a> Round<'a> {
     fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
         let revision = next_revision(current, inputs.roster);
         // If no node has ever applied a plan, none can be following a lost one.
-        let new = || Plan { barrier: if revision > 1 { revision } else { 0 }, ..Plan::default() };
-        let stored = current.cloned().unwrap_or_else(new);
+        let barrier = if revision > 1 { revision } else { 0 };
+        let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
         Self {
             inputs,
             barrier: stored.barrier,
@@ -225,7 +225,9 @@ impl<'a> Round<'a> {
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
     fn term(&self, previous: u64) -> u64 {
-        self.inputs.at.wall.seconds().max(self.inputs.term).max(previous + 1).min(LAST_TERM)
+        let lowest = self.inputs.term.max(previous + 1);
+        let term = self.inputs.at.wall.seconds().max(lowest);
+        term.min(LAST_TERM)
     }
 
     /// The entry that gives `previous`'s address to `owner`.
@@ -239,7 +241,9 @@ impl<'a> Round<'a> {
 /// The revision of the plan that follows `plan`. It exceeds every acknowledgement, even after an etcd restore.
 pub(crate) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
     let applied = roster.iter().map(|(_, member)| member.report.progress.applied);
-    applied.chain(plan.map(|plan| plan.revision)).max().unwrap_or_default().saturating_add(1)
+    let stored = plan.map(|plan| plan.revision);
+    let highest = applied.chain(stored).max().unwrap_or_default();
+    highest.saturating_add(1)
 }
 
 impl Planner {
@@ -333,7 +337,9 @@ impl Planner {
             }
             orphan => {
                 self.unfenced.remove(&address);
-                round.orphans.extend(orphan.map(|entry| (address, entry)));
+                if let Some(entry) = orphan {
+                    round.orphans.insert(address, entry);
+                }
                 None
             }
         };

@@ -59,8 +59,9 @@ impl WatchScope {
     }
 }
 
-/// What a write of the head or a shard must match. The API server ignores the `resourceVersion` of an update if the Lease was
-/// deleted, and creates it; only the UID makes that a conflict. The agent passes both along as one opaque [`Version`].
+/// What a write of the head or a shard must match. The API server ignores the `resourceVersion` of an update if the
+/// Lease was deleted, and creates it; only the UID makes that a conflict. The agent passes both along as one opaque
+/// [`Version`].
 struct PlanVersion {
     version: Version,
     uid: String,
@@ -68,7 +69,7 @@ struct PlanVersion {
 
 impl PlanVersion {
     fn of(lease: &Lease) -> Self {
-        Self { version: stored(lease, ()).version, uid: lease.metadata.uid.clone().unwrap_or_default() }
+        Self { version: resource_version(lease), uid: lease.metadata.uid.clone().unwrap_or_default() }
     }
 
     fn encode(&self) -> Version {
@@ -137,34 +138,28 @@ impl Records {
         idle: publish::Receiver<Duration>,
     ) -> BoxStream<'static, WatchEvent> {
         let select = Selector::Labels(self.selector(scope));
-        let seen = store.watch(kube::WatchScope { namespace: self.namespace.clone(), select }, self.timeout, idle);
+        let updates = store.watch(kube::WatchScope { namespace: self.namespace.clone(), select }, self.timeout, idle);
         let records = self.clone();
-        seen.filter_map(move |seen| std::future::ready(records.event(scope, seen))).boxed()
+        updates.filter_map(move |update| std::future::ready(records.event(scope, update))).boxed()
     }
 
-    fn event(&self, scope: WatchScope, seen: WatchUpdate<Lease>) -> Option<WatchEvent> {
-        let name = self.plan();
-        let is_plan = |lease: &Lease| lease.metadata.name.as_deref() == Some(name.parts().1);
-        let plan = |lease: &Lease| Stored {
-            version: PlanVersion::of(lease).encode(),
-            value: annotation(lease, PLAN).and_then(Head::decode),
-        };
-
-        Some(match seen {
+    fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
+        let plan_name = self.plan();
+        Some(match update {
             WatchUpdate::All { items, .. } => {
                 let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
                 let shards = items.iter().filter_map(|lease| self.shard_lease(lease)).collect();
-                let plan = items.iter().find(|lease| is_plan(lease)).map(plan);
+                let plan = items.iter().find(|lease| is_named(lease, &plan_name)).map(stored_head);
                 WatchEvent::List { scope, plan, shards, members }
             }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_plan(&lease) => {
-                WatchEvent::Plan(Some(plan(&lease)))
+            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_named(&lease, &plan_name) => {
+                WatchEvent::Plan(Some(stored_head(&lease)))
             }
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => match self.shard_lease(&lease) {
                 Some((slot, lease)) => WatchEvent::Shard { slot, lease: Some(lease) },
                 None => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
             },
-            WatchUpdate::Gone(lease) if is_plan(&lease) => WatchEvent::Plan(None),
+            WatchUpdate::Gone(lease) if is_named(&lease, &plan_name) => WatchEvent::Plan(None),
             WatchUpdate::Gone(lease) => match self.shard_lease(&lease) {
                 Some((slot, _)) => WatchEvent::Shard { slot, lease: None },
                 None => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
@@ -177,7 +172,7 @@ impl Records {
         if annotation(lease, REPORT).is_some() {
             return None;
         }
-        let slot = (0..SLOTS).find(|slot| lease.metadata.name.as_deref() == Some(self.shard(*slot).parts().1))?;
+        let slot = (0..SLOTS).find(|slot| is_named(lease, &self.shard(*slot)))?;
         let value = annotation(lease, SHARD).and_then(Shard::decode).map(Arc::new);
         Some((slot, Stored { version: PlanVersion::of(lease).encode(), value }))
     }
@@ -185,7 +180,7 @@ impl Records {
     /// `None` for a Lease that is not the member Lease of the node that it names.
     fn observed_lease(&self, lease: &Lease) -> Option<ObservedLease> {
         let report = report(lease)?;
-        if lease.metadata.name.as_deref() != Some(self.member(&report.node).parts().1) {
+        if !is_named(lease, &self.member(&report.node)) {
             return None;
         }
         let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
@@ -204,27 +199,28 @@ impl Records {
         is_coordinator: bool,
         request: Request,
     ) -> Response {
-        let result = match request {
-            Request::Read => {
-                let result = store.get(self.member(node), self.timeout).await;
-                result.map(|lease| {
+        match request {
+            Request::Read => match store.get(self.member(node), self.timeout).await {
+                Ok(lease) => {
                     *last = lease;
                     let member = last.as_ref().map(|lease| stored(lease, report(lease).map(Box::new)));
                     Response::Read(member)
-                })
-            }
+                }
+                Err(error) => Response::Failed(failure(error)),
+            },
             Request::Write { version, report } => {
                 let previous = last.clone().unwrap_or_default();
                 let lease = self.member_lease(previous, version, &report, is_coordinator);
-                let result = self.put(store, lease).await;
-                result.map(|lease| {
-                    let written = last.insert(lease);
-                    Response::Wrote(stored(written, ()).version)
-                })
+                match self.put(store, lease).await {
+                    Ok(written) => {
+                        let version = resource_version(&written);
+                        *last = Some(written);
+                        Response::Wrote(version)
+                    }
+                    Err(error) => Response::Failed(failure(error)),
+                }
             }
-        };
-
-        result.unwrap_or_else(|error| Response::Failed(failure(error)))
+        }
     }
 
     /// Executes a command of the coordinator.
@@ -234,7 +230,9 @@ impl Records {
             Command::Revoke { version, report } => {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
                 let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
-                let lease = self.member_lease(lease.ok_or(RequestFailure::Conflict)?, Some(version), &report, false);
+                let lease = lease.ok_or(RequestFailure::Conflict)?;
+                let is_coordinator = false;
+                let lease = self.member_lease(lease, Some(version), &report, is_coordinator);
                 self.put_or_relabel(store, lease, self.plan()).await
             }
         }
@@ -258,7 +256,10 @@ impl Records {
         name: ObjectName,
     ) -> Result<(), RequestFailure> {
         match self.put(store, lease).await.map_err(failure) {
-            Err(RequestFailure::Conflict) => self.relabel(store, name).await.and(Err(RequestFailure::Conflict)),
+            Err(RequestFailure::Conflict) => {
+                self.relabel(store, name).await?;
+                Err(RequestFailure::Conflict)
+            }
             result => result.map(drop),
         }
     }
@@ -276,9 +277,9 @@ impl Records {
         let Some(mut lease) = store.get(name, self.timeout).await.map_err(failure)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
         let before = labels.clone();
-        labels.extend(
-            [WatchScope::All, WatchScope::Broadcast].map(|scope| (scope.label().to_owned(), label_value(&self.base))),
-        );
+        for scope in [WatchScope::All, WatchScope::Broadcast] {
+            labels.insert(scope.label().to_owned(), label_value(&self.base));
+        }
         if *labels != before {
             store.put(lease, self.timeout).await.map_err(failure)?;
         }
@@ -347,7 +348,22 @@ fn report(lease: &Lease) -> Option<Report> {
 }
 
 fn stored<T>(lease: &Lease, value: T) -> Stored<T> {
-    Stored { version: Version(lease.metadata.resource_version.clone().unwrap_or_default()), value }
+    Stored { version: resource_version(lease), value }
+}
+
+fn resource_version(lease: &Lease) -> Version {
+    Version(lease.metadata.resource_version.clone().unwrap_or_default())
+}
+
+/// The head in the plan's Lease. Its value is `None` if it cannot be parsed.
+fn stored_head(lease: &Lease) -> Stored<Option<Head>> {
+    Stored { version: PlanVersion::of(lease).encode(), value: annotation(lease, PLAN).and_then(Head::decode) }
+}
+
+/// Whether `lease` has this name. The namespace is not compared.
+fn is_named(lease: &Lease, name: &ObjectName) -> bool {
+    let (_, name) = name.parts();
+    lease.metadata.name.as_deref() == Some(name)
 }
 
 fn failure(error: CallError) -> RequestFailure {

@@ -1,8 +1,8 @@
 //! Keeps the plan in Leases: a small one whole, and a large one as a head and shards. Performs no I/O.
 //!
-//! The head is the only Lease that decides. It lists the recently changed entries, and names each shard by the digest of
-//! its text. A shard has no effect until a head names it, so every change still takes effect by one compare-and-swap.
-//! See "Stored plan" in docs/design/placement.md.
+//! The head is the only Lease that decides. It lists the recently changed entries, and names each shard by the digest
+//! of its text. A shard has no effect until a head names it, so every change still takes effect by one
+//! compare-and-swap. See "Stored plan" in docs/design/placement.md.
 
 mod format;
 #[cfg(test)]
@@ -40,10 +40,13 @@ impl StorageLimits {
     /// Whether `plan` can be stored whole.
     fn fits_whole(self, plan: &Plan) -> bool {
         let mut size = 0;
-        plan.entries.keys().all(|address| {
+        for address in plan.entries.keys() {
             size += entry_size(address);
-            size <= self.budget
-        })
+            if size > self.budget {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -85,11 +88,20 @@ impl Layout {
     }
 
     fn entry(&self, address: IpAddr) -> Option<&Entry> {
-        self.recent.get(&address).map_or_else(|| self.in_shard(address), Option::as_ref)
+        match self.recent.get(&address) {
+            Some(recent) => recent.as_ref(),
+            None => self.in_shard(address),
+        }
     }
 
     fn digest(&self, index: usize) -> Option<Digest> {
         self.shards.get(&index).map(|shard| shard.digest)
+    }
+
+    /// The number of removed and settled entries in the head. Any other entry is about to be written again.
+    fn completed_changes(&self) -> usize {
+        let in_progress = self.recent.values().flatten().filter(|entry| entry.phase != Phase::Settled);
+        self.recent.len() - in_progress.count()
     }
 
     /// The addresses whose entries may differ from those in `other`.
@@ -163,7 +175,8 @@ impl PlanStore {
         if !has_older_member {
             return Compatibility::Current;
         }
-        let is_oversized = self.form() == Form::Sharded && self.base().is_some_and(|it| !self.limits.fits_whole(it));
+        let is_oversized =
+            self.form() == Form::Sharded && self.base().is_some_and(|plan| !self.limits.fits_whole(plan));
         if is_oversized { Compatibility::Oversized } else { Compatibility::Whole { budget: self.limits.budget } }
     }
 
@@ -180,7 +193,10 @@ impl PlanStore {
         {
             self.displaced.insert(slot, shard);
         }
-        self.slots.extend(lease.map(|lease| (slot, lease)));
+        if let Some(lease) = lease {
+            self.slots.insert(slot, lease);
+        }
+
         let was_incomplete = self.incomplete.is_some();
         if let Some((head, _)) = self.incomplete.take() {
             self.resolve(head);
@@ -201,8 +217,7 @@ impl PlanStore {
 
     /// Makes the plan of `head` the current one, if all its shards are known.
     fn resolve(&mut self, head: Head) {
-        let shards = head.digests().map(|(index, digest)| Some((index, self.shard(index, digest)?.clone())));
-        let Some(shards) = shards.collect::<Option<_>>() else {
+        let Some(shards) = self.shards_of(&head) else {
             let replacement = head.placeholder();
             self.incomplete = Some((head, replacement));
             return;
@@ -214,13 +229,21 @@ impl PlanStore {
             entries.put(*address, layout.entry(*address).cloned());
         }
 
-        // An entry whose change is in progress is about to be written again.
-        let completed = layout.recent.values().filter(|it| it.as_ref().is_none_or(|it| it.phase == Phase::Settled));
-        self.is_head_full = layout.form == Form::Sharded && completed.count() > self.limits.recent;
+        self.is_head_full = layout.form == Form::Sharded && layout.completed_changes() > self.limits.recent;
         self.displaced.retain(|_, shard| shard.revision > head.plan.revision);
         self.plan = Some(Plan { entries, ..head.plan });
         self.layout = layout;
         self.incomplete = None;
+    }
+
+    /// The shards that `head` names, by their index. `None` if one is unknown.
+    fn shards_of(&self, head: &Head) -> Option<BTreeMap<usize, Arc<Shard>>> {
+        let mut shards = BTreeMap::new();
+        for (index, digest) in head.digests() {
+            let shard = self.shard(index, digest)?;
+            shards.insert(index, shard.clone());
+        }
+        Some(shards)
     }
 
     /// The shard with this digest. One that this node has seen serves even if its Lease is gone.

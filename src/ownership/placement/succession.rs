@@ -79,6 +79,17 @@ pub(crate) struct TakeoverInputs<'a> {
     pub(crate) is_entitled: bool,
 }
 
+impl TakeoverInputs<'_> {
+    fn profile_of(&self, node: &str) -> Option<&Profile> {
+        self.roster.get(node).map(|member| &member.report.profile)
+    }
+
+    fn heir(&self, node: &str, profile: &Profile) -> Heir {
+        let labels = self.inventory.get(node).map(|node| node.labels.clone());
+        Heir { name: node.into(), profile: profile.clone(), labels }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Succession {
     /// The owners that have fenced themselves, each with the version of its member Lease that may be revoked.
@@ -211,17 +222,13 @@ impl Succession {
     }
 
     fn situation(&self, inputs: &TakeoverInputs<'_>) -> Situation {
-        let profile_of = |node: &str| inputs.roster.get(node).map(|member| &member.report.profile);
-        let heir = |node: &str, profile: &Profile| Heir {
-            name: node.into(),
-            profile: profile.clone(),
-            labels: inputs.inventory.get(node).map(|node| node.labels.clone()),
-        };
-
         let mut vacant = BTreeMap::new();
         for (owner, vacancy) in &self.vacancies {
-            let links = profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
-            let senior = vacancy.senior.as_ref().and_then(|node| Some(heir(node, profile_of(node)?)));
+            let links = inputs.profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
+            let senior = vacancy.senior.as_ref().and_then(|node| {
+                let profile = inputs.profile_of(node)?;
+                Some(inputs.heir(node, profile))
+            });
             vacant.insert(owner.clone(), VacantOwner { links, senior, is_host_silent: vacancy.is_host_silent });
         }
 
@@ -232,7 +239,7 @@ impl Succession {
             }
         }
 
-        let own = heir(inputs.node, inputs.profile);
+        let own = inputs.heir(inputs.node, inputs.profile);
         Situation { own, is_entitled: inputs.is_entitled, vacant, resumed }
     }
 
@@ -295,21 +302,23 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
     let rank = group.rank(own.key)?;
     let silence = evidence.silent.get(&group.leader.key)?;
 
-    let senior = match group.other(own.key).map(|other| (other, silence.opinions.get(&other.key))) {
-        Some((other, Some(Opinion::Agrees { is_store_failing: true, .. }))) => {
-            (rank > 0).then(|| other.node.as_str().into())
+    let mut senior = None;
+    if let Some(other) = group.other(own.key) {
+        // Nothing is decided until the other successor has answered or counts as absent.
+        let opinion = silence.opinions.get(&other.key)?;
+        match opinion {
+            // The other successor can revoke the epoch, or still reaches the owner.
+            Opinion::Agrees { is_store_failing: false, .. } | Opinion::Disagrees => return None,
+            Opinion::Agrees { .. } if rank > 0 => senior = Some(Node::from(other.node.as_str())),
+            Opinion::Agrees { .. } | Opinion::Absent => {}
         }
-        // The other successor can revoke the epoch, still reaches the owner, or has not answered yet.
-        Some((_, Some(Opinion::Agrees { .. } | Opinion::Disagrees) | None)) => return None,
-        Some((_, Some(Opinion::Absent))) | None => None,
-    };
+    }
 
     // The kernel of a dead process keeps answering until its addresses expire.
     let is_host_silent = silence.is_host_silent;
     let is_gone = is_host_silent || now >= silence.since + lifetime;
-    (is_gone && evidence.path == Path::Works).then_some(Vacancy {
-        version: owner.version.clone(),
-        senior,
-        is_host_silent,
-    })
+    if !is_gone || evidence.path != Path::Works {
+        return None;
+    }
+    Some(Vacancy { version: owner.version.clone(), senior, is_host_silent })
 }

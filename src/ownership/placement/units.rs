@@ -83,8 +83,13 @@ impl UnitIndex {
         let mut queue = vec![start];
         while let Some(address) = queue.pop() {
             for link in links(self.demands.get(&address)) {
-                if followed.insert(link.clone()) {
-                    queue.extend(self.linked(&link).filter(|other| found.insert(*other)));
+                if !followed.insert(link.clone()) {
+                    continue;
+                }
+                for other in self.linked(&link) {
+                    if found.insert(other) {
+                        queue.push(other);
+                    }
                 }
             }
         }

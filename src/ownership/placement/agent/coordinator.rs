@@ -1,12 +1,13 @@
 //! The agent's decisions as coordinator, and the commands that carry them out.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
+use super::super::membership::NextRequest;
 use super::super::planner::{Decision, PlannerInputs, next_revision};
 use super::super::report::{MemberState, Progress, Report};
 use super::super::roster::Member;
 use super::super::storage::Form;
+use super::legacy::LeaseStep;
 use super::{Agent, AgentInputs, Command, SentCommand, WatchScope};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
@@ -17,8 +18,8 @@ const OLDER_MEMBER_MEMORY: Duration = Duration::from_secs(600);
 impl Agent {
     /// Whether an owner expired well before this node could acquire the Services lease, which suggests an API outage.
     pub(super) fn has_long_expired_owner(&self, now: Instant) -> bool {
-        let mut owners =
-            self.store.plan().into_iter().flat_map(|plan| plan.epochs.keys()).filter_map(|node| self.roster.get(node));
+        let Some(plan) = self.store.plan() else { return false };
+        let mut owners = plan.epochs.keys().filter_map(|node| self.roster.get(node));
         let limit = self.settings.lease.retry_period * 2;
         owners.any(|owner| owner.report.state == MemberState::Active && owner.expires_at() + limit < now)
     }
@@ -38,8 +39,10 @@ impl Agent {
             return None;
         }
 
-        if let ControlFlow::Break(decision) = self.decide_for_leases(at, inputs, term) {
-            return decision;
+        match self.decide_for_leases(at, inputs, term) {
+            LeaseStep::Wait => return None,
+            LeaseStep::Store(decision) => return Some(*decision),
+            LeaseStep::RunPlanner => {}
         }
 
         if self.store.lost_owners().any(|node| self.roster.get(node).is_none()) {
@@ -82,22 +85,22 @@ impl Agent {
         self.store.form_for(plan, prefers_whole)
     }
 
-    /// The command to send now, if any, and otherwise when to ask again.
-    pub(super) fn command(&mut self, now: Instant) -> Result<Command, Option<Instant>> {
+    /// The command to send now, if any, and otherwise when to poll again.
+    pub(super) fn command(&mut self, now: Instant) -> NextRequest<Command> {
         // A revocation comes first, because the plan cannot reassign the member's addresses without it.
         let revoked = self.member_to_revoke();
         let version = match revoked {
             Some(member) => Some(member.version.clone()),
             None if self.has_unstored_plan() => self.store.version().cloned(),
-            None => return Err(None),
+            None => return NextRequest::Idle,
         };
 
         if let Some(sent) = &self.sent {
-            let Some(completed_at) = sent.completed_at else { return Err(None) };
+            let Some(completed_at) = sent.completed_at else { return NextRequest::Idle };
             // The watch gets time to show the effect of the last command before it is repeated.
             let retry_at = completed_at + self.settings.lease.retry_period;
             if sent.version == version && now < retry_at {
-                return Err(Some(retry_at));
+                return NextRequest::At(retry_at);
             }
         }
 
@@ -111,7 +114,7 @@ impl Agent {
         };
         self.sent = Some(SentCommand { version, completed_at: None });
         self.watch_check.sending(awaited);
-        Ok(command)
+        NextRequest::Send(command)
     }
 
     /// The next member whose epoch this node revokes, as its successor or as the coordinator.

@@ -19,7 +19,7 @@ use crate::ownership::liveness::{AnnounceMode, Evidence, Extension, Interest, Pr
 use crate::ownership::session::{Announcement, FenceStep};
 
 /// The number of this node's addresses by which candidates for its successors are ranked.
-const SAMPLE: usize = 32;
+const SAMPLE_SIZE: usize = 32;
 
 const KEEP: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
 const REMOVE: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
@@ -131,10 +131,10 @@ impl Agent {
         }
 
         // After an outage all members look dead until they have renewed.
-        let knows_who_lives = self.listed == Some(WatchScope::All) && !self.was_failing && now >= self.grace.until();
+        let is_liveness_known = self.listed == Some(WatchScope::All) && !self.was_failing && now >= self.grace.until();
         if !self.is_coordinator {
             self.succession.assigner = Assigner::default();
-        } else if knows_who_lives {
+        } else if is_liveness_known {
             self.succession.assigner.update(now, self.settings.lease.retry_period, &self.roster);
         }
 
@@ -165,7 +165,7 @@ impl Agent {
     /// Passes the members that could succeed this node to the session, best first.
     fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
         let own = self.duties().keys().filter_map(|address| inputs.demands.get(address));
-        let sample: Vec<_> = own.flat_map(|demands| demands.iter()).take(SAMPLE).collect();
+        let sample: Vec<_> = own.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
         let count_servable = |name: &str, profile: &Profile| {
             let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
             sample.iter().filter(|demand| candidate.obstacle(demand, || false).is_none()).count()
@@ -232,7 +232,10 @@ impl Agent {
 
         let is_unleased = self.membership.extension(now).is_some_and(|extension| extension.is_unleased);
         let obstacle = self.is_unmonitored.then(|| {
-            format!("with more than {SMALL_CLUSTER} nodes, successors come from this node's cell, and it has none with an available node")
+            format!(
+                "with more than {SMALL_CLUSTER} nodes, successors come from this node's cell, and it has none with an \
+                 available node"
+            )
         });
         Some(self.membership.session().protection(is_unleased || is_replacing, obstacle))
     }
@@ -266,7 +269,8 @@ impl Agent {
     /// The grant for addresses that the plan gives to this node.
     fn owner_grant(&self, now: Instant, tenure: Tenure, limit: Option<Instant>) -> RoleGrant {
         if tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
-            // This node would not receive its successor's announcement, and would answer beside it if the path recovered.
+            // This node would not receive its successor's announcement, and would answer beside it if the path
+            // recovered.
             return REMOVE;
         }
 

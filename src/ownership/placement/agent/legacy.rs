@@ -1,7 +1,6 @@
 //! Coexistence with kube-vip and older releases, whose addresses follow leases. See "Mixed clusters" in
 //! docs/design/placement.md.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::super::choice::Strategy;
@@ -16,6 +15,16 @@ use crate::ownership::legacy::{Census, Holder};
 
 /// How long addresses stay after kube-vip or an older vipcast has taken over, so that it can announce them first.
 const FALLBACK_OVERLAP: Duration = Duration::from_millis(1500);
+
+/// What the leases leave for the coordinator to do.
+pub(super) enum LeaseStep {
+    /// Nothing, until the candidates are listed or the holders are entitled to serve.
+    Wait,
+    /// Store a plan that is suspended, or that adopts the holders.
+    Store(Box<Decision>),
+    /// The leases do not matter, so the planner decides.
+    RunPlanner,
+}
 
 impl Agent {
     /// Whether addresses would follow a lease each, rather than the one Services lease.
@@ -35,32 +44,48 @@ impl Agent {
         self.mode = mode;
 
         if follows_leases && !followed_leases {
-            let limit = self.membership.until().unwrap_or(at.now).min(at.now + FALLBACK_OVERLAP);
+            let entitled_until = self.membership.until().unwrap_or(at.now);
+            let limit = entitled_until.min(at.now + FALLBACK_OVERLAP);
             self.duties.hand_over(limit);
             // The assignments in the old plan must not apply again when the plan returns.
             if self.membership.epoch().is_some() {
                 self.membership.renew_epoch(at);
             }
         }
+
         if (follows_leases || followed_leases)
             && let Some(planner) = &mut self.planner
         {
             planner.inherit(at.now);
-            self.fell_back_at = self.store.plan().map(|plan| plan.revision);
+            self.fell_back_at = self.plan_revision();
         }
     }
 
+    fn plan_revision(&self) -> Option<u64> {
+        self.store.plan().map(|plan| plan.revision)
+    }
+
+    /// Whether this node may not write the placement records, and knows of no plan that other nodes follow.
+    fn is_placement_forbidden(&self) -> bool {
+        // Other nodes follow an existing plan, even one with a missing shard. A node that cannot join serves nothing.
+        if self.store.base().is_some() {
+            return false;
+        }
+
+        // An API server that has just started also denies requests. One denial is therefore enough only if the watch
+        // has shown that no plan exists.
+        let is_certain = self.listed.is_some() || self.denials > 1;
+        self.is_denied() && is_certain
+    }
+
     fn next_mode(&self, inputs: &AgentInputs<'_>) -> PlacementMode {
-        // If a plan exists, even one with a missing shard, other nodes follow it, so a node that cannot join serves nothing.
-        // If the watch has not shown whether one exists, one denial is not enough: an API server that has just started also
-        // denies requests.
-        if self.store.base().is_none() && self.is_denied() && (self.listed.is_some() || self.denials > 1) {
+        if self.is_placement_forbidden() {
             return PlacementMode::Leases;
         }
 
         // A lease stays in force until a coordinator has adopted its holder.
         let may_hold_lease = self.has_service_leases() || inputs.term.is_some();
-        let is_plan_unchanged = self.store.plan().map(|plan| plan.revision) == self.fell_back_at;
+        let is_plan_unchanged = self.plan_revision() == self.fell_back_at;
         if self.mode == PlacementMode::Leases && may_hold_lease && is_plan_unchanged {
             return PlacementMode::Leases;
         }
@@ -74,52 +99,60 @@ impl Agent {
     }
 
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
-    /// Continues if the planner decides.
-    pub(super) fn decide_for_leases(
-        &mut self,
-        at: Moment,
-        inputs: &AgentInputs<'_>,
-        mut term: u64,
-    ) -> ControlFlow<Option<Decision>> {
+    pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, mut term: u64) -> LeaseStep {
         if self.has_service_leases() {
             let is_mixed = match inputs.census {
-                Census::Unknown => return ControlFlow::Break(None),
+                Census::Unknown => return LeaseStep::Wait,
                 Census::Older => true,
                 // The Lease of a node that was removed long ago is no reason to move addresses.
                 Census::PerhapsOlder => self.mode != PlacementMode::Placed,
                 Census::Current => false,
             };
             if let Some(decision) = self.suspend(at.now, is_mixed) {
-                return ControlFlow::Break(Some(decision));
+                return LeaseStep::Store(Box::new(decision));
             }
             // Terms are roughly Unix seconds, so this one is not older than that of any adopted lease.
             term = term.max(at.wall.seconds());
         }
 
         if self.mode != PlacementMode::Leases {
-            return ControlFlow::Continue(());
+            return LeaseStep::RunPlanner;
         }
-        let adopted = self.adopt(inputs, term);
-        ControlFlow::Break(adopted.map(|plan| Decision { is_made: true, plan, ..Decision::default() }))
+        let Some(plan) = self.adopt(inputs, term) else { return LeaseStep::Wait };
+        let decision = Decision { is_made: true, plan, ..Decision::default() };
+        LeaseStep::Store(Box::new(decision))
     }
 
     /// A suspended plan, if all nodes have to follow the per-Service leases.
     fn suspend(&mut self, now: Instant, is_mixed: bool) -> Option<Decision> {
-        let revision = self.store.plan().map_or(0, |plan| plan.revision);
+        let revision = self.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
-        let is_split = self.mode != PlacementMode::Leases
-            && self.roster.alive(now).any(|(_, member)| member.report.progress.follows_leases == Some(revision));
-
-        // After the last older release has gone, wait until this node has seen the holder of every lease.
-        let is_upgraded = !is_mixed && self.mode == PlacementMode::Leases;
-        self.upgraded_since = is_upgraded.then(|| self.upgraded_since.unwrap_or(now));
-        let deadline = self.upgraded_since.map(|since| since + self.settings.lease.duration).filter(|due| now < *due);
+        let is_split = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
+        let deadline = self.update_upgrade_delay(now, is_mixed);
         if !is_mixed && !is_split && deadline.is_none() {
             return None;
         }
 
         let plan = Plan { revision, is_suspended: true, ..Plan::default() };
         Some(Decision { is_made: true, plan, deadline, ..Decision::default() })
+    }
+
+    /// Whether a live member follows the per-Service leases instead of this revision of the plan.
+    fn has_member_fallen_back(&self, now: Instant, revision: u64) -> bool {
+        self.roster.alive(now).any(|(_, member)| member.report.progress.follows_leases == Some(revision))
+    }
+
+    /// After the last older release has gone, this node waits until it has seen the holder of every lease. Returns the
+    /// end of that delay while it lasts.
+    fn update_upgrade_delay(&mut self, now: Instant, is_mixed: bool) -> Option<Instant> {
+        if is_mixed || self.mode != PlacementMode::Leases {
+            self.upgraded_since = None;
+            return None;
+        }
+
+        let since = *self.upgraded_since.get_or_insert(now);
+        let end = since + self.settings.lease.duration;
+        (now < end).then_some(end)
     }
 
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
@@ -129,7 +162,10 @@ impl Agent {
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };
         for demand in by_precedence(inputs.demands) {
-            let Some(holder) = (inputs.lease_holder)(demand).filter(|node| demand.allows(node)) else { continue };
+            let Some(holder) = (inputs.lease_holder)(demand) else { continue };
+            if !demand.allows(&holder) {
+                continue;
+            }
             let Some(member) = self.roster.get(&holder) else { continue };
             match member.report.state {
                 MemberState::Revoked => continue,

@@ -92,8 +92,8 @@ impl Changes {
 }
 
 impl Planner {
-    /// Returns the ledger to the stored plan. The addresses that the last round has changed are evaluated again, whether
-    /// or not its plan has been stored.
+    /// Returns the ledger to the stored plan. The addresses that the last round has changed are evaluated again,
+    /// whether or not its plan has been stored.
     pub(super) fn rebase(&mut self, plan: &Plan) -> Changes {
         let mut changes = Changes::default();
         changes.addresses.extend(self.cache.ledger.reset(&plan.entries));

@@ -7,9 +7,14 @@ use super::super::plan::{Entry, Phase};
 use super::super::roster::Roster;
 use super::{Planner, Round};
 
+/// Whether the entry has a route with fewer prepends than `full`.
+const fn is_shortened(entry: &Entry, full: u8) -> bool {
+    entry.prepend < full && entry.destination().is_some()
+}
+
 impl Planner {
-    /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after the
-    /// first placement, when a node in another rack joins.
+    /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after
+    /// the first placement, when a node in another rack joins.
     pub(super) fn adjust_fence(&mut self, round: &Round<'_>, address: IpAddr, entry: Entry) -> Entry {
         let full = round.fence.full;
         if entry.prepend > 0 {
@@ -47,7 +52,8 @@ impl Planner {
     /// How long routers may keep the route of a failed owner.
     pub(super) fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
         let longest = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        self.config.duration + Duration::from_secs(longest.unwrap_or_default().min(u32::MAX.into()))
+        let seconds = longest.unwrap_or_default().min(u32::MAX.into());
+        self.config.duration + Duration::from_secs(seconds)
     }
 
     /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
@@ -59,9 +65,11 @@ impl Planner {
         }
 
         let entries = self.cache.ledger.entries().clone();
-        let is_short = |entry: &Entry| entry.prepend < full && entry.destination().is_some();
         let has_new_owner = |address: &IpAddr| {
-            let Some(entry) = entries.get(address).filter(|entry| is_short(entry)) else { return false };
+            let Some(entry) = entries.get(address) else { return false };
+            if !is_shortened(entry, full) {
+                return false;
+            }
             round.stored.entries.get(address).is_none_or(|before| before.owner != entry.owner)
         };
         let until = match self.stale_until {
@@ -72,7 +80,7 @@ impl Planner {
         self.stale_until = Some(until);
 
         if round.is_due(until) {
-            for (address, entry) in entries.iter().filter(|(_, entry)| is_short(entry)) {
+            for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full)) {
                 self.cache.ledger.put(*address, Some(Entry { prepend: full, ..entry.clone() }));
             }
         }

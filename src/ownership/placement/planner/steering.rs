@@ -136,6 +136,7 @@ impl Planner {
         let is_compared = is_young && !choices.newcomers.is_empty();
         let choice = choices.chooser.choose(unit, current.as_ref(), is_compared.then_some(&choices.newcomers));
 
+        // Record which changes make a later round evaluate the unit again.
         let is_moving = choice.node.is_some() && choice.node != current;
         if is_moving || current.is_some_and(|node| !choices.chooser.is_candidate(&node)) {
             self.cache.restless.extend(addresses());
@@ -190,9 +191,15 @@ impl Planner {
             Some(entry) => {
                 let owner = roster.get(&entry.owner)?;
                 let is_unmoved = entry.destination() == Some(&entry.owner);
-                (is_unmoved && owner.report.progress.is_absent).then_some(owner)?
+                if !is_unmoved || !owner.report.progress.is_absent {
+                    return None;
+                }
+                owner
             }
-            None => roster.get(&round.orphans.get(&demand.address)?.owner)?,
+            None => {
+                let orphan = round.orphans.get(&demand.address)?;
+                roster.get(&orphan.owner)?
+            }
         };
 
         let substitutes = round.inputs.candidates().filter(|(node, member)| {
@@ -264,7 +271,10 @@ impl Planner {
                 self.young_until.put(address, None);
                 let mut entry = round.succeed(orphan, node, Phase::Starting { since });
                 // Another host may have taken a released address.
-                entry.needs_probe |= self.probes && orphan.destination().is_none() && demand.history == History::New;
+                let was_released = orphan.destination().is_none();
+                if self.probes && was_released && demand.history == History::New {
+                    entry.needs_probe = true;
+                }
                 entry
             }
             (None, None) => self.start_first_owner(round, address, node, demand),

@@ -126,7 +126,8 @@ impl Head {
     }
 
     /// The plan for a process that lacks the shards. It assigns nothing, and no node can pass its barrier. A follower
-    /// therefore serves nothing, and a coordinator first has to replace it with an empty plan that all nodes acknowledge.
+    /// therefore serves nothing, and a coordinator first has to replace it with an empty plan that all nodes
+    /// acknowledge.
     pub(super) fn placeholder(&self) -> Plan {
         Plan {
             revision: self.plan.revision,

@@ -9,7 +9,8 @@ use super::format::{Digest, Head, SHARDS, Shard, Sharding, shard_of};
 use super::{Layout, PlanStore};
 use crate::ownership::election::record::Version;
 
-/// The number of Leases that can hold a shard: enough for the shards of the current plan and of two attempts to replace it.
+/// The number of Leases that can hold a shard: enough for the shards of the current plan and of two attempts to replace
+/// it.
 pub(crate) const SLOTS: usize = SHARDS * 3;
 /// How many shards one command writes merely to shorten the head. A revocation or a change may have to wait for them.
 const BATCH: usize = 8;
@@ -82,18 +83,23 @@ impl PlanStore {
         let rewritten = self.shards_to_write(&differences, is_unchanged);
         let mut texts = Vec::new();
         for (index, digest) in digests.iter_mut().enumerate().filter(|(index, _)| rewritten.contains(index)) {
-            let entries = shard_entries(&self.layout, index, &differences.remove(&index).unwrap_or_default(), &plan);
-            let text = (!entries.is_empty()).then(|| Shard::encode(revision, &entries));
-            *digest = text.as_deref().map(Digest::of);
-            texts.extend(text);
+            let differing = differences.remove(&index).unwrap_or_default();
+            let entries = shard_entries(&self.layout, index, &differing, &plan);
+            if entries.is_empty() {
+                *digest = None;
+                continue;
+            }
+            let text = Shard::encode(revision, &entries);
+            *digest = Some(Digest::of(&text));
+            texts.push(text);
         }
 
         let head = sharded_head(&plan, &differences, digests);
-        let write = |(slot, text)| {
+        let mut shards = Vec::new();
+        for (slot, text) in self.free_slots().into_iter().zip(texts) {
             let version = self.slots.get(&slot).map(|lease| lease.version.clone());
-            ShardWrite { slot, version, text }
-        };
-        let shards = self.free_slots().into_iter().zip(texts).map(write).collect();
+            shards.push(ShardWrite { slot, version, text });
+        }
         PlanWrite { plan, shards, head, version }
     }
 
@@ -130,19 +136,26 @@ impl PlanStore {
         chosen
     }
 
-    /// The slots whose shard the plan does not use, best first. A shard that was written for a later revision may be about
-    /// to be named by another coordinator's head, so it is overwritten only as a last resort.
+    /// The slots whose shard the plan does not use, best first. A shard that was written for a later revision may be
+    /// about to be named by another coordinator's head, so it is overwritten only as a last resort.
     fn free_slots(&self) -> Vec<usize> {
         let revision = self.base().map_or(0, |plan| plan.revision);
-        let shard = |slot: &usize| self.slots.get(slot).and_then(|lease| lease.value.as_deref());
 
         // Failed attempts leave copies of a shard. Only the first is kept, so that every shard always has a free slot.
-        let first_copy = |used: &Shard| (0..SLOTS).find(|slot| shard(slot).is_some_and(|it| it.digest == used.digest));
-        let used: BTreeSet<usize> = self.layout.shards.values().filter_map(|used| first_copy(used)).collect();
+        let used: BTreeSet<usize> =
+            self.layout.shards.values().filter_map(|shard| self.first_slot_with(shard.digest)).collect();
 
         let mut free: Vec<usize> = (0..SLOTS).filter(|slot| !used.contains(slot)).collect();
-        free.sort_by_key(|slot| shard(slot).is_some_and(|shard| shard.revision > revision));
+        free.sort_by_key(|slot| self.shard_in(*slot).is_some_and(|shard| shard.revision > revision));
         free
+    }
+
+    fn first_slot_with(&self, digest: Digest) -> Option<usize> {
+        (0..SLOTS).find(|slot| self.shard_in(*slot).is_some_and(|shard| shard.digest == digest))
+    }
+
+    fn shard_in(&self, slot: usize) -> Option<&Shard> {
+        self.slots.get(&slot)?.value.as_deref()
     }
 }
 

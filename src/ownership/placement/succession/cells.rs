@@ -106,9 +106,12 @@ impl Assigner {
         self.pending.clear();
         for seats in networks.values() {
             for (cell, members) in divide(seats, &mut used) {
-                let has_joined = |seat: &Seat<'_>| roster.get(seat.node).and_then(|it| it.report.cell()) == Some(cell);
-                let moved = members.iter().filter(|seat| !has_joined(seat));
-                self.pending.extend(moved.map(|seat| (seat.node.to_owned(), cell)));
+                for seat in members {
+                    let current = roster.get(seat.node).and_then(|member| member.report.cell());
+                    if current != Some(cell) {
+                        self.pending.insert(seat.node.to_owned(), cell);
+                    }
+                }
             }
         }
     }
