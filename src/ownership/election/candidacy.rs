@@ -108,7 +108,8 @@ impl Candidacy {
         Self { page, ..self }
     }
 
-    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until dropped.
+    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until
+    /// dropped.
     ///
     /// # Errors
     /// If a timer cannot be created.

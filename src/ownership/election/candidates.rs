@@ -96,8 +96,8 @@ impl CandidateRecord {
         *self == Self { version: self.version.clone(), ..other.clone() }
     }
 
-    /// Whether this record predates `other` from the same node. Version and timestamp must agree, because a clock can be
-    /// set back and an etcd restore rewinds versions.
+    /// Whether this record predates `other` from the same node. Version and timestamp must agree, because a clock can
+    /// be set back and an etcd restore rewinds versions.
     fn is_before(&self, other: &Self) -> bool {
         self.version.is_before(&other.version) == Some(true) && self.renewed <= other.renewed
     }

@@ -118,8 +118,8 @@ impl ElectionsHandle {
         handle
     }
 
-    /// Stops campaigning and hands held leases over, those for Services after `placed` has moved their addresses. Leases
-    /// without a successor are still renewed.
+    /// Stops campaigning and hands held leases over, those for Services after `placed` has moved their addresses.
+    /// Leases without a successor are still renewed.
     pub(crate) async fn hand_over(&mut self, placed: impl Future) {
         let services = async {
             placed.await;

@@ -1,5 +1,5 @@
-//! Drives the [`Participant`] for one lease: connects it to the lease store, the clocks and the failure detector, and logs
-//! its events.
+//! Drives the [`Participant`] for one lease: connects it to the lease store, the clocks and the failure detector, and
+//! logs its events.
 
 mod convert;
 pub(super) mod failure;
@@ -33,7 +33,8 @@ pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
 use requests::{Requests, Response};
 pub(crate) use shutdown::{Releaser, ShutdownCommand};
 
-/// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old role.
+/// The outcome of an election so far. Its parts belong to one instant, so no reader pairs a new holder with an old
+/// role.
 pub(crate) struct Report {
     pub(crate) grant: Grant,
     pub(crate) state: ElectionState,

@@ -1,5 +1,5 @@
-//! One node's part in one election: turns what the node observes into the elector's inputs, and the elector's state into
-//! a grant. Pure; the daemon and the simulation both drive it.
+//! One node's part in one election: turns what the node observes into the elector's inputs, and the elector's state
+//! into a grant. Pure; the daemon and the simulation both drive it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,8 +107,8 @@ impl Participant {
         self.access.record_read(sent, is_denied);
     }
 
-    /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns that
-    /// candidate's node if the fence was off.
+    /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns
+    /// that candidate's node if the fence was off.
     pub(crate) fn require_fence<'a>(&mut self, own: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
         let (node, _) = rivals.iter().find(|(_, rival)| {
             let Some(theirs) = &rival.peering else { return false };

@@ -1,7 +1,8 @@
 //! Determines for each lease whether its VIPs are bound and advertised on this node. Pure.
 //!
 //! Each address adds to the tallies of the leases that claim it. A change takes back what the address added before and
-//! counts it again, so no state is kept per address. The tallies do not depend on the grants, so a renewal costs nothing.
+//! counts it again, so no state is kept per address. The tallies do not depend on the grants, so a renewal costs
+//! nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

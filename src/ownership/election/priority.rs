@@ -78,7 +78,13 @@ impl Ranking {
 
         // A write from before it fell silent does not show that it is alive.
         let was_answering = known.is_some_and(|known| known.answers || known.written.is_none());
-        let written = other.written.filter(|at| !other.answers && (!was_answering || *at >= since));
+        let written = if other.answers {
+            None
+        } else if was_answering {
+            other.written.filter(|at| *at >= since)
+        } else {
+            other.written
+        };
         Challenger { candidate: other.candidate.clone(), delay, since, answers: other.answers, written }
     }
 

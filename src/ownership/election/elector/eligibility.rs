@@ -80,8 +80,8 @@ impl Elector {
         self.last_duplicate.is_none() && record.spec.holder() == Some(&self.author.identity)
     }
 
-    /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period for
-    /// which standby routes outlast the lease.
+    /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period
+    /// for which standby routes outlast the lease.
     fn priority_delay(&self) -> Duration {
         let ahead = match &self.view {
             // Successors claim in the order that the leader gave them.

@@ -13,6 +13,8 @@ use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
 use crate::ownership::election::priority::Failback;
+#[cfg(any(feature = "daemon", test))]
+use crate::ownership::election::priority::Ranking;
 use crate::ownership::election::record::Record;
 use crate::ownership::election::{Candidate, OtherCandidates};
 use crate::ownership::session::{is_same_holder, overlap_end};
@@ -78,7 +80,7 @@ impl Elector {
 
     /// The comparison of priorities, for the caller to update before the next input.
     #[cfg(any(feature = "daemon", test))]
-    pub(crate) const fn ranking(&mut self) -> &mut crate::ownership::election::priority::Ranking {
+    pub(crate) const fn ranking(&mut self) -> &mut Ranking {
         &mut self.ranking
     }
 

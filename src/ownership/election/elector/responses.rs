@@ -172,8 +172,8 @@ impl Elector {
         self.view = View::Absent { version, free_at };
     }
 
-    /// When this node may claim its own lease again after the record was deleted or rolled back. The candidates that saw
-    /// the record wait for it to expire, so this node waits too.
+    /// When this node may claim its own lease again after the record was deleted or rolled back. The candidates that
+    /// saw the record wait for it to expire, so this node waits too.
     fn own_lease_free_at(&self, now: Instant) -> Instant {
         self.session.until().map_or(now, |until| until.max(now))
     }

@@ -27,8 +27,8 @@ impl Elector {
         matches!(self.view, View::Ours(Holding { release_at: Some(_), .. }))
     }
 
-    /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too, so
-    /// they get the dwell time to reappear.
+    /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too,
+    /// so they get the dwell time to reappear.
     pub(super) fn yield_at(&self) -> Option<Instant> {
         let View::Ours(held) = &self.view else { return None };
         if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {

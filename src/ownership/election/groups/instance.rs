@@ -11,6 +11,8 @@ use crate::ownership::legacy::releases::PLACING;
 use crate::settings::Config;
 
 const MAX_BOOT_ID_SIZE: u64 = 64;
+/// How much of a SHA-256 digest identifies a host or a workload.
+const FINGERPRINT_BYTES: usize = 6;
 
 /// The ID for control-plane leases. The workload is the set of VIPs at startup.
 pub(super) fn for_control_plane(config: &Config) -> String {
@@ -45,5 +47,5 @@ fn host() -> Option<String> {
 
 fn fingerprint(text: &str) -> String {
     let hash = digest(&SHA256, text.as_bytes());
-    hash.as_ref().iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    hash.as_ref().iter().take(FINGERPRINT_BYTES).map(|byte| format!("{byte:02x}")).collect()
 }

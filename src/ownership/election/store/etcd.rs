@@ -134,7 +134,11 @@ async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Re
 /// The transaction that stores `lease` if its key is still at the lease's `resourceVersion`.
 pub(crate) fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
     let key = key_of(&name_of(lease));
-    let revision = lease.metadata.resource_version.as_deref().map_or(Ok(0), str::parse).map_err(|_| conflict(lease))?;
+    let revision: i64 = match &lease.metadata.resource_version {
+        Some(version) => version.parse().map_err(|_| conflict(lease))?,
+        // A missing key has revision 0.
+        None => 0,
+    };
     Ok(TxnRequest {
         compare: vec![Compare::modified_at(&key, revision)],
         success: vec![RequestOp::put(&key, &to_json(lease)?.to_string(), None)],
@@ -169,12 +173,21 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
     let start_revision = listed.header.revision.saturating_add(1);
     let responses = client.watch(WatchCreateRequest { key, range_end, start_revision, prev_kv: true }).await?;
     let changes = responses.map(move |response| match response {
-        Ok(WatchResponse { compact_revision: 1.., .. }) => vec![Err(CallError::Answer(Rejection::Expired))],
-        Ok(WatchResponse { canceled: true, cancel_reason, .. }) => vec![Err(CallError::Failed(cancel_reason))],
-        Ok(WatchResponse { events, .. }) => events.iter().filter_map(|event| change(event, &select)).map(Ok).collect(),
+        Ok(response) => watch_updates(response, &select),
         Err(status) => vec![Err(call_error(status))],
     });
     Ok(stream::iter([Ok(list)]).chain(changes.flat_map(stream::iter)).boxed())
+}
+
+/// The selected changes in `response`, or the reason why etcd has ended the watch.
+fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<WatchUpdate<Lease>, CallError>> {
+    if response.compact_revision > 0 {
+        return vec![Err(CallError::Answer(Rejection::Expired))];
+    }
+    if response.canceled {
+        return vec![Err(CallError::Failed(response.cancel_reason))];
+    }
+    response.events.iter().filter_map(|event| change(event, select)).map(Ok).collect()
 }
 
 fn change(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {

@@ -82,7 +82,8 @@ impl LeaseStore for MemberStore {
 }
 
 async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<Lease>, CallError> {
-    member.propose(&key, Operation::Read, timeout).await.map_err(failed)?.map(decode).transpose()
+    let stored = member.propose(&key, Operation::Read, timeout).await.map_err(failed)?;
+    stored.map(decode).transpose()
 }
 
 async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Lease, CallError> {
@@ -133,10 +134,14 @@ impl Watch {
         loop {
             let mut events = Vec::new();
             for (key, (_, value)) in self.learned.get_and_update().iter() {
-                if key.starts_with(&self.prefix) && self.reported.get(key) != Some(&value.number) {
-                    self.reported.insert(key.clone(), value.number);
-                    let lease = decode(value.clone()).ok().filter(|lease| is_selected(&self.scope.select, lease));
-                    events.extend(lease.map(WatchUpdate::Changed));
+                if !key.starts_with(&self.prefix) || self.reported.get(key) == Some(&value.number) {
+                    continue;
+                }
+                self.reported.insert(key.clone(), value.number);
+                if let Ok(lease) = decode(value.clone())
+                    && is_selected(&self.scope.select, &lease)
+                {
+                    events.push(WatchUpdate::Changed(lease));
                 }
             }
             if !events.is_empty() {

@@ -189,10 +189,13 @@ impl Endpoint {
 
 /// Reads the certificate files. Blocks.
 fn load_tls(config: &EtcdConfig) -> Result<TlsConnector, OpenError> {
-    let trust = config.authority.as_deref().map_or(Ok(Trust::System), Trust::from_file);
-    let trust = trust.map_err(|error| OpenError::EtcdCa(error.into()))?;
+    let trust = match config.authority.as_deref() {
+        Some(path) => Trust::from_file(path).map_err(|error| OpenError::EtcdCa(error.into()))?,
+        None => Trust::System,
+    };
     let identity = config.certificate.as_ref().map(|(certificate, key)| Identity::from_files(certificate, key));
     let identity = identity.transpose().map_err(|error| OpenError::EtcdIdentity(error.into()))?;
+
     let mut tls = tls::client_config(&trust, identity.as_ref()).map_err(|error| OpenError::EtcdTls(error.into()))?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(tls).into())
@@ -277,8 +280,8 @@ pub(super) fn call_error(status: Status) -> CallError {
     let message = status.message();
     if status.code() == Code::PermissionDenied || message.contains("user name is empty") {
         return CallError::Denied(format!(
-            "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that `vipcast check` \
-             lists"
+            "{message}; the Common Name of --etcdCert must be an etcd user with access to the prefixes that \
+             `vipcast check` lists"
         ));
     }
     CallError::Failed(match status.code() {
