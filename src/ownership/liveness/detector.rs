@@ -30,7 +30,8 @@ const RELIED_ON: u32 = 4;
 const SUSPECTED: u32 = 2;
 /// The number of peers, apart from silent leaders, whose hosts are probed.
 const PROBED_PEERS: usize = 2;
-/// After a dead path has recovered, leaders get this long to send heartbeats again. The fault may have affected all nodes.
+/// After a dead path has recovered, leaders get this long to send heartbeats again. The fault may have affected all
+/// nodes.
 const RECOVERY: Duration = Duration::from_millis(2500);
 
 /// On which pairs of addresses a request is sent.

@@ -132,8 +132,8 @@ pub(crate) enum Opinion {
 impl Evidence {
     /// Whether this process may replace the record of `group`, which it first saw at `seen_at`, before it expires.
     ///
-    /// That is so if no promise was in force at some time after `seen_at`. The leader has then fenced itself, and resumes
-    /// only after a later write, which makes the successor's compare-and-swap fail.
+    /// That is so if no promise was in force at some time after `seen_at`. The leader has then fenced itself, and
+    /// resumes only after a later write, which makes the successor's compare-and-swap fail.
     pub(crate) fn has_failed(&self, group: &Group, seen_at: Instant) -> bool {
         let Some(own) = &self.own else { return false };
         let Some(silence) = self.silent.get(&group.leader.key) else { return false };

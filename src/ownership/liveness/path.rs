@@ -151,24 +151,27 @@ fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
     addresses.iter().copied().find(|ip| ip.is_ipv6() == is_v6)
 }
 
-/// With BGP, the local addresses of the sessions and the node address. An address stays in use if its session goes down.
+/// With BGP, the local addresses of the sessions and the node address. An address stays in use if its session goes
+/// down.
 ///
-/// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source address
-/// of the default route.
+/// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source
+/// address of the default route.
 fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
     let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
     let sockets = established.iter().filter_map(|(_, peer)| peer.local);
     let locals: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
-    let routers = peers.keys().filter_map(|key| key.host.address());
-    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
 
     let sources = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
     let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
     let node_addresses = node_addresses(links, &sources);
 
+    // Keep the previous anchors and add those of new sessions, as long as a link has them.
+    let routers = peers.keys().filter_map(|key| key.host.address());
+    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
     let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
     anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
     anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
+
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
     if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
         let has_local_router = locals.iter().any(IpAddr::is_loopback);
@@ -246,9 +249,14 @@ fn rack(links: &Links, peers: &Statuses, addresses: &[IpAddr]) -> Rack {
     let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
     let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
     let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
-    let shared = networks.filter(|net| net.prefix() + POINT_TO_POINT_BITS < IpNetwork::from(net.ip()).prefix());
+    let shared = networks.filter(|net| !is_point_to_point(*net));
     let subnets = shared.map(|net| (net.network(), net.prefix())).collect();
     Rack { router_as, subnets }
+}
+
+fn is_point_to_point(network: IpNetwork) -> bool {
+    let host_prefix = IpNetwork::from(network.ip()).prefix();
+    network.prefix() + POINT_TO_POINT_BITS >= host_prefix
 }
 
 #[cfg(test)]

@@ -137,8 +137,8 @@ impl Thread {
         deadline
     }
 
-    /// Reads the acknowledgements of `heartbeats` together. Each would otherwise wake the thread, and the timer would be
-    /// set for the case that they are lost.
+    /// Reads the acknowledgements of `heartbeats` together. Each would otherwise wake the thread, and the timer would
+    /// be set for the case that they are lost.
     fn collect_acknowledgements(&mut self, heartbeats: &[Request]) {
         // A single acknowledgement wakes the thread once either way.
         if self.receive_acknowledgements(heartbeats) < 2 {

@@ -41,6 +41,16 @@ impl Sender {
         self.acknowledged.map(|last| last.sent + self.interval * halves / 2)
     }
 
+    /// Half an interval after the first heartbeat that is not acknowledged.
+    fn burst_at(&self) -> Option<Instant> {
+        self.after_halves(3)
+    }
+
+    fn suspected_at(&self) -> Option<Instant> {
+        self.after_halves(2 * SUSPECTED)
+    }
+
+    /// Half an interval after [`Self::suspected_at`].
     fn overdue_at(&self) -> Option<Instant> {
         self.after_halves(2 * SUSPECTED + 1)
     }
@@ -66,7 +76,7 @@ impl Sender {
 
     /// The next heartbeat of a burst, which starts half an interval after a miss and ends with the promise.
     fn retry_at(&self, sent: Instant) -> Option<Instant> {
-        let retry_at = self.after_halves(3)?.max(sent + self.interval / BURST);
+        let retry_at = self.burst_at()?.max(sent + self.interval / BURST);
         (retry_at < self.expires_at()?).then_some(retry_at)
     }
 
@@ -83,7 +93,9 @@ impl Sender {
 
     /// Whether the last heartbeat has been acknowledged.
     pub(super) fn is_acknowledged(&self) -> bool {
-        self.acknowledged.is_some_and(|last| self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent))
+        let Some(last) = self.acknowledged else { return false };
+        // The echoed timestamp is rounded down.
+        self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent)
     }
 
     pub(super) fn acknowledge(&mut self, now: Instant, message: &Message, is_replaced: bool) {
@@ -103,7 +115,7 @@ impl Sender {
     }
 
     pub(super) fn is_recent(&self, now: Instant) -> bool {
-        self.after_halves(2 * SUSPECTED).is_some_and(|at| now < at)
+        self.suspected_at().is_some_and(|at| now < at)
     }
 
     /// The promise that the leader may rely on at `now`.
@@ -122,6 +134,6 @@ impl Sender {
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {
-        [Some(self.send_at()), self.after_halves(2 * SUSPECTED), self.overdue_at(), self.expires_at()]
+        [Some(self.send_at()), self.suspected_at(), self.overdue_at(), self.expires_at()]
     }
 }

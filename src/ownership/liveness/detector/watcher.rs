@@ -93,7 +93,10 @@ impl Watcher {
     }
 
     fn suspect_at(&self) -> Option<Instant> {
-        (self.others.is_some() && self.suspicion.is_none()).then(|| self.promised_at + self.interval * SUSPECTED)
+        if !self.is_monitoring() || self.is_suspected() {
+            return None;
+        }
+        Some(self.promised_at + self.interval * SUSPECTED)
     }
 
     /// Returns whether a suspicion begins now.
