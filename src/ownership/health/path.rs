@@ -65,20 +65,28 @@ fn interface_error(links: &Links, name: &str) -> Option<String> {
 /// The link that has each session's local address. It is remembered, because a link that goes down can lose its
 /// addresses.
 #[derive(Debug, Default)]
-struct SessionLinks(BTreeMap<PeerKey, (SocketAddr, u32)>);
+struct SessionLinks(BTreeMap<PeerKey, SessionLink>);
+
+#[derive(Debug)]
+struct SessionLink {
+    local: SocketAddr,
+    /// The interface index.
+    index: u32,
+}
 
 impl SessionLinks {
     fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
-        self.0.retain(|key, (local, _)| established.get(key) == Some(&*local));
+        self.0.retain(|key, known| established.get(key) == Some(&known.local));
+
         let mut link_down = BTreeSet::new();
         let mut has_working_session = false;
         for (key, local) in established {
             if !self.is_unchanged(key, links)
                 && let Some(index) = link_of(local, links)
             {
-                self.0.insert(key.clone(), (*local, index));
+                self.0.insert(key.clone(), SessionLink { local: *local, index });
             }
-            match self.0.get(key).and_then(|(_, index)| without_carrier(links, *index)) {
+            match self.0.get(key).and_then(|known| without_carrier(links, known.index)) {
                 Some(link) => {
                     link_down.insert(link);
                 }
@@ -100,7 +108,7 @@ impl SessionLinks {
     /// Whether the session's known link still has carrier and its address. That saves a search of all links, one of
     /// which has every Service address in IPVS mode.
     fn is_unchanged(&self, key: &PeerKey, links: &Links) -> bool {
-        let Some((local, index)) = self.0.get(key) else { return false };
+        let Some(SessionLink { local, index }) = self.0.get(key) else { return false };
         links.get(index).is_some_and(|link| link.has_carrier && link.has(local.ip()))
     }
 }

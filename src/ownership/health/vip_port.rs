@@ -42,11 +42,10 @@ impl VipPort {
         let port = config.api_port;
         let checks_local_api = is_loopback_api(&config.health.as_ref()?.target.url(), port);
         let has_balancer = config.balancers.iter().any(|balancer| serves_api(balancer, port));
-        (checks_local_api && !has_balancer).then(|| Self {
-            port,
-            kubernetes_addr: local::kubernetes_addr(config),
-            vips,
-        })
+        if !checks_local_api || has_balancer {
+            return None;
+        }
+        Some(Self { port, kubernetes_addr: local::kubernetes_addr(config), vips })
     }
 
     /// Call it after the health check has passed, so that the server is known to be running.
@@ -58,8 +57,8 @@ impl VipPort {
         closed.map_or(Reachability::Reachable, Reachability::NeedsForwarding)
     }
 
-    /// The address of the first VIP, if the server listens on loopback and at no VIP. It runs with every health check, so
-    /// it stops at the first listener.
+    /// The address of the first VIP, if the server listens on loopback and at no VIP. It runs with every health check,
+    /// so it stops at the first listener.
     async fn refused_address(&self) -> Option<SocketAddr> {
         let addresses = self.addresses();
         let first = *addresses.first()?;
@@ -77,7 +76,8 @@ impl VipPort {
 
     /// Whether a listener on loopback answered the check, rather than `kubernetes_addr` or the target of a DNAT rule.
     async fn is_checked_on_loopback(&self) -> bool {
-        if !local::api_address(self.port, self.kubernetes_addr.as_ref(), &self.vips).await.ip().is_loopback() {
+        let checked = local::api_address(self.port, self.kubernetes_addr.as_ref(), &self.vips).await;
+        if !checked.ip().is_loopback() {
             return false;
         }
         let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
