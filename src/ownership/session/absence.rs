@@ -1,7 +1,7 @@
 //! Keeps an ARP owner silent after a failure, until it knows that no successor serves its addresses.
 //!
-//! During an API outage a successor takes over without writing to the lease store. A renewal therefore proves nothing to
-//! an owner that has stopped serving. If it simply resumed, its addresses would move a second time.
+//! During an API outage a successor takes over without writing to the lease store. A renewal therefore proves nothing
+//! to an owner that has stopped serving. If it simply resumed, its addresses would move a second time.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::ownership::liveness::{Evidence, Group, Key, Path};
 
 /// How many heartbeat intervals a successor gets to acknowledge, if the store has worked throughout.
 const ACKNOWLEDGEMENT_INTERVALS: u32 = 3;
-/// How many retry periods it gets after an API outage or a restart. Its watch must first show a restarted owner's new key.
+/// How many retry periods it gets after an API outage or a restart. Its watch must first show a restarted owner's new
+/// key.
 const OUTAGE_PERIODS: u32 = 2;
 /// How many retry periods the coordinator gets to move the addresses. It waits two of them for reports.
 const PLAN_PERIODS: u32 = 6;
@@ -92,7 +93,8 @@ impl Session {
             is_store_failing: self.store.is_failing(now),
             is_reported_replaced,
         };
-        if absence.is_over(now, &observation) && !has_stopped {
+        let is_over = absence.is_over(now, &observation);
+        if is_over && !has_stopped {
             state.absence = None;
         }
     }
@@ -133,7 +135,8 @@ impl Absence {
 
         let is_replaced = evidence.promises.values().any(|promise| promise.is_replaced);
         if is_replaced || observation.is_reported_replaced {
-            // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this node.
+            // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this
+            // node.
             self.answer_deadline = None;
             // A slow request does not restart the wait, or a slow API could prolong it forever.
             if observation.is_fenced {
@@ -142,9 +145,12 @@ impl Absence {
             if !has_store {
                 return false;
             }
-            return now >= *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+            let deadline = *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+            return now >= deadline;
         }
-        if self.successors.iter().all(|key| evidence.promises.contains_key(key)) {
+
+        let have_all_answered = self.successors.iter().all(|key| evidence.promises.contains_key(key));
+        if have_all_answered {
             return true;
         }
 
@@ -158,7 +164,8 @@ impl Absence {
         } else {
             evidence.interval * ACKNOWLEDGEMENT_INTERVALS
         };
-        now >= *self.answer_deadline.get_or_insert(now + timeout)
+        let deadline = *self.answer_deadline.get_or_insert(now + timeout);
+        now >= deadline
     }
 
     /// When to call [`Self::is_over`] again.
