@@ -70,25 +70,28 @@ mod summary {
 
     impl Failover {
         pub(crate) fn new(Summary { leases, incidents }: &Summary, evidence: &Evidence, heartbeats: bool) -> Self {
-            let all = || leases.values();
             // One lease that no successor monitors is enough to make a failover slow.
             let reason = if leases.is_empty() {
                 Some(evidence.problem.clone().unwrap_or_else(|| "this node holds no lease".to_owned()))
             } else {
-                all().find_map(|lease| lease.reason.clone())
+                leases.values().find_map(|lease| lease.reason.clone())
             };
-            let successors: BTreeSet<&String> = all().flat_map(|lease| &lease.successors).collect();
-            let count = |one: Incident| (one.name().to_owned(), incidents.get(&one).map_or(0, |(count, _)| *count));
+            let successors: BTreeSet<&String> = leases.values().flat_map(|lease| &lease.successors).collect();
+            let counts = Incident::ALL.map(|incident| {
+                let count = incidents.get(&incident).map_or(0, |(count, _)| *count);
+                (incident.name().to_owned(), count)
+            });
+
             Self {
                 mode: if reason.is_some() { Detection::LeaseTimer } else { Detection::Heartbeat },
                 reason,
                 leases: leases.len(),
                 successors: successors.into_iter().cloned().collect(),
-                holdover: all().any(|lease| lease.is_holding_over),
-                fenced: all().any(|lease| lease.is_fenced),
+                holdover: leases.values().any(|lease| lease.is_holding_over),
+                fenced: leases.values().any(|lease| lease.is_fenced),
                 heartbeats,
                 address: evidence.own.as_ref().map(|own| own.address.to_string()),
-                counts: Incident::ALL.map(count).into(),
+                counts: counts.into(),
             }
         }
     }

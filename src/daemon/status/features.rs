@@ -118,12 +118,18 @@ mod summary {
     impl Priority {
         /// `None` if this node has the default priority and is not about to fail back.
         pub(crate) fn new(own: settings::Priority, elections: &Elections, now: Instant) -> Option<Self> {
-            let next = elections.all.values().filter_map(|election| election.failback.as_ref()).min_by_key(|it| it.at);
-            let failback =
-                next.map(|it| Failback { to: it.to.node.clone(), seconds_left: seconds(it.at.saturating_since(now)) });
+            let pending = elections.all.values().filter_map(|election| election.failback.as_ref());
+            let next = pending.min_by_key(|failback| failback.at);
+            if own == settings::Priority::default() && next.is_none() {
+                return None;
+            }
+
+            let failback = next.map(|next| Failback {
+                to: next.to.node.clone(),
+                seconds_left: seconds(next.at.saturating_since(now)),
+            });
             let failback_delay_seconds = own.failback.map(|delay| delay.as_secs());
-            let is_in_use = own != settings::Priority::default() || failback.is_some();
-            is_in_use.then_some(Self { value: own.value, failback_delay_seconds, failback })
+            Some(Self { value: own.value, failback_delay_seconds, failback })
         }
     }
 
@@ -139,12 +145,13 @@ mod summary {
                 status.targets.insert(event.name().to_owned(), hook.to_string());
                 status.attempts.insert(event.name().to_owned(), attempts.into());
             }
-            status.failing.extend(progress.failing.values().map(|it| FailingHook {
-                address: it.vip.address().to_string(),
-                event: it.event.name().to_owned(),
-                attempts: it.attempts,
-                reason: it.reason.clone(),
-                will_retry: it.will_retry,
+
+            status.failing.extend(progress.failing.values().map(|hook| FailingHook {
+                address: hook.vip.address().to_string(),
+                event: hook.event.name().to_owned(),
+                attempts: hook.attempts,
+                reason: hook.reason.clone(),
+                will_retry: hook.will_retry,
             }));
             status
         }

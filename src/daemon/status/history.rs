@@ -139,7 +139,13 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
 /// A message for each VIP whose problem is new or has changed.
 pub(crate) fn address_problems(before: &Observation, after: &Observation) -> Vec<(Vip, String)> {
     let changes = after.announcer.backend.warnings.changes_since(&before.announcer.backend.warnings);
-    changes.filter_map(|change| Some((*change.key, format!("{}: {}", change.key.address(), change.new?)))).collect()
+    let mut problems = Vec::new();
+    for Change { key: vip, new, .. } in changes {
+        if let Some(warning) = new {
+            problems.push((*vip, format!("{}: {warning}", vip.address())));
+        }
+    }
+    problems
 }
 
 fn drains(before: &DrainState, after: &DrainState) -> Option<String> {
@@ -167,17 +173,23 @@ pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<St
 }
 
 fn handover(before: &ElectionState, after: &ElectionState) -> Option<String> {
-    let successor = |election: &ElectionState| match &election.leadership {
-        Leadership::Held { successor, .. } => successor.clone(),
-        Leadership::Follower { .. } => None,
-    };
-    if let Some(to) = successor(after).filter(|to| successor(before).as_ref() != Some(to)) {
+    if let Some(to) = successor(after)
+        && successor(before) != Some(to)
+    {
         return Some(format!("{to} acquired the lease; announcing until it takes over"));
     }
     if after.history.offered_to == before.history.offered_to {
         return None;
     }
     after.history.offered_to.as_ref().map(|to| format!("offered the lease to {to}"))
+}
+
+/// The node that has accepted this node's offer of the lease.
+fn successor(election: &ElectionState) -> Option<&str> {
+    match &election.leadership {
+        Leadership::Held { successor, .. } => successor.as_deref(),
+        Leadership::Follower { .. } => None,
+    }
 }
 
 pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) -> Option<String> {
@@ -189,11 +201,12 @@ pub(crate) fn leadership_message(before: &ElectionState, after: &ElectionState) 
             Some(format!("became the leader, term {term}{offered}"))
         }
         (Leadership::Held { .. }, Leadership::Follower { holder, .. }) => {
-            let who = || match holder {
-                Some(holder) => format!("{holder} holds it"),
-                None => "no known leader".to_owned(),
+            let reason = match (lost, holder) {
+                (Some(reason), _) => reason.clone(),
+                (None, Some(holder)) => format!("{holder} holds it"),
+                (None, None) => "no known leader".to_owned(),
             };
-            Some(format!("lost the lease: {}", lost.clone().unwrap_or_else(who)))
+            Some(format!("lost the lease: {reason}"))
         }
         (Leadership::Follower { holder: former, .. }, Leadership::Follower { holder, .. }) if former == holder => None,
         (Leadership::Follower { .. }, Leadership::Follower { holder: Some(holder), .. }) => {
@@ -212,7 +225,9 @@ fn only_in<'a>(one: &'a Set<Vip>, other: &'a Set<Vip>) -> impl Iterator<Item = &
 
 fn addresses<'a>(events: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
     let vips: Vec<String> = vips.map(|vip| vip.address().to_string()).collect();
-    events.extend(summarize(&vips).map(|vips| (EventKind::Address, format!("{what} {vips}"))));
+    if let Some(vips) = summarize(&vips) {
+        events.push((EventKind::Address, format!("{what} {vips}")));
+    }
 }
 
 /// The messages about one session. It can go down and come up between two observations.

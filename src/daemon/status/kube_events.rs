@@ -90,8 +90,11 @@ fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic,
         }
     }
 
-    let incidents = after.incidents.iter();
-    for (incident, (_, lease)) in incidents.filter(|(kind, seen)| before.incidents.get(kind) != Some(seen)) {
+    for (incident, occurrences) in &after.incidents {
+        if before.incidents.get(incident) == Some(occurrences) {
+            continue;
+        }
+        let (_, lease) = occurrences;
         let reason = match incident {
             Incident::EarlyTakeover => "EarlyTakeover",
             Incident::SelfFenced => "SelfFenced",

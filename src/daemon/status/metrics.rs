@@ -9,6 +9,7 @@ use super::events::EventKind;
 use super::failover::{Detection, Failover};
 use super::process;
 use super::service_features::ServiceFeatures;
+use crate::daemon::telemetry;
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
@@ -76,12 +77,17 @@ impl Scrape {
 /// Logs a registration error. Metric names are static, so it indicates a bug.
 fn log_failure(name: &str, result: Result<()>) {
     if let Err(error) = result {
-        tracing::error!(purpose = name, reason = %error, event = "metric_failed", "failed to register a metric; please report this bug");
+        tracing::error!(
+            purpose = name,
+            reason = %error,
+            event = "metric_failed",
+            "failed to register a metric; please report this bug"
+        );
     }
 }
 
 fn add_dropped_lines(scrape: &Scrape) {
-    let dropped = [(vec![], total(crate::daemon::telemetry::dropped_lines()))];
+    let dropped = [(vec![], total(telemetry::dropped_lines()))];
     scrape.counter(
         "vipcast_log_lines_dropped_total",
         "Log lines dropped because stderr was not writable.",
@@ -111,8 +117,10 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
     scrape.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
 
     // Export zeros from the start, so that the first event of each kind shows as an increase.
-    let number = |kind: EventKind| total(event_counts.get(&kind).copied().unwrap_or_default());
-    let events = EventKind::ALL.map(|kind| (vec![kind.name().to_owned()], number(kind)));
+    let events = EventKind::ALL.map(|kind| {
+        let number = event_counts.get(&kind).copied().unwrap_or_default();
+        (vec![kind.name().to_owned()], total(number))
+    });
     let failures = [(vec![], total(*netlink_failures))];
     scrape.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
     scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
@@ -182,23 +190,20 @@ fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
 
 fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
     let labels = ["port", "server"];
-    let all = |value: fn(&BalancerServer) -> f64| backend_samples(balancers, value);
-    scrape.gauge(
-        "vipcast_balancer_server_ready",
-        "Whether the backend is ready for connections.",
-        &labels,
-        all(|one| flag(one.ready)),
-    );
-    scrape.gauge(
-        "vipcast_balancer_connections",
-        "Open connections to the backend.",
-        &labels,
-        all(|one| total(one.open)),
-    );
+
+    let ready = backend_samples(balancers, |server| flag(server.ready));
+    scrape.gauge("vipcast_balancer_server_ready", "Whether the backend is ready for connections.", &labels, ready);
+
+    let open = backend_samples(balancers, |server| total(server.open));
+    scrape.gauge("vipcast_balancer_connections", "Open connections to the backend.", &labels, open);
+
+    let connections = backend_samples(balancers, |server| total(server.total));
     let help = "Total connections forwarded to the backend.";
-    scrape.counter("vipcast_balancer_connections_total", help, &labels, all(|one| total(one.total)));
+    scrape.counter("vipcast_balancer_connections_total", help, &labels, connections);
+
+    let failures = backend_samples(balancers, |server| total(server.failures));
     let help = "Failed connection attempts to the backend.";
-    scrape.counter("vipcast_balancer_failures_total", help, &labels, all(|one| total(one.failures)));
+    scrape.counter("vipcast_balancer_failures_total", help, &labels, failures);
 }
 
 fn backend_samples(balancers: &[Balancer], value: fn(&BalancerServer) -> f64) -> Vec<Sample> {
@@ -268,26 +273,25 @@ fn lease_samples(leases: &[&Leadership], value: fn(&Leadership) -> Option<f64>) 
 }
 
 fn add_vips(scrape: &Scrape, vips: &[Vip]) {
-    let state =
-        |state: &str, is: fn(&Vip) -> bool| (vec![state.to_owned()], count(vips.iter().filter(|vip| is(vip)).count()));
     let states = [
-        state("wanted", |vip| vip.wanted),
-        state("bound", |vip| vip.bound),
-        state("announced", |vip| !vip.announced_to.is_empty()),
-        state("incomplete", Vip::is_incomplete),
+        vip_count(vips, "wanted", |vip| vip.wanted),
+        vip_count(vips, "bound", |vip| vip.bound),
+        vip_count(vips, "announced", |vip| !vip.announced_to.is_empty()),
+        vip_count(vips, "incomplete", Vip::is_incomplete),
     ];
     let help = "Number of VIPs on this node, by state.";
     scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
 
-    let shown = || vips.iter().take(MAX_SERIES);
-    let announced = shown().flat_map(|vip| {
-        let to = |to: &super::document::Announced| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago);
-        vip.announced_to.iter().map(to).collect::<Vec<_>>()
+    let shown = vips.get(..MAX_SERIES).unwrap_or(vips);
+    let announced = shown.iter().flat_map(|vip| {
+        let recipients = vip.announced_to.iter();
+        recipients.map(move |to| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago))
     });
     let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
 
-    let incomplete = shown().filter(|vip| vip.wanted).map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
+    let wanted = shown.iter().filter(|vip| vip.wanted);
+    let incomplete = wanted.map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
 
@@ -296,6 +300,12 @@ fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
     scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
+}
+
+/// The number of VIPs in one state.
+fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample {
+    let number = vips.iter().filter(|vip| is_in_state(vip)).count();
+    (vec![state.to_owned()], count(number))
 }
 
 /// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
@@ -327,7 +337,8 @@ fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
     let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
     let mut served = BTreeMap::<String, f64>::new();
     for service in services {
-        *served.entry(service.split('/').next().unwrap_or_default().to_owned()).or_default() += 1.0;
+        let namespace = service.split('/').next().unwrap_or_default();
+        *served.entry(namespace.to_owned()).or_default() += 1.0;
     }
     let served = served.into_iter().map(|(namespace, count)| (vec![namespace], count));
     scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], served);
@@ -390,8 +401,8 @@ fn session_state_samples(peer: &Peer) -> Vec<Sample> {
 
 fn hold_seconds_left(peer: &Peer) -> Option<f64> {
     let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
-    let heard = peer.heard.as_ref()?;
-    Some((total(hold) - heard.seconds_ago).max(0.0))
+    let last_received = peer.heard.as_ref()?;
+    Some((total(hold) - last_received.seconds_ago).max(0.0))
 }
 
 fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {

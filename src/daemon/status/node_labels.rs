@@ -91,7 +91,12 @@ async fn reconcile(
             Err(error) => {
                 read_at = now() + RETRY_INTERVAL;
                 if logged.should_log(now(), &error.to_string()) {
-                    tracing::warn!(node, reason = %error, event = "node_label_failed", "failed to update the Node labels; retrying");
+                    tracing::warn!(
+                        node,
+                        reason = %error,
+                        event = "node_label_failed",
+                        "failed to update the Node labels; retrying"
+                    );
                 }
             }
         }

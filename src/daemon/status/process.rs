@@ -9,26 +9,31 @@ use rustix::process::{Resource, getrlimit};
 use super::metrics::{Scrape, count, total};
 use crate::base::clock::{now, wall};
 
+/// The boot time in seconds since the Unix epoch. It is computed once, so that a clock step does not look like a
+/// restart of the process.
+static BOOT_TIME: LazyLock<f64> = LazyLock::new(|| wall().as_secs_f64() - now().since_boot().as_secs_f64());
+
 /// Adds the process metrics, if `/proc` is available.
 pub(super) fn add(scrape: &Scrape) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let Some(Stat { user, system, threads, started, size, pages }) = parse_stat(&stat) else { return };
     let ticks_per_second = total(clock_ticks_per_second());
     let page_size = count(page_size());
+
     let cpu_seconds = [(vec![], (user + system) / ticks_per_second)];
     scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], cpu_seconds);
+
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
-    // The start time is relative to boot. Compute the boot time once, so that a clock step does not look like a
-    // restart.
-    static BOOTED: LazyLock<f64> = LazyLock::new(|| wall().as_secs_f64() - now().since_boot().as_secs_f64());
     scrape.one("process_open_fds", "Number of open file descriptors.", count(open));
     scrape.one("process_max_fds", "Maximum number of open file descriptors.", max_fds);
+
     scrape.one("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
     scrape.one("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
     scrape.one("process_threads", "Number of OS threads in the process.", threads);
+
     let help = "Start time of the process since unix epoch in seconds.";
-    scrape.one("process_start_time_seconds", help, *BOOTED + started / ticks_per_second);
+    scrape.one("process_start_time_seconds", help, *BOOT_TIME + started / ticks_per_second);
 }
 
 /// The fields of proc_pid_stat(5) that the metrics need. Times are in clock ticks.

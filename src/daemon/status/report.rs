@@ -26,11 +26,15 @@ use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 const NOT_VOTING: &str = "this election member is not voting yet";
 
 fn counts<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> document::Counts {
-    let in_direction = |wanted| {
-        let matching = all.iter().filter(move |((direction, _), _)| *direction == wanted);
-        matching.map(|((_, key), count)| (name(key), *count)).collect()
-    };
-    document::Counts { sent: in_direction(Direction::Sent), received: in_direction(Direction::Received) }
+    let mut counts = document::Counts::default();
+    for ((direction, key), count) in all {
+        let by_name = match direction {
+            Direction::Sent => &mut counts.sent,
+            Direction::Received => &mut counts.received,
+        };
+        by_name.insert(name(key), *count);
+    }
+    counts
 }
 
 fn balancer(balancer: &Balancer) -> document::Balancer {
@@ -263,12 +267,12 @@ impl Report<'_> {
     }
 
     fn events(&self) -> Vec<document::Event> {
-        let event = |event: &crate::daemon::status::events::Event| document::Event {
+        let events = self.log.events.iter().map(|event| document::Event {
             at: Since::new(event.at, &self.moment),
             kind: event.kind,
             text: event.text.clone(),
-        };
-        self.log.events.iter().map(event).collect()
+        });
+        events.collect()
     }
 }
 

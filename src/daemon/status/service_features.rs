@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::features::LabelledLine;
+#[cfg(feature = "daemon")]
+use crate::controller::effects::Effects;
 
 /// The number of egress addresses, and of problems, that the text and the web page list.
 const MAX_SHOWN: usize = 10;
@@ -74,13 +76,13 @@ fn shortened(label: &'static str, lines: impl ExactSizeIterator<Item = String>) 
 #[cfg(feature = "daemon")]
 impl ServiceFeatures {
     /// `None` if no Service uses these features.
-    pub(crate) fn new(effects: &crate::controller::effects::Effects) -> Option<Self> {
-        let egress = effects.egress.iter().map(|one| Egress {
-            service: one.service.to_string(),
-            address: one.address.map(|address| address.to_string()),
-            owner: one.owner.clone(),
-            state: one.treatment.name().to_owned(),
-            pods: one.pods,
+    pub(crate) fn new(effects: &Effects) -> Option<Self> {
+        let egress = effects.egress.iter().map(|egress| Egress {
+            service: egress.service.to_string(),
+            address: egress.address.map(|address| address.to_string()),
+            owner: egress.owner.clone(),
+            state: egress.treatment.name().to_owned(),
+            pods: egress.pods,
         });
         let all = Self {
             egress: egress.collect(),

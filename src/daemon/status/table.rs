@@ -182,26 +182,47 @@ fn service_remarks(text: &mut Text, Service { name, why_not, refused, .. }: &Ser
     }
 }
 
+/// One row per recipient. Only the first row names the VIP.
 fn vip_rows(vip: &Vip, peers: &[Peer]) -> Vec<Vec<String>> {
-    let bound = if vip.bound { "yes" } else { "no" };
-    let to = |peer: &String| match peers.iter().find(|known| known.peer == *peer).map(|peer| &peer.description) {
-        Some(Some(name)) => format!("{peer} {name}"),
-        _ => peer.clone(),
-    };
-    let mut rows: Vec<Vec<String>> =
-        vip.announced_to.iter().map(|announced| vec![to(&announced.peer), age(&announced.since)]).collect();
-    rows.extend(vip.withdrawing_from.iter().map(|peer| vec![to(peer), "being withdrawn".to_owned()]));
-    if rows.is_empty() {
-        rows.push(vec![if vip.wanted { "none" } else { "none (inactive)" }.to_owned(), "-".to_owned()]);
+    let mut recipients = Vec::new();
+    for announced in &vip.announced_to {
+        recipients.push((peer_label(&announced.peer, peers), age(&announced.since)));
     }
-    let name = match &vip.services[..] {
+    for peer in &vip.withdrawing_from {
+        recipients.push((peer_label(peer, peers), "being withdrawn".to_owned()));
+    }
+    if recipients.is_empty() {
+        let placeholder = if vip.wanted { "none" } else { "none (inactive)" };
+        recipients.push((placeholder.to_owned(), "-".to_owned()));
+    }
+
+    let bound = if vip.bound { "yes" } else { "no" };
+    let mut rows = Vec::new();
+    for (recipient, since) in recipients {
+        if rows.is_empty() {
+            rows.push(vec![vip_label(vip), bound.to_owned(), recipient, since]);
+        } else {
+            rows.push(vec![String::new(), String::new(), recipient, since]);
+        }
+    }
+    rows
+}
+
+/// The address, followed by the Services that use it.
+fn vip_label(vip: &Vip) -> String {
+    match &vip.services[..] {
         [] => vip.address.clone(),
         services => format!("{} {}", vip.address, services.join(", ")),
-    };
-    let first = [name, bound.to_owned()];
-    let rest = [String::new(), String::new()];
-    let heads = std::iter::once(first).chain(std::iter::repeat(rest));
-    heads.zip(rows).map(|(head, row)| head.into_iter().chain(row).collect()).collect()
+    }
+}
+
+/// The name of a recipient, followed by its description if it has one.
+fn peer_label(name: &str, peers: &[Peer]) -> String {
+    let peer = peers.iter().find(|peer| peer.peer == name);
+    match peer.and_then(|peer| peer.description.as_ref()) {
+        Some(description) => format!("{name} {description}"),
+        None => name.to_owned(),
+    }
 }
 
 fn server_row(port: u16, server: &BalancerServer) -> Vec<String> {
@@ -230,24 +251,43 @@ fn peer_remarks(text: &mut Text, peer: &Peer) {
     let is_up = peer.state == "Established";
     let mut remarks: Vec<String> = Vec::new();
     let error = if is_up { None } else { peer.last_error.as_ref() };
-    remarks.extend(error.map(|error| format!("last failure: {error}")));
-    let message = |what: &str, message: &Option<TimedMessage>| {
-        message.as_ref().map(|message| format!("{what} {} ago: {}", age(&message.at), message.text))
-    };
-    let down = message("last down", &peer.last_down);
-    // Do not repeat the last failure.
-    remarks.extend(down.filter(|down| error.is_none_or(|error| !down.ends_with(error.as_str()))));
-    remarks.extend(message("sent", &peer.last_sent));
-    remarks.extend(message("received", &peer.last_received));
-    if let Some(bfd) = &peer.bfd {
-        let failed = bfd.last_failure.as_ref();
-        remarks.extend(failed.map(|why| format!("BFD failed {}, last: {why}", times(bfd.failures))));
-        remarks.extend(bfd.trouble.as_ref().map(|error| format!("BFD: {error}")));
+    if let Some(error) = error {
+        remarks.push(format!("last failure: {error}"));
     }
-    remarks.extend(peer.unsendable.iter().map(|route| format!("{} is not sent: {}", route.route, route.why)));
+    if let Some(down) = &peer.last_down {
+        let remark = timed_remark("last down", down);
+        let repeats_error = error.is_some_and(|error| remark.ends_with(error.as_str()));
+        if !repeats_error {
+            remarks.push(remark);
+        }
+    }
+
+    if let Some(notification) = &peer.last_sent {
+        remarks.push(timed_remark("sent", notification));
+    }
+    if let Some(notification) = &peer.last_received {
+        remarks.push(timed_remark("received", notification));
+    }
+
+    if let Some(bfd) = &peer.bfd {
+        if let Some(reason) = &bfd.last_failure {
+            remarks.push(format!("BFD failed {}, last: {reason}", times(bfd.failures)));
+        }
+        if let Some(error) = &bfd.trouble {
+            remarks.push(format!("BFD: {error}"));
+        }
+    }
+    for route in &peer.unsendable {
+        remarks.push(format!("{} is not sent: {}", route.route, route.why));
+    }
+
     for remark in remarks {
         text.line("  ", &format!("{}: {remark}", peer.peer));
     }
+}
+
+fn timed_remark(label: &str, message: &TimedMessage) -> String {
+    format!("{label} {} ago: {}", age(&message.at), message.text)
 }
 
 fn events(text: &mut Text, events: &[Event]) {
@@ -295,9 +335,15 @@ impl Text {
         let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
         let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
         let all: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
-        let count = all.iter().map(Vec::len).max().unwrap_or_default();
-        let width = |column: usize| all.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max();
-        let widths: Vec<usize> = (0..count).map(|column| width(column).unwrap_or_default()).collect();
+
+        let columns = all.iter().map(Vec::len).max().unwrap_or_default();
+        let mut widths = vec![0_usize; columns];
+        for row in &all {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+
         for row in &all {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
             self.0.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());

@@ -69,7 +69,11 @@ impl DesiredLabels {
         let mut changed = BTreeSet::new();
         for Change { key: service, old, new } in verdicts.changes_since(&earlier) {
             if old.is_none() && label(service).is_none() {
-                tracing::warn!(%service, event = "node_label_too_long", "cannot label the Node for this Service: NAME.NAMESPACE exceeds {MAX_LENGTH} characters");
+                tracing::warn!(
+                    %service,
+                    event = "node_label_too_long",
+                    "cannot label the Node for this Service: NAME.NAMESPACE exceeds {MAX_LENGTH} characters"
+                );
             }
             for address in old.iter().flat_map(|verdict| &verdict.served) {
                 self.remove_user(*address, service);

@@ -100,7 +100,7 @@ impl Report<'_> {
             bound,
             announced_to: self.announced_to(vip, &routes),
             withdrawing_from: if wanted { Vec::new() } else { self.withdrawing_from(&prefixes) },
-            why_not: (!reasons.is_empty()).then(|| reasons.join("; ")),
+            why_not: join_reasons(&reasons),
         }
     }
 
@@ -135,7 +135,7 @@ impl Report<'_> {
         let mut reasons: Vec<String> =
             missing.into_iter().map(|(key, peer, prefix)| why_not_advertised(prefix, key, peer)).collect();
         reasons.dedup();
-        (!reasons.is_empty()).then(|| reasons.join("; "))
+        join_reasons(&reasons)
     }
 
     /// The peers, LANs and routing tables that have the VIP, or one of its `routes`.
@@ -230,10 +230,18 @@ impl Report<'_> {
         }
 
         if let Some(moves) = &self.snapshot.moves {
-            let moved = moves.get(&vip).cloned().unwrap_or_default();
-            let is_here = term.map_or(moved.here == Some(true), |term| moved.is_here_in(term));
-            let failed = moved.failure.map(|error| format!("failed to {error}"));
-            return failed.or_else(|| (!is_here).then(|| "the Elastic IP is being assigned to this device".to_owned()));
+            let elastic_ip = moves.get(&vip).cloned().unwrap_or_default();
+            if let Some(error) = &elastic_ip.failure {
+                return Some(format!("failed to {error}"));
+            }
+            let is_assigned = match term {
+                Some(term) => elastic_ip.is_here_in(*term),
+                None => elastic_ip.here == Some(true),
+            };
+            if is_assigned {
+                return None;
+            }
+            return Some("the Elastic IP is being assigned to this device".to_owned());
         }
         if self.has_only_routed_peers {
             return warning;
@@ -256,8 +264,12 @@ impl Report<'_> {
             reasons.push(why_not_advertised(route, key, peer));
         }
         reasons.extend(warning);
-        (!reasons.is_empty()).then(|| reasons.join("; "))
+        join_reasons(&reasons)
     }
+}
+
+fn join_reasons(reasons: &[String]) -> Option<String> {
+    if reasons.is_empty() { None } else { Some(reasons.join("; ")) }
 }
 
 fn service(verdict: &ServiceVerdict) -> document::Service {
