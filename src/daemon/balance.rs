@@ -39,11 +39,14 @@ const RELAY_QUEUE: usize = 64;
 /// TCP keepalive: the idle time before the first probe, and the number of unanswered probes that close a connection.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_PROBES: u32 = 4;
+/// The interval between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free port.
+/// Listens on `address`, and returns the port and one handle to the socket per accepting thread. Port 0 picks a free
+/// port.
 ///
-/// The threads share one socket. With `SO_REUSEPORT`, the kernel would silently split the connections between vipcast and any other
-/// process that listens on the port with that option, as HAProxy does by default.
+/// The threads share one socket. With `SO_REUSEPORT`, the kernel would silently split the connections between vipcast
+/// and any other process that listens on the port with that option, as HAProxy does by default.
 ///
 /// # Errors
 /// If the port is in use or cannot be bound.
@@ -87,7 +90,11 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_on
         }
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
             if let Err(error) = runtime.block_on(relay::run(pairs)) {
-                tracing::error!(reason = %error, event = "balancer_thread_failed", "load balancer thread exited unexpectedly; please report this bug");
+                tracing::error!(
+                    reason = %error,
+                    event = "balancer_thread_failed",
+                    "load balancer thread exited unexpectedly; please report this bug"
+                );
             }
         })?;
     }
@@ -99,7 +106,12 @@ async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backe
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::error!(reason = %error, event = "balancer_listener_lost", "failed to register the load balancer's listening socket; please report this bug");
+            tracing::error!(
+                reason = %error,
+                event = "balancer_listener_lost",
+                "failed to register the load balancer's listening socket; please report this bug"
+            );
+            return;
         }
     };
     for relay in relays.iter().cycle() {
@@ -151,7 +163,7 @@ async fn connect(servers: &Backends) -> Option<(Arc<Backend>, TcpStream)> {
 }
 
 fn keepalive() -> TcpKeepalive {
-    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_IDLE / 6).with_retries(KEEPALIVE_PROBES)
+    TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES)
 }
 
 /// Whether this host ran out of file descriptors, memory or ephemeral ports.

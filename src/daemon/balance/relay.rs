@@ -57,8 +57,9 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
             }
             ready = epoll.readable() => {
                 let mut ready = ready?;
+                let is_busy = (0..POLLS_PER_YIELD).all(|_| ready.try_io(|epoll| pairs.poll(epoll.get_ref())).is_ok());
                 // Yield under sustained load, so that the accept task is not starved.
-                if (0..POLLS_PER_YIELD).all(|_| ready.try_io(|epoll| pairs.poll(epoll.get_ref())).is_ok()) {
+                if is_busy {
                     yield_now().await;
                 }
             }
@@ -155,7 +156,7 @@ impl Side {
         flags.set(EventFlags::OUT, other.pending.is_some());
 
         // epoll always reports errors and hang-ups, so a broken socket must be removed to avoid a busy loop.
-        let wanted = (!flags.is_empty() || !self.is_broken).then_some(flags);
+        let wanted = if self.is_broken && flags.is_empty() { None } else { Some(flags) };
         let data = EventData::new_u64(key);
         match (self.interest, wanted) {
             (None, None) => {}
@@ -182,12 +183,14 @@ impl Pair {
     fn handle_event(&mut self, is_client: bool, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
         let (this, other) =
             if is_client { (&mut self.client, &mut self.server) } else { (&mut self.server, &mut self.client) };
+
         if flags.contains(EventFlags::OUT)
             && let Some(pending) = other.pending.take()
         {
             let unsent = buffers.write(*pending, &this.stream);
             other.record_write(unsent, this, !is_client)?;
         }
+
         if flags.contains(EventFlags::IN) {
             match buffers.read(this, &other.stream) {
                 Ok((0, _)) if this.write_failed => return Err(ErrorKind::ConnectionReset.into()),
@@ -213,7 +216,9 @@ impl Pair {
 
         // While data remains to be read, epoll reports the error again.
         this.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
-        if flags.contains(if is_client { EventFlags::OUT } else { EventFlags::IN }) {
+
+        let response_event = if is_client { EventFlags::OUT } else { EventFlags::IN };
+        if flags.contains(response_event) {
             self.last_response = now();
         }
         Ok(())
@@ -288,6 +293,7 @@ impl Pairs {
             let key = token & !1;
             let is_client = token == key;
             let Some(pair) = self.all.get_mut(&key) else { continue };
+
             let result = pair.handle_event(is_client, event.flags, &mut self.buffers);
             let result = result.and_then(|()| pair.watch(key, epoll));
             if result.is_err() {
@@ -332,7 +338,8 @@ impl Buffers {
             Pending::Bytes(bytes) => return write_small(&bytes, to),
             Pending::Piped(pipe, length) => (pipe, length),
         };
-        let written = written(splice(&pipe.read, None, to, None, length, SPLICE_FLAGS).map_err(io::Error::from))?;
+        let spliced = splice(&pipe.read, None, to, None, length, SPLICE_FLAGS).map_err(io::Error::from);
+        let written = bytes_written(spliced)?;
         if written < length {
             return Ok(Some(Box::new(Pending::Piped(pipe, length - written))));
         }
@@ -343,7 +350,7 @@ impl Buffers {
 }
 
 fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
-    let written = if bytes.is_empty() { 0 } else { written(to.write(bytes))? };
+    let written = if bytes.is_empty() { 0 } else { bytes_written(to.write(bytes))? };
     let rest = bytes.get(written..).unwrap_or_default();
     if rest.is_empty() {
         return Ok(None);
@@ -352,8 +359,11 @@ fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
 }
 
 /// Treats a write that would block as zero bytes written.
-fn written(result: io::Result<usize>) -> io::Result<usize> {
-    result.or_else(|error| if error.kind() == ErrorKind::WouldBlock { Ok(0) } else { Err(error) })
+fn bytes_written(result: io::Result<usize>) -> io::Result<usize> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
+        result => result,
+    }
 }
 
 impl Pipe {

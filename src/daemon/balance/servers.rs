@@ -17,7 +17,7 @@ use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, He
 use crate::protocols::dns;
 
 /// Health check interval and thresholds.
-const RULES: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };
+const CHECK_POLICY: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };
 /// A backend is unresponsive once a probe has been pending for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 1600;
 /// The value of `pending_since_ms` when every probe has been answered.
@@ -207,8 +207,12 @@ fn start_checks(
     let checker = Checker { server: server.clone(), protocol, vips, prober: None, speaks_http };
     let task = tokio::spawn(async move {
         let subject = format!("load balancer backend {}", checker.server.address);
-        if let Err(error) = probe(RULES, CHECK_TIMEOUT, checker, health, Some(subject)).await {
-            tracing::error!(reason = %error, event = "backend_check_stopped", "health check of a load balancer backend stopped");
+        if let Err(error) = probe(CHECK_POLICY, CHECK_TIMEOUT, checker, health, Some(subject)).await {
+            tracing::error!(
+                reason = %error,
+                event = "backend_check_stopped",
+                "health check of a load balancer backend stopped"
+            );
         }
     });
     (server, task.abort_handle())
@@ -251,29 +255,36 @@ impl HealthCheck for Checker {
 
 impl Checker {
     async fn check(&mut self) -> CheckResult {
-        let (ready, limit) = match self.protocol {
+        let (path, limit) = match self.protocol {
             ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
             ProbeProtocol::Unknown => ("/readyz", GENERIC_TIMEOUT),
             ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
         };
-        match self.get(ready, limit).await {
+        match self.get(path, limit).await {
             Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
             Ok(_) => CheckResult::Good,
-            Err(ProbeError::Refused(why)) => CheckResult::Refused(why),
-            Err(error)
-                if self.protocol != ProbeProtocol::Http && self.get("/version", FALLBACK_TIMEOUT).await.is_ok() =>
-            {
-                CheckResult::Failed(error.to_string())
-            }
-            Err(_) if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await => {
-                self.server.mark_responsive();
-                CheckResult::Good
-            }
-            Err(error) => {
-                self.server.mark_probe_pending();
-                CheckResult::Failed(error.to_string())
+            Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),
+            Err(error) => self.check_fallbacks(error).await,
+        }
+    }
+
+    /// Finds out whether a backend that has not answered the probe is still responsive.
+    async fn check_fallbacks(&mut self, error: ProbeError) -> CheckResult {
+        // An API server that waits for etcd still answers `/version`, and so keeps its connections.
+        if self.protocol != ProbeProtocol::Http {
+            let version = self.get("/version", FALLBACK_TIMEOUT).await;
+            if version.is_ok() {
+                return CheckResult::Failed(error.to_string());
             }
         }
+
+        if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await {
+            self.server.mark_responsive();
+            return CheckResult::Good;
+        }
+
+        self.server.mark_probe_pending();
+        CheckResult::Failed(error.to_string())
     }
 
     async fn accepts_connections(&self) -> bool {

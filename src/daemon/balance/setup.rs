@@ -149,14 +149,14 @@ async fn open(
         errors.send(result.as_ref().err().map(ToString::to_string));
         std::future::ready(result)
     };
-    let (own, listeners) =
+    let (internal_port, listeners) =
         listen::bind_with_retry(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
     serve(listeners, &servers, vips.is_some())?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
 
     if let Some(vips) = vips {
-        let _table = filter_by_original_port(port, own).await;
-        redirect(port, own, vips, announcer).await;
+        let _table = filter_by_original_port(port, internal_port).await;
+        redirect(port, internal_port, vips, announcer).await;
     }
     std::future::pending().await
 }
@@ -204,11 +204,11 @@ impl BoundVips {
 /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
 async fn redirect(from: u16, to: u16, mut vips: Vips, mut announcer: publish::Receiver<AnnouncerState>) {
     let mut firewall = None;
-    let mut own = BoundVips::default();
+    let mut bound_vips = BoundVips::default();
     let mut redirected = Set::new();
-    let mut reported = LogThrottle::default();
+    let mut log_throttle = LogThrottle::default();
     loop {
-        let bound = own.update(vips.get_and_update(), &announcer.get_and_update().bound);
+        let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound);
         let mut succeeded = true;
         if bound != redirected {
             let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();
@@ -218,11 +218,12 @@ async fn redirect(from: u16, to: u16, mut vips: Vips, mut announcer: publish::Re
                 Ok(()) => redirected = bound,
                 Err(error) => {
                     succeeded = false;
-                    if reported.should_log(now(), &error.to_string()) {
+                    if log_throttle.should_log(now(), &error.to_string()) {
                         tracing::error!(
                             reason = %error,
                             event = "balancer_redirect_failed",
-                            "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and Linux 5.12); retrying"
+                            "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and \
+                             Linux 5.12); retrying"
                         );
                     }
                 }
