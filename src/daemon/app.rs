@@ -20,7 +20,7 @@ use crate::base::clock::now;
 use crate::base::memory;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
-use crate::base::tasks::Tasks;
+use crate::base::tasks::{self, Tasks};
 use crate::base::time::Until;
 use crate::base::vip::{Facts, Vip};
 use crate::controller;
@@ -32,12 +32,12 @@ use crate::daemon::hooks;
 use crate::daemon::http::{self, Alive};
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords, startup};
-use crate::daemon::shutdown::{SignalStream, Signals};
+use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
 use crate::daemon::status::{history, node_labels};
 use crate::host::listen::wildcard;
-use crate::host::net::{Addresses, FailureCount, Identity, Links, removals, router_id};
+use crate::host::net::{self, Addresses, FailureCount, Identity, Links, removals, router_id};
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::nodes::NodeWatch;
 use crate::integrations::provider::{self, Reported};
@@ -46,7 +46,7 @@ use crate::ownership::drain::{self, DrainControl, cordon};
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::election::store;
 use crate::ownership::health::monitor;
-use crate::protocols::bgp::{Speaker, SpeakerHandle};
+use crate::protocols::bgp::{self, Speaker, SpeakerHandle};
 use crate::settings::{Config, Election, LeaseStoreKind, PeerSettings};
 use channels::{Channels, OtherSources};
 use shutdown::{Cleanup, Daemon, SPEAKER};
@@ -58,9 +58,9 @@ const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error("failed to {0}")]
-    Net(#[from] crate::host::net::Error),
+    Net(#[from] net::Error),
     #[error("failed to start the BGP speaker: {0}")]
-    Bgp(#[from] crate::protocols::bgp::Error),
+    Bgp(#[from] bgp::Error),
     #[error("failed to start: {0}")]
     Io(#[from] std::io::Error),
     #[error(
@@ -75,7 +75,7 @@ enum Error {
     #[error("failed to {0}")]
     Store(#[from] store::OpenError),
     #[error(transparent)]
-    Task(#[from] crate::base::tasks::Error),
+    Task(#[from] tasks::Error),
 }
 
 /// Runs the daemon until a signal stops it. `loader` rebuilds the configuration on reload.
@@ -83,6 +83,7 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     // The image runs the binary as /kube-vip. Set the name by which `ps` and `vipcast check` identify the process.
     let _ = rustix::thread::set_name(c"vipcast");
     rlimit::raise();
+
     // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
     // sessions.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -134,14 +135,18 @@ async fn daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
 
     let ended = tokio::select! {
         signal = signals.next() => {
-            tracing::info!(signal, event = "shutdown_started", "shutting down gracefully; a second signal forces an immediate exit");
+            tracing::info!(
+                signal,
+                event = "shutdown_started",
+                "shutting down gracefully; a second signal forces an immediate exit"
+            );
             Ok(())
         }
         error = tasks.ended() => {
             tracing::error!(event = "task_failed", "{error}");
             Err(error.into())
         }
-        () = crate::daemon::shutdown::hang_on_demand() => Ok(()),
+        () = hang_on_demand() => Ok(()),
         () = exit_when_leading(node.facts.subscribe()) => Ok(()),
     };
 
@@ -183,9 +188,9 @@ async fn wait_for_providers(
 
 /// Fault injection for test builds: once armed, exits as soon as this node is the leader.
 async fn exit_when_leading(mut facts: publish::Receiver<Facts>) {
-    crate::daemon::shutdown::death_on_demand().await;
+    death_on_demand().await;
     let _ = facts.wait_for(|facts| facts.all_grants().any(|(_, grant)| grant.term().is_some())).await;
-    crate::daemon::shutdown::die()
+    die()
 }
 
 /// Logs a one-line summary of the configuration.
@@ -268,9 +273,11 @@ async fn announce(
     if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
         return Err(Error::NoLan);
     }
-    let leftover: BTreeSet<Vip> =
-        addresses.leftovers(&vips.iter().copied().collect()).await?.into_iter().map(Vip::new).collect();
+
+    let leftover = addresses.leftovers(&vips.iter().copied().collect()).await?;
+    let leftover: BTreeSet<Vip> = leftover.into_iter().map(Vip::new).collect();
     let is_clean = leftover.is_empty();
+
     let fenced = addresses.fenced();
     let netlink_failures = addresses.failures();
     let id = choose_router_id(config, &addresses, vips).await?;
@@ -326,6 +333,7 @@ async fn build(
     let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
     cordon::watch(tasks, &config, api, nodes, switch.drains());
     let labels_removed = node_labels::watch(tasks, &config, api, channels.for_labels(services.desired.clone()));
+
     let store = store.map(|store| services.with_owners(&config, store));
     let leases = services.leases.clone();
     let elections =
@@ -407,12 +415,16 @@ fn serve_status(
 async fn choose_router_id(config: &Config, addresses: &Addresses, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let identity = Identity::find(&peers, &addresses.all().await?, vips);
-    // Without BGP the router ID is never sent, so a placeholder is enough.
-    let may_peer = config.bgp.is_on || config.metallb_namespace.is_some();
-    let placeholder = (!may_peer).then_some(Ipv4Addr::LOCALHOST);
+
     let configured = match &config.bgp.router_interface {
         Some(name) if config.bgp.router_id.is_none() => Some(router_interface(addresses, name, vips).await?),
         _ => config.bgp.router_id,
     };
-    configured.or_else(|| router_id(identity)).or(placeholder).ok_or(Error::NoRouterId)
+    if let Some(id) = configured.or_else(|| router_id(identity)) {
+        return Ok(id);
+    }
+
+    // Without BGP the router ID is never sent, so a placeholder is enough.
+    let may_peer = config.bgp.is_on || config.metallb_namespace.is_some();
+    if may_peer { Err(Error::NoRouterId) } else { Ok(Ipv4Addr::LOCALHOST) }
 }

@@ -16,7 +16,7 @@ use futures::StreamExt as _;
 use futures::future::{AbortHandle, Aborted, abortable};
 use futures::stream::FuturesUnordered;
 
-use crate::base::clock::{Timer, now, sleep_until};
+use crate::base::clock::{Timer, now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -203,9 +203,9 @@ impl Runner {
                 None => Ok(()),
             }
         };
-        let result = tokio::select! {
-            result = run => result,
-            () = sleep_until(started + timeout) => Err(Failure::new(format!("timed out after {} s", timeout.as_secs()))),
+        let result = match timeout_at(started + timeout, run).await {
+            Some(result) => result,
+            None => Err(Failure::new(format!("timed out after {} s", timeout.as_secs()))),
         };
 
         let hook = call.event.name();

@@ -33,7 +33,7 @@ use crate::daemon::telemetry;
 use crate::host::net;
 use crate::integrations::provider::Reported;
 use crate::ownership::claims;
-use crate::protocols::bgp::{Changes, PeerKey, SpeakerConfig, SpeakerHandle};
+use crate::protocols::bgp::{self, Changes, SpeakerConfig, SpeakerHandle};
 use crate::settings::{Checked, Config, ConfigErrors, Finding};
 use file::WatchedFile;
 pub(crate) use loader::ConfigLoader;
@@ -330,14 +330,15 @@ impl Reloader {
         }
         let changes = match self.targets.speaker.set_peers(self.settings(&next)).await {
             Ok(changes) => changes,
-            Err(crate::protocols::bgp::Error::Ending) => return,
+            Err(bgp::Error::Ending) => return,
             Err(error) => return self.reject(cause, vec![error.to_string()]),
         };
 
-        warnings.extend(
-            needs_restart.iter().map(|option| Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() }),
-        );
+        for option in &needs_restart {
+            warnings.push(Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() });
+        }
         self.warn(cause, warnings);
+
         let differences = describe_changes(&self.running, &next, &changes);
         self.removed_vips.extend(without(&self.running.vips, &next.vips));
         let claims = claims::of_control_plane(&next);
@@ -349,6 +350,7 @@ impl Reloader {
         }
         self.targets.current.send(next.clone());
         self.running = next;
+
         self.report_applied(cause, &differences, needs_restart, provider_errors.is_empty());
         if !provider_errors.is_empty() {
             self.reject(cause, provider_errors);
@@ -388,9 +390,14 @@ impl Reloader {
         if !self.removed_vips.is_empty() {
             return;
         }
+
         let settings = self.targets.speaker.with_current_passwords(self.settings(&self.running));
         if let Err(error) = self.targets.speaker.set_peers(settings).await {
-            tracing::debug!(reason = %error, event = "reload_speaker_failed", "failed to notify the BGP speaker of removed VIPs");
+            tracing::debug!(
+                reason = %error,
+                event = "reload_speaker_failed",
+                "failed to notify the BGP speaker of removed VIPs"
+            );
         }
         // Make the password watcher reapply any change that raced with this update.
         self.targets.current.send(self.running.clone());
@@ -444,24 +451,25 @@ impl Reloader {
 
 /// Describes each change. Empty if nothing changed.
 fn describe_changes(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
-    let peers = |what: &str, keys: &[PeerKey]| describe(what, keys.iter().map(ToString::to_string));
+    let mut descriptions = Vec::new();
+
     let added = without(&after.vips, &before.vips);
+    descriptions.extend(describe("added the VIP", added.map(Vip::address)));
     let removed = without(&before.vips, &after.vips);
-    let address = |vip: Vip| vip.address().to_string();
-    let level =
-        (before.log.level != after.log.level).then(|| format!("log level {:?}", after.log.level).to_lowercase());
-    let attributes = (before.vip_attributes != after.vip_attributes).then(|| "VIP route attributes".to_owned());
-    let descriptions = [
-        describe("added the VIP", added.map(address)),
-        describe("removed the VIP", removed.map(address)),
-        attributes,
-        peers("added the peer", &changes.added),
-        peers("removed the peer", &changes.removed),
-        peers("reset the session with", &changes.restarted),
-        peers("updated the session with", &changes.adjusted),
-        level,
-    ];
-    descriptions.into_iter().flatten().collect()
+    descriptions.extend(describe("removed the VIP", removed.map(Vip::address)));
+    if before.vip_attributes != after.vip_attributes {
+        descriptions.push("VIP route attributes".to_owned());
+    }
+
+    descriptions.extend(describe("added the peer", &changes.added));
+    descriptions.extend(describe("removed the peer", &changes.removed));
+    descriptions.extend(describe("reset the session with", &changes.restarted));
+    descriptions.extend(describe("updated the session with", &changes.adjusted));
+
+    if before.log.level != after.log.level {
+        descriptions.push(format!("log level {:?}", after.log.level).to_lowercase());
+    }
+    descriptions
 }
 
 /// The `vips` that are not in `others`. Both lists may have thousands of entries.
@@ -470,15 +478,16 @@ fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + u
     vips.iter().copied().filter(move |vip| !others.contains(vip))
 }
 
-fn describe(what: &str, items: impl Iterator<Item = String>) -> Option<String> {
-    let items: Vec<String> = items.collect();
-    (!items.is_empty()).then(|| format!("{what} {}", items.join(", ")))
+/// Lists the items that a change affects. `None` if there are none.
+fn describe<T: fmt::Display>(change: &str, items: impl IntoIterator<Item = T>) -> Option<String> {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| format!("{change} {}", items.join(", ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocols::bgp::PeerHost;
+    use crate::protocols::bgp::{PeerHost, PeerKey};
 
     fn key(last: u8) -> PeerKey {
         PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }
@@ -486,9 +495,9 @@ mod tests {
 
     #[test]
     fn each_kind_of_change_has_one_description() {
-        assert_eq!(describe("added the peer", std::iter::empty()), None);
+        assert_eq!(describe("added the peer", std::iter::empty::<PeerKey>()), None);
         let keys = [key(1), key(2)].map(|key| key.to_string());
         let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";
-        assert_eq!(describe("added the peer", keys.into_iter()).as_deref(), Some(expected));
+        assert_eq!(describe("added the peer", keys).as_deref(), Some(expected));
     }
 }

@@ -4,8 +4,12 @@ use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::daemon::telemetry;
+
 /// The exit code after a second signal: 128 + SIGTERM.
 const FORCED_EXIT_CODE: i32 = 143;
+/// The number of tasks that an injected hang blocks. It exceeds the number of worker threads.
+const HANGING_TASKS: usize = 16;
 
 /// SIGTERM and SIGINT.
 #[derive(Debug)]
@@ -40,7 +44,7 @@ impl Signals {
             event = "shutdown_forced",
             "received a second signal; exiting without removing VIPs or releasing the lease"
         );
-        crate::daemon::telemetry::flush();
+        telemetry::flush();
         std::process::exit(FORCED_EXIT_CODE);
     }
 }
@@ -89,7 +93,7 @@ async fn wait_for_fault_signal(kind: SignalKind) {
 pub async fn hang_on_demand() {
     wait_for_fault_signal(SignalKind::user_defined2()).await;
     tracing::warn!(event = "fault_hang", "fault injection: hanging the runtime");
-    for _ in 0..16 {
+    for _ in 0..HANGING_TASKS {
         tokio::spawn(async { hang() });
     }
     hang();

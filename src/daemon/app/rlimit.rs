@@ -10,7 +10,12 @@ pub(crate) fn raise() {
         return;
     }
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(reason = %error, count = ?current, event = "rlimit_failed", "failed to raise the open file limit; more than 250 peers may exhaust it");
+        tracing::warn!(
+            reason = %error,
+            count = ?current,
+            event = "rlimit_failed",
+            "failed to raise the open file limit; more than 250 peers may exhaust it"
+        );
     }
 }
 

@@ -6,12 +6,13 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
-use crate::announcer::ElasticIpStatuses;
+use crate::announcer::{ElasticIpStatuses, return_path};
 use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Leftovers, Vip};
+use crate::daemon::hooks;
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement;
@@ -56,7 +57,7 @@ pub(super) struct Daemon {
     /// Whether any peer may have Graceful Restart, even if the addresses are unbound as usual.
     pub(super) may_retain_routes: bool,
     /// Removed last, once nothing attracts traffic.
-    pub(super) return_path: Option<crate::announcer::return_path::Handle>,
+    pub(super) return_path: Option<return_path::Handle>,
     pub(super) cleanup: Cleanup,
 }
 
@@ -66,7 +67,7 @@ pub(super) struct Cleanup {
     pub(super) moves: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
     pub(super) labels_removed: Option<publish::Receiver<bool>>,
-    pub(super) hooks: Option<crate::daemon::hooks::Handle>,
+    pub(super) hooks: Option<hooks::Handle>,
 }
 
 impl Daemon {

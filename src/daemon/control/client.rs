@@ -44,7 +44,12 @@ pub enum Error {
     #[error("request to {} failed: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
     /// The response is invalid.
-    #[error("invalid response from {}: {}; check that the daemon is version {}, like this client", .0.display(), .1, env!("CARGO_PKG_VERSION"))]
+    #[error(
+        "invalid response from {}: {}; check that the daemon is version {}, like this client",
+        .0.display(),
+        .1,
+        env!("CARGO_PKG_VERSION")
+    )]
     Answer(PathBuf, String),
     /// The daemon rejected the request.
     #[error("failed to {0}")]

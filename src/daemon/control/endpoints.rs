@@ -55,7 +55,12 @@ async fn print_on_demand<N: Controllable>(node: Arc<N>) {
     let mut signals = match SignalStream::to_print() {
         Ok(signals) => signals,
         Err(error) => {
-            return tracing::warn!(reason = %error, event = "signal_handler_failed", "failed to install the SIGUSR1 handler; the signal will terminate vipcast");
+            tracing::warn!(
+                reason = %error,
+                event = "signal_handler_failed",
+                "failed to install the SIGUSR1 handler; the signal will terminate vipcast"
+            );
+            return;
         }
     };
     loop {
@@ -86,7 +91,9 @@ impl<N: Controllable> Pages for PageCache<N> {
         Some(tokio::task::block_in_place(|| {
             let now = now();
             let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some((_, page)) = rendered.get(path).filter(|(at, _)| now < *at + CACHE_TTL) {
+            if let Some((rendered_at, page)) = rendered.get(path)
+                && now < *rendered_at + CACHE_TTL
+            {
                 return page.clone();
             }
             let page = render(&*self.node);

@@ -96,7 +96,10 @@ type Changes = Arc<Mutex<()>>;
 /// Why the socket could not be opened.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Error {
-    #[error("another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)", .0.display())]
+    #[error(
+        "another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)",
+        .0.display()
+    )]
     InUse(PathBuf),
     #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
     NotASocket(PathBuf),
@@ -119,14 +122,26 @@ impl<N: Controllable> ControlServer<N> {
             match self.open() {
                 Ok((bound, listener)) => {
                     last_error = None;
-                    tracing::info!(path = %bound.path.display(), event = "control_socket_open", "listening on the control socket");
+                    tracing::info!(
+                        path = %bound.path.display(),
+                        event = "control_socket_open",
+                        "listening on the control socket"
+                    );
                     self.serve(&bound, &listener).await;
-                    tracing::warn!(path = %bound.path.display(), event = "control_socket_removed", "the control socket was removed; recreating it");
+                    tracing::warn!(
+                        path = %bound.path.display(),
+                        event = "control_socket_removed",
+                        "the control socket was removed; recreating it"
+                    );
                 }
                 Err(error) => {
                     if last_error.as_ref() != Some(&error) {
-                        tracing::warn!(reason = %error, event = "control_socket_failed", "failed to open the control socket, so `vipcast status` and `drain` are unavailable; \
-                             retrying");
+                        tracing::warn!(
+                            reason = %error,
+                            event = "control_socket_failed",
+                            "failed to open the control socket, so `vipcast status` and `drain` are unavailable; \
+                             retrying"
+                        );
                     }
                     last_error = Some(error);
                     tokio::time::sleep(RETRY_INTERVAL).await;

@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use secrecy::{ExposeSecret, SecretSlice};
 
+use crate::base::files;
+
 /// A larger file counts as unreadable; the reload then reports the size limit of configuration files.
 const MAX_FILE_SIZE: u64 = 4 << 20;
 
@@ -28,9 +30,9 @@ impl WatchedFile {
 
     /// Returns `true` if this read and the previous one found the same new content, and marks that content as loaded.
     pub(super) fn has_changed(&mut self) -> bool {
-        let now = read(&self.path);
-        let is_settled = is_same(&now, &self.last);
-        self.last = now;
+        let content = read(&self.path);
+        let is_settled = is_same(&content, &self.last);
+        self.last = content;
         let is_changed = is_settled && !is_same(&self.last, &self.loaded);
         if is_changed {
             self.loaded.clone_from(&self.last);
@@ -51,7 +53,7 @@ impl WatchedFile {
 }
 
 fn read(path: &Path) -> Content {
-    crate::base::files::read(path, MAX_FILE_SIZE).ok().map(Into::into)
+    files::read(path, MAX_FILE_SIZE).ok().map(Into::into)
 }
 
 fn is_same(one: &Content, other: &Content) -> bool {

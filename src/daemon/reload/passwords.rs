@@ -8,8 +8,8 @@ use std::time::Duration;
 use secrecy::{ExposeSecret, SecretSlice, SecretString};
 
 use crate::base::clock::{Timer, now};
-use crate::base::publish;
 use crate::base::tasks::Error;
+use crate::base::{files, publish};
 use crate::protocols::bgp::{PeerKey, SpeakerHandle};
 use crate::settings::{Config, FilePassword};
 
@@ -42,7 +42,7 @@ enum PasswordError {
 
 /// Reads a password, token or provider file of at most 64 KiB.
 pub(crate) fn read_file(path: &Path) -> Result<SecretSlice<u8>, ReadError> {
-    let content = crate::base::files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
+    let content = files::read(path, MAX_FILE_SIZE).map_err(|error| match error.kind() {
         ErrorKind::NotFound => ReadError::NotFound,
         ErrorKind::IsADirectory => ReadError::IsDirectory,
         _ => ReadError::Io(error),
@@ -136,20 +136,30 @@ impl PasswordFile {
             return None;
         }
         self.seen = found;
+
         let path = self.path.display();
-        match &self.seen {
-            Ok(_) if trimmed => {
-                tracing::info!(%path, event = "password_file_changed", "password file changed; {}", FilePassword::TRIMMED)
-            }
-            Ok(_) => tracing::info!(%path, event = "password_file_changed", "password file changed"),
+        let password = match &self.seen {
+            Ok(password) => password,
             Err(error) => {
-                tracing::error!(%path, reason = %error, event = "password_file_invalid", "invalid password file; keeping the previous password until the file is fixed")
+                tracing::error!(
+                    %path,
+                    reason = %error,
+                    event = "password_file_invalid",
+                    "invalid password file; keeping the previous password until the file is fixed"
+                );
+                return None;
             }
+        };
+
+        if trimmed {
+            tracing::info!(%path, event = "password_file_changed", "password file changed; {}", FilePassword::TRIMMED);
+        } else {
+            tracing::info!(%path, event = "password_file_changed", "password file changed");
         }
-        if let Some(warning) = self.seen.as_ref().ok().and_then(FilePassword::invisible_characters) {
+        if let Some(warning) = FilePassword::invisible_characters(password) {
             tracing::warn!(%path, event = "password_file_suspicious", "{warning}");
         }
-        self.seen.as_ref().ok().cloned()
+        Some(password.clone())
     }
 }
 

@@ -86,12 +86,14 @@ struct WaitLog {
 impl WaitLog {
     /// Returns whether to log `text` at `now`, and records it if so.
     fn is_due(&mut self, now: Instant, text: &str) -> bool {
-        let pause = |logged: &String| if logged == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
-        let is_due = self.last.as_ref().is_none_or(|(at, logged)| *at + pause(logged) <= now);
-        if is_due {
-            self.last = Some((now, text.to_owned()));
+        if let Some((logged_at, logged)) = &self.last {
+            let interval = if logged == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
+            if now < *logged_at + interval {
+                return false;
+            }
         }
-        is_due
+        self.last = Some((now, text.to_owned()));
+        true
     }
 }
 
