@@ -1,8 +1,8 @@
 //! The Kubernetes client: credentials, API server discovery and failover, watches and Events.
 //!
-//! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its own [`Route`],
-//! which bounds a call by a timeout and fails over to the next server. One call may send its request more than once: to
-//! further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
+//! [`EndpointUpdater::new`] returns the server list and the [`EndpointUpdater`] that maintains it. Each caller uses its
+//! own [`Route`], which bounds a call by a timeout and fails over to the next server. One call may send its request
+//! more than once: to further servers if the first is slow, and again to confirm a 401 or 403. Writes must therefore be
 //! idempotent or conditional; see [`Rejection::Doubled`]. Retrying a failed call is up to the caller.
 
 mod auth;

@@ -59,8 +59,8 @@ impl ClientOptions {
 pub(crate) struct Client(Arc<Transport>);
 
 impl Client {
-    /// An anonymous client for `SCHEME://HOST[:PORT]` that trusts the CAs in the file `ca`, or else the system's. Blocks
-    /// for HTTPS.
+    /// An anonymous client for `SCHEME://HOST[:PORT]` that trusts the CAs in the file `ca`, or else the system's.
+    /// Blocks for HTTPS.
     pub(crate) fn for_origin(origin: &str, ca: Option<&Path>) -> Result<Self, SetupError> {
         let url = BaseUrl::server(origin, "http")?;
         let trust = match ca {

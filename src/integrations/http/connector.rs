@@ -23,6 +23,7 @@ use super::tls::{self, TlsError};
 use super::url::BaseUrl;
 use super::{ClientOptions, auth, keepalive};
 use crate::base::publish;
+use crate::protocols::dns;
 
 /// The current VIPs. No API call or health check goes to a VIP, because it would reach the leader's node.
 pub(crate) type Vips = publish::Receiver<Vec<IpAddr>>;
@@ -108,7 +109,7 @@ impl Service<Uri> for Connector {
 }
 
 async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
-    let found = crate::protocols::dns::socket_addrs(name.as_str(), 0).await?;
+    let found = dns::socket_addrs(name.as_str(), 0).await?;
     without_vips(&vips.get(), name.as_str(), found).map(Vec::into_iter)
 }
 

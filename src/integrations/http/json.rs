@@ -11,7 +11,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use super::tls::{self, Trust};
 use super::url::BaseUrl;
 use super::{Client, ClientOptions, RequestError, auth, is_certificate_error, response};
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{now, timeout_at};
 
 /// The largest response body that is read.
 const MAX_BODY_BYTES: usize = 8 * 1024 * 1024;
@@ -99,9 +99,9 @@ impl JsonClient {
     /// Sends one request. Cancel-safe, but a cancelled request may have been processed. An error status is a response.
     pub(crate) async fn request(&self, request: JsonRequest<'_>, timeout: Duration) -> Result<JsonResponse, JsonError> {
         let deadline = now() + timeout;
-        tokio::select! {
-            response = self.send(request) => response,
-            () = sleep_until(deadline) => Err(JsonError::Failed(format!("timed out after {timeout:?}"))),
+        match timeout_at(deadline, self.send(request)).await {
+            Some(response) => response,
+            None => Err(JsonError::Failed(format!("timed out after {timeout:?}"))),
         }
     }
 

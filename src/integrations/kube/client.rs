@@ -63,7 +63,8 @@ impl ApiTransport {
         // Dropping an unread body would close the connection.
         read_text(response.into_body()).await;
         let phase = startup_phase(prober).await?;
-        if !self.rejections.lock().await.record(clock::now(), phase) {
+        let is_trusted = self.rejections.lock().await.record(clock::now(), phase);
+        if !is_trusted {
             return Err(startup::not_ready(&format!("it returned {status}")).into());
         }
 

@@ -21,16 +21,28 @@ pub enum CredentialsError {
     #[error("read the kubeconfig {}: {}; give vipcast read access to it", .0.display(), .1)]
     Read(PathBuf, io::Error),
     /// The path is a directory, and there is no service account.
-    #[error("read the kubeconfig {}: it is a directory (kubelet creates one if a hostPath volume without `type: File` does not exist); replace it with the file", .0.display())]
+    #[error(
+        "read the kubeconfig {}: it is a directory (kubelet creates one if a hostPath volume without `type: File` \
+         does not exist); replace it with the file",
+        .0.display()
+    )]
     Directory(PathBuf),
     /// The file is empty, and there is no service account.
-    #[error("read the kubeconfig {}: it is empty; provide a kubeconfig such as kubeadm's /etc/kubernetes/admin.conf", .0.display())]
+    #[error(
+        "read the kubeconfig {}: it is empty; provide a kubeconfig such as kubeadm's /etc/kubernetes/admin.conf",
+        .0.display()
+    )]
     Empty(PathBuf),
     /// The content is invalid. The message never quotes a secret.
     #[error("use the kubeconfig {}: {}", .0.display(), .1)]
     Invalid(PathBuf, String),
     /// There is neither a file nor a service account.
-    #[error("find credentials for the Kubernetes API: there is no kubeconfig {}, and no service account ({}); mount one of them", .0.display(), .1)]
+    #[error(
+        "find credentials for the Kubernetes API: there is no kubeconfig {}, and no service account ({}); mount one \
+         of them",
+        .0.display(),
+        .1
+    )]
     Nothing(PathBuf, InClusterError),
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kube::core::Status;
 
+use super::rbac;
 use super::startup::{NOT_READY, NOT_READY_REASON};
 use crate::integrations::http::{error_chain, is_certificate_error};
 
@@ -91,7 +92,7 @@ impl From<kube::Error> for CallError {
 
 /// Classifies a `Status`. A 404 without the reason `NotFound` does not come from an API server.
 pub(super) fn status_error(status: &Status) -> CallError {
-    let refusal = match (status.code, status.reason.as_str()) {
+    let rejection = match (status.code, status.reason.as_str()) {
         (409, "AlreadyExists") => Rejection::AlreadyExists,
         (409, _) => Rejection::Conflict,
         (404, "NotFound") => Rejection::NotFound(status.message.clone()),
@@ -99,7 +100,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
         (401, _) => return failed(status, AUTHENTICATION_FAILED),
         (403, _) => {
-            let remedy = super::rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
+            let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
             return CallError::Denied(describe(status, "not permitted") + &remedy);
         }
         (404 | 408 | 429, _) => return failed(status, "the API server is unavailable or overloaded"),
@@ -108,7 +109,7 @@ pub(super) fn status_error(status: &Status) -> CallError {
         }
         (_, _) => return failed(status, "API server error"),
     };
-    CallError::Answer(refusal)
+    CallError::Answer(rejection)
 }
 
 fn failed(status: &Status, meaning: &str) -> CallError {

@@ -35,8 +35,8 @@ pub use scope::{Selector, WatchScope, WatchUpdate};
 
 /// Server-side timeout of a watch.
 const WATCH_SECONDS: u32 = 290;
-/// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts a
-/// `resourceVersion` that is ahead of etcd and then stays silent.
+/// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts
+/// a `resourceVersion` that is ahead of etcd and then stays silent.
 const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_SECONDS as u64 - 10);
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -174,8 +174,8 @@ where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
     K::DynamicType: Default,
 {
-    /// Waits for the next list result or event, retrying on failure. A watch that is idle for `idle_timeout` is replaced by a
-    /// list from another server. Cancelling the wait loses no change, but the next call may relist.
+    /// Waits for the next list result or event, retrying on failure. A watch that is idle for `idle_timeout` is
+    /// replaced by a list from another server. Cancelling the wait loses no change, but the next call may relist.
     pub async fn next(&mut self, idle_timeout: Duration) -> WatchUpdate<K> {
         loop {
             if let Ok(update) = self.try_next(idle_timeout, identity).await {

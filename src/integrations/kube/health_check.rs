@@ -132,11 +132,15 @@ impl HttpProber {
             return Err(error);
         }
 
-        match self.request().await {
-            // The server's CA may have been rotated since the last reload.
-            Err(ProbeError::Fault(_)) if !is_reload_due && self.refresh().await == Ok(true) => self.request().await,
-            result => result,
+        let result = self.request().await;
+        // The server's CA may have been rotated since the last reload.
+        if !is_reload_due && matches!(result, Err(ProbeError::Fault(_))) {
+            let has_changed = self.refresh().await.unwrap_or(false);
+            if has_changed {
+                return self.request().await;
+            }
         }
+        result
     }
 
     /// Sends the request, and repeats it with credentials if the server requires them.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::host::net::source_towards;
 use crate::integrations::http::Vips;
 use crate::integrations::http::url::{BaseUrl, UrlError};
 use crate::protocols::dns;
@@ -15,6 +16,8 @@ use crate::settings::Config;
 pub(super) const SERVER_NAME: &str = "kubernetes";
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// An arbitrary port for a route lookup.
+const DISCARD_PORT: u16 = 9;
 
 /// Why a value of `kubernetes_addr` is not in effect.
 #[derive(Debug, thiserror::Error)]
@@ -79,7 +82,7 @@ pub(crate) async fn api_address(port: u16, kubernetes_addr: Option<&BaseUrl>, vi
 
 /// Whether the kernel would use `address` as the source to reach it, as it does for its own. Sends no packet.
 pub(super) fn is_own(address: IpAddr) -> bool {
-    crate::host::net::source_towards(SocketAddr::new(address, 9)).is_some_and(|source| source.ip() == address)
+    source_towards(SocketAddr::new(address, DISCARD_PORT)).is_some_and(|source| source.ip() == address)
 }
 
 pub(super) async fn is_listening(address: SocketAddr) -> bool {
@@ -88,10 +91,10 @@ pub(super) async fn is_listening(address: SocketAddr) -> bool {
 
 /// Whether `url` is an HTTPS URL for `port` on loopback.
 pub(crate) fn is_loopback_api(url: &str, port: u16) -> bool {
-    BaseUrl::server(url, "https").is_ok_and(|url| {
-        let is_loopback = url.host().parse().is_ok_and(|address: IpAddr| address.is_loopback());
-        url.scheme() == "https" && url.port() == port && (is_loopback || url.host().eq_ignore_ascii_case("localhost"))
-    })
+    let Ok(url) = BaseUrl::server(url, "https") else { return false };
+    let is_loopback = url.host().parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    let is_localhost = url.host().eq_ignore_ascii_case("localhost");
+    url.scheme() == "https" && url.port() == port && (is_loopback || is_localhost)
 }
 
 #[cfg(test)]

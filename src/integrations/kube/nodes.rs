@@ -1,7 +1,7 @@
 //! The one Node watch, shared by Services, `--drainOnCordon`, node annotations and node selectors.
 //!
-//! The watch starts with its first subscriber and covers only the local Node, unless a subscriber needs the addresses of
-//! all nodes or the local Node has to be found by its hostname label.
+//! The watch starts with its first subscriber and covers only the local Node, unless a subscriber needs the addresses
+//! of all nodes or the local Node has to be found by its hostname label.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +26,8 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The impact of a denied list of all Nodes.
 pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
 
-/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot list Nodes.
+/// The IP addresses of all nodes by name, InternalIPs first. `None` until the first list; empty if the account cannot
+/// list Nodes.
 pub(crate) type NodeAddresses = Option<BTreeMap<String, Vec<IpAddr>>>;
 
 /// The fields of a Node that vipcast reads.
@@ -69,13 +70,16 @@ impl Node {
         internal.into_iter().chain(others).filter_map(|entry| entry.address.parse().ok()).collect()
     }
 
+    /// Whether a condition is true. `None` if the Node does not report it.
+    fn condition(&self, kind: &str) -> Option<bool> {
+        let conditions = self.status.as_ref()?.conditions.as_ref()?;
+        let condition = conditions.iter().find(|condition| condition.kind == kind)?;
+        Some(condition.status == "True")
+    }
+
     fn info(&self) -> NodeInfo {
-        let condition = |kind: &str| {
-            let mut conditions = self.status.iter().flat_map(|status| status.conditions.iter().flatten());
-            conditions.find(|condition| condition.kind == kind).map(|condition| condition.status == "True")
-        };
-        let is_network_unavailable = condition("NetworkUnavailable") == Some(true);
-        let is_ready = condition("Ready") != Some(false) && !is_network_unavailable;
+        let is_network_unavailable = self.condition("NetworkUnavailable") == Some(true);
+        let is_ready = self.condition("Ready") != Some(false) && !is_network_unavailable;
         let pod_networks = self.spec.iter().flat_map(|spec| spec.pod_networks.iter().flatten());
         let pod_networks = pod_networks.filter_map(|text| text.parse().ok()).collect();
         NodeInfo {
@@ -160,7 +164,8 @@ impl NodeWatch {
     fn require(&self, api: &Endpoints, flag: fn(&mut Demand) -> &mut bool) {
         self.demand.update_if(|demand| {
             demand.api = Some(api.clone());
-            !std::mem::replace(flag(demand), true)
+            let was_required = std::mem::replace(flag(demand), true);
+            !was_required
         });
     }
 }
@@ -207,8 +212,10 @@ impl Cache {
         let covers_all = demand.addresses || is_searching;
         let select = if covers_all { Selector::All } else { named.clone() };
         let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
+
         // An account may be restricted to its own Node, as a kubelet is.
-        let mut updates = Fallback::new(preferred, || (covers_all && demand.local).then(|| open(named.clone(), None)));
+        let has_fallback = covers_all && demand.local;
+        let mut updates = Fallback::new(preferred, || has_fallback.then(|| open(named.clone(), None)));
 
         loop {
             let (source, update) = updates.next().await;

@@ -25,10 +25,13 @@ pub struct Permission {
 impl Permission {
     /// The access review for this permission, in one namespace or in all.
     pub(crate) fn access_review(self, namespace: Option<&str>) -> SelfSubjectAccessReview {
-        let (resource, subresource) = self.resource.split_once('/').unzip();
+        let (resource, subresource) = match self.resource.split_once('/') {
+            Some((resource, subresource)) => (resource, Some(subresource)),
+            None => (self.resource, None),
+        };
         let attributes = ResourceAttributes {
             group: Some(self.group.to_owned()),
-            resource: Some(resource.unwrap_or(self.resource).to_owned()),
+            resource: Some(resource.to_owned()),
             subresource: subresource.map(str::to_owned),
             verb: Some(self.verb.to_owned()),
             namespace: namespace.map(str::to_owned),

@@ -171,7 +171,12 @@ impl Route {
     pub(super) fn fail_over(&mut self, Failover { from, to }: Failover) {
         let reason = "another request found the server unavailable";
         tracing::info!(
-            purpose = self.purpose, endpoint = from, next = %to.name, reason, event = "api_failover", "switching to another API server"
+            purpose = self.purpose,
+            endpoint = from,
+            next = %to.name,
+            reason,
+            event = "api_failover",
+            "switching to another API server"
         );
         self.current = Some(to.name);
         self.probed_at.get_or_insert_with(clock::now);
@@ -185,9 +190,17 @@ impl Route {
     /// Fails over to `better`, or else to the next endpoint, and logs `error`.
     fn leave_for(&mut self, error: &CallError, better: Option<Endpoint>) {
         let Some((previous, next)) = self.rotate(better) else { return };
-        if self.errors.entry(previous.name.clone()).or_default().should_log(clock::now(), error) {
+        let errors = self.errors.entry(previous.name.clone()).or_default();
+        if errors.should_log(clock::now(), error) {
             let reason = error.to_string();
-            tracing::warn!(purpose = self.purpose, endpoint = %previous.name, next = %next.name, reason, event = "api_call_failed", "API call failed");
+            tracing::warn!(
+                purpose = self.purpose,
+                endpoint = %previous.name,
+                next = %next.name,
+                reason,
+                event = "api_call_failed",
+                "API call failed"
+            );
         }
     }
 
@@ -202,7 +215,12 @@ impl Route {
             return;
         }
         tracing::info!(
-            purpose = self.purpose, endpoint = %previous.name, next = %next.name, reason, event = "api_failover", "switching to another API server"
+            purpose = self.purpose,
+            endpoint = %previous.name,
+            next = %next.name,
+            reason,
+            event = "api_failover",
+            "switching to another API server"
         );
     }
 
@@ -276,7 +294,12 @@ impl Route {
 
         if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
             if probe.await.unwrap_or(false) {
-                tracing::info!(purpose = self.purpose, endpoint = %first.name, event = "api_ready", "API endpoint is ready again");
+                tracing::info!(
+                    purpose = self.purpose,
+                    endpoint = %first.name,
+                    event = "api_ready",
+                    "API endpoint is ready again"
+                );
                 self.errors.remove(&first.name);
                 self.current = None;
             }

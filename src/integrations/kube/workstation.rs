@@ -45,7 +45,8 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts. Blocks.
+    /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts.
+    /// Blocks.
     pub(crate) async fn connect(&self) -> Result<(Client, String), ConnectError> {
         let mut context = self.context()?;
         context.console = if io::stdin().is_terminal() { Console::Terminal } else { Console::Redirected };

@@ -48,6 +48,7 @@ impl NodeProvider {
         let Self { endpoints, updater, nodes, prefix, wants_labels } = self;
         let mut local = nodes.local(&endpoints);
         local.mark_changed();
+
         let publish = async {
             while local.changed().await.is_ok() {
                 let lookup = Lookup::clone(&local.get_and_update());
@@ -56,8 +57,8 @@ impl NodeProvider {
                     Lookup::Found(node) => {
                         reported.set_errors(NODE, Vec::new());
                         if let Some(prefix) = &prefix {
-                            reported
-                                .set_provided(ANNOTATIONS, annotations::read(prefix, &node.name, &node.annotations));
+                            let provided = annotations::read(prefix, &node.name, &node.annotations);
+                            reported.set_provided(ANNOTATIONS, provided);
                         }
                         if wants_labels {
                             reported.learned.node_labels = Some(node.labels);

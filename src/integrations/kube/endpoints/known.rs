@@ -21,12 +21,17 @@ impl KnownServers {
         if listed.is_empty() {
             return false;
         }
+
         let before = self.addresses();
         for address in listed {
             self.0.insert(*address, None);
         }
         self.0.retain(|address, missing_since| {
-            listed.contains(address) || now < *missing_since.get_or_insert(now) + RETENTION
+            if listed.contains(address) {
+                return true;
+            }
+            let missing_since = *missing_since.get_or_insert(now);
+            now < missing_since + RETENTION
         });
         self.addresses() != before
     }

@@ -15,7 +15,8 @@ pub(crate) enum Source {
     Alternative,
 }
 
-/// Keeps retrying the preferred watch, and closes the alternative once that succeeds. Each switch starts with a full list.
+/// Keeps retrying the preferred watch, and closes the alternative once that succeeds. Each switch starts with a full
+/// list.
 pub(crate) struct Fallback<T, F> {
     preferred: Updates<T>,
     alternative: Option<Updates<T>>,

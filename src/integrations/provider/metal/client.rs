@@ -122,6 +122,7 @@ impl Metal {
         let path = format!("/projects/{project}/ips?include=assignments");
         let result = self.list_all::<Reservation>(&operation, &path).await;
         let reservations = self.invalidate_on_404(result)?;
+
         let mut found = Lookups::new();
         for &address in addresses {
             let assignment = match find_reservation(&reservations, address) {
@@ -134,7 +135,7 @@ impl Metal {
     }
 
     /// Finds the assignment of `address`. Without a match, an unreadable entry is an error, because it could be the
-    /// match.
+    /// match. The outer error affects all addresses, and the inner one only this address.
     async fn find_assignment(
         &mut self,
         address: IpAddr,
@@ -158,7 +159,10 @@ impl Metal {
                 return Ok(Ok(Some(assignment)));
             }
         }
-        Ok(first_error.map_or(Ok(None), Err))
+        match first_error {
+            Some(error) => Ok(Err(error)),
+            None => Ok(Ok(None)),
+        }
     }
 
     /// Reads an assignment. `None` if it no longer exists.
@@ -233,13 +237,13 @@ impl Metal {
             }
 
             // A partial list could hide an assignment, so it is an error.
-            return match meta.total.filter(|total| *total > all.len()) {
-                Some(total) => Err(MetalError::transient(
-                    operation,
-                    &format!("the list ends after {} of {total} entries", all.len()),
-                )),
-                None => Ok(all),
-            };
+            if let Some(total) = meta.total
+                && total > all.len()
+            {
+                let reason = format!("the list ends after {} of {total} entries", all.len());
+                return Err(MetalError::transient(operation, &reason));
+            }
+            return Ok(all);
         }
         Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
     }

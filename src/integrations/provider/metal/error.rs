@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+/// The delay after a 429 response without `Retry-After`.
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Caps `Retry-After`, which may be wrong because of clock skew.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The maximum length of a quoted API error message.
@@ -95,7 +97,7 @@ impl MetalError {
     }
 
     fn rate_limited(operation: &str, summary: &str, retry_after: Option<Duration>) -> Self {
-        let delay = retry_after.unwrap_or(Duration::from_secs(60)).min(MAX_RETRY_AFTER);
+        let delay = retry_after.unwrap_or(DEFAULT_RETRY_AFTER).min(MAX_RETRY_AFTER);
         let seconds = delay.as_secs();
         let text = format!("{operation}: API rate limit exceeded ({summary}); retrying in {seconds} s");
         Self { text, again: Retry::After(delay), is_missing: false, is_of_one: false }
@@ -119,7 +121,10 @@ pub fn retry_delay(again: Retry, failures: u32) -> Duration {
     const MIN_DELAY: Duration = Duration::from_secs(1);
     const MAX_DELAY: Duration = Duration::from_secs(30);
     match again {
-        Retry::Soon => MIN_DELAY.saturating_mul(1 << failures.saturating_sub(1).min(5)).min(MAX_DELAY),
+        Retry::Soon => {
+            let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
+            MIN_DELAY.saturating_mul(factor).min(MAX_DELAY)
+        }
         Retry::After(delay) => delay.max(MIN_DELAY),
         Retry::Later => MAX_DELAY,
     }

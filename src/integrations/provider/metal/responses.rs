@@ -191,11 +191,11 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
         MetalDevice::Names(names) => names,
     };
 
-    for short in [false, true] {
+    for form in [NameForm::Full, NameForm::Short] {
         let mut found: Vec<&Device> = devices.iter().collect();
         found.retain(|device| {
             let hostname = device.hostname.as_deref().unwrap_or_default();
-            names.iter().any(|name| is_same_host(name, hostname, short))
+            names.iter().any(|name| is_same_host(name, hostname, form))
         });
         match found.as_slice() {
             [] => {}
@@ -211,10 +211,26 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
     Err(ResponseError::NoDeviceWithName { names: names.join(" or "), found })
 }
 
-/// Compares host names case-insensitively. With `short`, only the first labels are compared.
-fn is_same_host(one: &str, other: &str, short: bool) -> bool {
-    let part = |name: &str| if short { name.split('.').next().unwrap_or_default().to_owned() } else { name.to_owned() };
-    !other.is_empty() && part(one).eq_ignore_ascii_case(&part(other))
+/// Which part of a host name is compared.
+#[derive(Clone, Copy)]
+enum NameForm {
+    Full,
+    /// The first label.
+    Short,
+}
+
+impl NameForm {
+    fn of(self, name: &str) -> &str {
+        match self {
+            Self::Full => name,
+            Self::Short => name.split('.').next().unwrap_or_default(),
+        }
+    }
+}
+
+/// Compares host names case-insensitively.
+fn is_same_host(one: &str, other: &str, form: NameForm) -> bool {
+    !other.is_empty() && form.of(one).eq_ignore_ascii_case(form.of(other))
 }
 
 fn listed<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
