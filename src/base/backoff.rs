@@ -8,6 +8,9 @@ pub const FIRST: Duration = Duration::from_millis(250);
 /// The maximum delay.
 pub const LONGEST: Duration = Duration::from_secs(10);
 
+/// The lowest jitter factor, in thousandths.
+const MIN_PER_MILLE: u16 = 750;
+
 /// A sequence of factors between 0.75 and 1.0 (RFC 4271 §10), the same for the same seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jitter(u64);
@@ -26,8 +29,8 @@ impl Jitter {
 
     /// The next factor, in thousandths: from 750 to `highest`.
     pub fn per_mille(&mut self, highest: u16) -> u16 {
-        let span = u64::from(highest.saturating_sub(750)) + 1;
-        750 + u16::try_from(self.next() % span).unwrap_or(0)
+        let span = u64::from(highest.saturating_sub(MIN_PER_MILLE)) + 1;
+        MIN_PER_MILLE + u16::try_from(self.next() % span).unwrap_or(0)
     }
 
     /// SplitMix64 (Steele, Lea, Flood 2014). It has no weak seeds and is sufficient for spreading reconnects.

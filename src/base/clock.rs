@@ -77,7 +77,8 @@ impl Timer {
 
     /// Prevents a wakeup for a deadline that nobody waits for any more.
     fn disarm(&mut self) {
-        if self.armed.take().is_some_and(|deadline| now() < deadline) {
+        let Some(deadline) = self.armed.take() else { return };
+        if now() < deadline {
             // If this fails, the timer only fires once more.
             let _ = self.set(Duration::ZERO);
         }

@@ -23,8 +23,8 @@ pub(crate) fn read_to_string(path: &Path, limit: u64) -> io::Result<String> {
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not valid UTF-8; save it as UTF-8"))
 }
 
-/// The directory in `HOME`, or else the user's in `/etc/passwd`. `std::env::home_dir` would load the host's NSS modules,
-/// which crashes a statically linked program.
+/// The directory in `HOME`, or else the user's in `/etc/passwd`. `std::env::home_dir` would load the host's NSS
+/// modules, which crashes a statically linked program.
 pub(crate) fn home_dir() -> Option<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "HOME is not a vipcast option")]
     let home = std::env::var_os("HOME");

@@ -1,7 +1,8 @@
 //! Ordered collections that are cheap to copy and to compare with an earlier copy.
 //!
 //! Copies share their storage. A copy takes constant time, an edit copies one path of the tree, and a comparison skips
-//! what is shared. A component can therefore publish its whole state, and a consumer pays only for the keys that changed.
+//! what is shared. A component can therefore publish its whole state, and a consumer pays only for the keys that
+//! changed.
 //!
 //! This holds only between versions of one collection: one that is built again shares nothing. An edit clones up to 16
 //! neighbouring values, so large values belong in an `Arc`.
@@ -94,7 +95,11 @@ impl<K: Ord> Set<K> {
 impl<K: Ord + Clone> Set<K> {
     /// Adds `key`, and returns whether it is new.
     pub(crate) fn insert(&mut self, key: K) -> bool {
-        !self.0.contains(&key) && self.0.insert(key).is_none()
+        // An edit would copy shared storage even if it changed nothing.
+        if self.0.contains(&key) {
+            return false;
+        }
+        self.0.insert(key).is_none()
     }
 
     /// Removes `key`, and returns whether it was there.
@@ -102,7 +107,10 @@ impl<K: Ord + Clone> Set<K> {
     where
         K: Borrow<Q>,
     {
-        self.0.contains(key) && self.0.remove(key).is_some()
+        if !self.0.contains(key) {
+            return false;
+        }
+        self.0.remove(key).is_some()
     }
 
     /// Adds or removes `key`, and returns whether the set changed.

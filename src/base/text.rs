@@ -1,11 +1,13 @@
-//! Escaping of foreign text. Routers, API servers and other nodes supply names and error messages; none of them may move
-//! a terminal's cursor, start a line or change the writing direction.
+//! Escaping of foreign text. Routers, API servers and other nodes supply names and error messages; none of them may
+//! move a terminal's cursor, start a line or change the writing direction.
 
 use std::fmt::Write as _;
 
 fn needs_escape(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    let is_line_separator = matches!(c, '\u{2028}' | '\u{2029}');
+    let is_bidi_control =
+        matches!(c, '\u{61c}' | '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    c.is_control() || is_line_separator || is_bidi_control
 }
 
 /// The text on one line, with control and bidirectional formatting characters as Rust escapes.
@@ -17,7 +19,8 @@ pub(crate) fn escape(text: &str) -> String {
     escaped
 }
 
-/// An equivalent JSON document in which the characters that JSON allows unescaped, such as C1 controls, are escaped too.
+/// An equivalent JSON document in which the characters that JSON allows unescaped, such as C1 controls, are escaped
+/// too.
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon prints JSON"))]
 pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());

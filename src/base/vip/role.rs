@@ -1,5 +1,5 @@
-//! Grants for placed addresses. One grant covers all addresses with the same role, so that a renewal of the member Lease
-//! changes a few values, however many addresses the node serves.
+//! Grants for placed addresses. One grant covers all addresses with the same role, so that a renewal of the member
+//! Lease changes a few values, however many addresses the node serves.
 
 use super::{Grant, Preference, Tenure};
 use crate::base::time::{Instant, Until};
@@ -58,8 +58,8 @@ pub(crate) enum Rank {
     Term,
     /// No Lease protects them, so they lose to any successor's.
     Worst { prepend: u8 },
-    /// As `Worst`, but not for an address whose failed predecessor may still have a route at `at`. That route would beat
-    /// the worst preference. The term's own preference beats it, and still loses to that of any later term.
+    /// As `Worst`, but not for an address whose failed predecessor may still have a route at `at`. That route would
+    /// beat the worst preference. The term's own preference beats it, and still loses to that of any later term.
     WorstUnlessStale { prepend: u8, at: Instant },
 }
 
