@@ -52,7 +52,8 @@ pub mod eip {
     };
 
     impl Stand {
-        /// Derives the desired assignment from an order. `touched` is set if this process may have assigned the address.
+        /// Derives the desired assignment from an order. `touched` is set if this process may have assigned the
+        /// address.
         #[must_use]
         pub fn new(order: Option<&Order>, now: Instant, touched: bool) -> Self {
             Self::of(order.map(Order::to_internal).as_ref(), &Deadlines::default(), now, touched)

@@ -66,7 +66,8 @@ pub mod lookup {
     pub use crate::protocols::bgp::lookup::{Lookup, LookupError as Unfound, Response as Sign, TIMEOUT as LIMIT};
 }
 
-/// Diagnoses connection timeouts caused by TCP-MD5 (RFC 2385), because the kernel drops segments with a wrong key silently.
+/// Diagnoses connection timeouts caused by TCP-MD5 (RFC 2385), because the kernel drops segments with a wrong key
+/// silently.
 pub mod md5 {
     pub use crate::protocols::bgp::md5::{Counters, Diagnosis as Evidence, ProbeResult as Answer};
 }

@@ -9,6 +9,7 @@ pub use facts::HostFacts as Facts;
 pub use validated::{Checked, Config};
 
 use super::convert::Released as _;
+use crate::settings;
 pub use crate::settings::{
     ArpConfig, Attributes, BalancerConfig, BfdSettings, BgpConfig, Capability, Class, Command,
     ConfigErrors as Mistakes, Connect, DnsMode, Election, EtcdConfig, Failure, File, FileOptions as FileWords,
@@ -26,14 +27,14 @@ pub use crate::settings::{
 /// # Errors
 /// All errors, each with the option's names, its value and the expected form. Passwords are never included.
 pub fn check(raw: &RawConfig, command: Command, facts: &Facts) -> Result<Checked, Mistakes> {
-    let checked = crate::settings::check(raw, command, &facts.to_internal())?;
+    let checked = settings::check(raw, command, &facts.to_internal())?;
     Ok(Checked::from_internal(&checked))
 }
 
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
 #[must_use]
 pub fn outages(config: &Config) -> Vec<OutageEstimate> {
-    crate::settings::outages(&config.to_internal())
+    settings::outages(&config.to_internal())
 }
 
 /// Validates a TCP-MD5 key: at most 80 bytes (`TCP_MD5SIG_MAXKEYLEN`), without NUL. Empty means no key.
@@ -41,7 +42,7 @@ pub fn outages(config: &Config) -> Vec<OutageEstimate> {
 /// # Errors
 /// If the key is invalid. The message never quotes it.
 pub fn password_rules(bytes: &[u8]) -> Result<(), String> {
-    crate::settings::password_rules(bytes).map_err(|error| error.to_string())
+    settings::password_rules(bytes).map_err(|error| error.to_string())
 }
 
 impl FilePassword {

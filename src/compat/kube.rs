@@ -17,12 +17,12 @@ use super::channel;
 pub use crate::integrations::http::json::{
     JsonClient as Https, JsonError as HttpsError, JsonRequest as HttpsRequest, JsonResponse as HttpsAnswer,
 };
-use crate::integrations::kube::EndpointSettings;
 pub use crate::integrations::kube::{
     CallError, CredentialsError, Endpoint, EndpointUpdater as Keeper, Endpoints, ProbeError as Trouble,
     Rejection as Refusal, Route, Selector as Select, Validity, WATCH_IDLE_TIMEOUT as QUIET, WatchScope as Scope,
     WatchUpdate as Seen, Watcher as Follow, validity,
 };
+use crate::integrations::kube::{EndpointSettings, initial_endpoints};
 
 /// Records Kubernetes Events through a rate-limited queue.
 pub mod events {
@@ -82,7 +82,7 @@ impl Endpoints {
 /// # Errors
 /// If the credentials cannot be loaded.
 pub async fn endpoints_now(settings: Settings) -> Result<Vec<Endpoint>, String> {
-    crate::integrations::kube::initial_endpoints(settings.into_internal()).await.map_err(|error| error.to_string())
+    initial_endpoints(settings.into_internal()).await.map_err(|error| error.to_string())
 }
 
 impl Route {

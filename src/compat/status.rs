@@ -45,29 +45,38 @@ pub mod failover {
 /// Renders the status as Prometheus metrics.
 #[cfg(feature = "daemon")]
 pub mod metrics {
+    use super::document::Status;
+    use crate::daemon::status::metrics;
+
     /// Renders the Prometheus text format.
     #[must_use]
-    pub fn render(status: &super::document::Status) -> String {
-        crate::daemon::status::metrics::render(&status.to_document())
+    pub fn render(status: &Status) -> String {
+        metrics::render(&status.to_document())
     }
 }
 
 /// Renders the status as a self-contained web page that refreshes without JavaScript.
 #[cfg(feature = "daemon")]
 pub mod page {
+    use super::document::Status;
+    use crate::daemon::status::page;
+
     /// Renders the HTML page.
     #[must_use]
-    pub fn render(status: &super::document::Status) -> String {
-        crate::daemon::status::page::render(&status.to_document())
+    pub fn render(status: &Status) -> String {
+        page::render(&status.to_document())
     }
 }
 
 /// Renders the status as text, wrapped at 100 columns.
 pub mod table {
+    use super::document::Status;
+    use crate::daemon::status::table;
+
     /// Renders the output of `vipcast status`.
     #[must_use]
-    pub fn render(status: &super::document::Status) -> String {
-        crate::daemon::status::table::render(&status.to_document())
+    pub fn render(status: &Status) -> String {
+        table::render(&status.to_document())
     }
 }
 

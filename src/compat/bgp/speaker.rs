@@ -82,7 +82,8 @@ impl StatusMirror {
         std::future::pending().await
     }
 
-    /// Refreshes the copy when the status changes, and when a route expires, which a peer may not report. Never completes.
+    /// Refreshes the copy when the status changes, and when a route expires, which a peer may not report. Never
+    /// completes.
     async fn follow_status(&self) {
         let mut source = self.source.clone();
         let mut routes = self.routes.clone();

@@ -5,6 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use ipnetwork::IpNetwork;
 
+use crate::base::peer::PeerNames;
 use crate::base::time::Instant;
 use crate::compat::bfd;
 use crate::compat::convert::Released;
@@ -93,7 +94,7 @@ impl Released for PeerStatus {
 
     fn to_internal(&self) -> bgp::PeerStatus {
         bgp::PeerStatus {
-            names: crate::base::peer::PeerNames::default(),
+            names: PeerNames::default(),
             local_as: None,
             has_password: self.has_password,
             state: self.state,

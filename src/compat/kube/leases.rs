@@ -77,15 +77,15 @@ pub fn text(value: &Value, pointer: &str) -> String {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-type Answer = Response<UnsyncBoxBody<Bytes, BoxError>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
 #[derive(Clone)]
 struct Leases<S>(S);
 
 impl<S: Store> Service<Request<Body>> for Leases<S> {
-    type Response = Answer;
+    type Response = HttpResponse;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Answer, BoxError>>;
+    type Future = BoxFuture<'static, Result<HttpResponse, BoxError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -93,46 +93,48 @@ impl<S: Store> Service<Request<Body>> for Leases<S> {
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let leases = self.clone();
-        Box::pin(async move { leases.answer(request).await })
+        Box::pin(async move { leases.respond(request).await })
     }
 }
 
 impl<S: Store> Leases<S> {
-    async fn answer(&self, request: Request<Body>) -> Result<Answer, BoxError> {
+    async fn respond(&self, request: Request<Body>) -> Result<HttpResponse, BoxError> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
         if path == "/readyz" {
             return match self.0.ready().await {
                 Ok(()) => Ok(Response::new(Full::from("ok").map_err(BoxError::from).boxed_unsync())),
-                Err(why) => refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &why.to_string()),
+                Err(reason) => {
+                    error_response(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", &reason.to_string())
+                }
             };
         }
 
-        let place = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
-        let Some((namespace, name)) = place else {
-            return refusal(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
+        let target = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
+        let Some((namespace, name)) = target else {
+            return error_response(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
         };
         let prefix = format!("{namespace}/");
         let name = name.trim_start_matches('/');
-        let query = Query::read(parts.uri.query().unwrap_or_default());
+        let query = Query::parse(parts.uri.query().unwrap_or_default());
 
         match (&parts.method, name) {
             (&Method::GET, "") if query.is_watch => self.watch(prefix, query).await,
             (&Method::GET, "") => self.list(prefix, &query).await,
             (&Method::GET, name) => match self.0.get(prefix + name).await? {
                 Some(lease) => document(StatusCode::OK, &lease),
-                None => refusal(StatusCode::NOT_FOUND, "NotFound", name),
+                None => error_response(StatusCode::NOT_FOUND, "NotFound", name),
             },
             (&Method::POST | &Method::PUT, _) => {
                 let lease = serde_json::from_slice(&body.collect().await?.to_bytes())?;
                 self.write(&prefix, lease).await
             }
-            _ => refusal(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", parts.method.as_str()),
+            _ => error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", parts.method.as_str()),
         }
     }
 
-    async fn list(&self, all: String, query: &Query) -> Result<Answer, BoxError> {
-        let (version, mut items) = self.0.list(all).await?;
+    async fn list(&self, prefix: String, query: &Query) -> Result<HttpResponse, BoxError> {
+        let (version, mut items) = self.0.list(prefix).await?;
         items.retain(|lease| query.selects(lease));
         let list = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "LeaseList", "metadata": {"resourceVersion": version},
@@ -141,19 +143,19 @@ impl<S: Store> Leases<S> {
         document(StatusCode::OK, &list)
     }
 
-    async fn write(&self, all: &str, lease: Value) -> Result<Answer, BoxError> {
+    async fn write(&self, prefix: &str, lease: Value) -> Result<HttpResponse, BoxError> {
         let name = text(&lease, "/metadata/name");
         let is_new = text(&lease, "/metadata/resourceVersion").is_empty();
-        match (self.0.write(format!("{all}{name}"), lease).await?, is_new) {
+        match (self.0.write(format!("{prefix}{name}"), lease).await?, is_new) {
             (Some(lease), true) => document(StatusCode::CREATED, &lease),
             (Some(lease), false) => document(StatusCode::OK, &lease),
-            (None, true) => refusal(StatusCode::CONFLICT, "AlreadyExists", &name),
-            (None, false) => refusal(StatusCode::CONFLICT, "Conflict", &name),
+            (None, true) => error_response(StatusCode::CONFLICT, "AlreadyExists", &name),
+            (None, false) => error_response(StatusCode::CONFLICT, "Conflict", &name),
         }
     }
 
-    async fn watch(&self, all: String, query: Query) -> Result<Answer, BoxError> {
-        let changes = self.0.watch(all, query.from).await?;
+    async fn watch(&self, prefix: String, query: Query) -> Result<HttpResponse, BoxError> {
+        let changes = self.0.watch(prefix, query.from).await?;
         let lines = changes.filter_map(move |change| {
             let line = change.map(|change| query.line(change));
             std::future::ready(line.transpose())
@@ -174,20 +176,20 @@ struct Query {
 }
 
 impl Query {
-    fn read(query: &str) -> Self {
-        let mut read = Self { is_watch: false, from: 0, name: None, label: None };
+    fn parse(query: &str) -> Self {
+        let mut parsed = Self { is_watch: false, from: 0, name: None, label: None };
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*key {
-                "watch" => read.is_watch = value == "true",
-                "resourceVersion" => read.from = value.parse().unwrap_or_default(),
-                "fieldSelector" => read.name = value.strip_prefix("metadata.name=").map(str::to_owned),
+                "watch" => parsed.is_watch = value == "true",
+                "resourceVersion" => parsed.from = value.parse().unwrap_or_default(),
+                "fieldSelector" => parsed.name = value.strip_prefix("metadata.name=").map(str::to_owned),
                 "labelSelector" => {
-                    read.label = value.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+                    parsed.label = value.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
                 }
                 _ => {}
             }
         }
-        read
+        parsed
     }
 
     fn selects(&self, lease: &Value) -> bool {
@@ -206,7 +208,7 @@ impl Query {
             Change::Is(lease) => ("MODIFIED", lease),
             Change::Gone(lease) => ("DELETED", lease),
             // The client recovers by listing again.
-            Change::Forgotten(why) => ("ERROR", status(StatusCode::GONE, "Expired", &why)),
+            Change::Forgotten(reason) => ("ERROR", status(StatusCode::GONE, "Expired", &reason)),
         };
         if kind != "ERROR" && !self.selects(&object) {
             return None;
@@ -216,12 +218,12 @@ impl Query {
     }
 }
 
-fn document(code: StatusCode, body: &Value) -> Result<Answer, BoxError> {
+fn document(code: StatusCode, body: &Value) -> Result<HttpResponse, BoxError> {
     let body = Full::from(body.to_string()).map_err(BoxError::from).boxed_unsync();
     Ok(Response::builder().status(code).body(body)?)
 }
 
-fn refusal(code: StatusCode, reason: &str, message: &str) -> Result<Answer, BoxError> {
+fn error_response(code: StatusCode, reason: &str, message: &str) -> Result<HttpResponse, BoxError> {
     document(code, &status(code, reason, message))
 }
 

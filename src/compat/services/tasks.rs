@@ -125,7 +125,9 @@ pub async fn follow(
     };
     let host = channel::import(host, Host::to_internal);
     let links = publish::constant(Links::new());
-    tokio::join!(run_reconciler(Services::new(config), api, host, links, None, reconciled), forward).0
+    let reconciler = run_reconciler(Services::new(config), api, host, links, None, reconciled);
+    let (result, ()) = tokio::join!(reconciler, forward);
+    result
 }
 
 /// Publishes the addresses of all nodes by name, from a watch of its own. They are empty if the account cannot list
