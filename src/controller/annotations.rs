@@ -9,6 +9,8 @@ use crate::settings::{listed, shortened};
 
 /// The maximum length of a list of ports or networks.
 const MAX_ITEMS: usize = 256;
+/// The protocols that have ports, with their IANA numbers.
+const PROTOCOLS: [(&str, u8); 3] = [("tcp", 6), ("udp", 17), ("sctp", 132)];
 
 /// Protocol numbers with ports. An empty list means all protocols and ports.
 pub(super) type Ports = BTreeSet<(u8, u16)>;
@@ -44,8 +46,7 @@ impl<'a> Annotations<'a> {
     pub(super) fn ports(&mut self, key: &str) -> Option<Ports> {
         self.list(key, "ports such as tcp:443,udp:5060,sctp:2905", |item| {
             let (protocol, port) = item.split_once(':')?;
-            let known = [("tcp", 6), ("udp", 17), ("sctp", 132)];
-            let (_, number) = known.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
+            let (_, number) = PROTOCOLS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
             Some((number, port.parse().ok().filter(|port| *port != 0)?))
         })
     }
@@ -61,6 +62,12 @@ impl<'a> Annotations<'a> {
         if listed(text).count() > MAX_ITEMS {
             return self.invalid(key, text, &expected);
         }
-        listed(text).map(|item| parse(item).or_else(|| self.invalid(key, item, &expected))).collect()
+
+        let mut values = BTreeSet::new();
+        for item in listed(text) {
+            let Some(value) = parse(item) else { return self.invalid(key, item, &expected) };
+            values.insert(value);
+        }
+        Some(values)
     }
 }

@@ -79,6 +79,13 @@ impl Problem {
     pub(super) fn failure(service: &ServiceRef, error: &StepError) -> Self {
         Self { service: Some(service.clone()), text: format!("failed to {error}") }
     }
+
+    fn status_line(&self) -> String {
+        match &self.service {
+            Some(service) => format!("{}: {}", service.name, self.text),
+            None => self.text.clone(),
+        }
+    }
 }
 
 /// Publishes one task's part of the effects.
@@ -123,11 +130,10 @@ impl Reporter {
             }
         }
 
-        let line = |Problem { service, text }: &Problem| match service {
-            Some(service) => format!("{}: {text}", service.name),
-            None => text.clone(),
-        };
-        self.change(|effects| drop(effects.problems.insert(feature, problems.iter().map(line).collect())));
+        let lines = problems.iter().map(Problem::status_line).collect();
+        self.change(|effects| {
+            effects.problems.insert(feature, lines);
+        });
         self.reported = problems;
     }
 }

@@ -64,13 +64,18 @@ impl EgressRequest {
                     return Some(Arc::new(request));
                 }
                 // Without the valid part, a restart would let forwarded pods leave with their node's address.
-                previous.or_else(|| request.covers_all_nodes.then(|| Arc::new(request)))
+                if previous.is_none() && request.covers_all_nodes {
+                    return Some(Arc::new(request));
+                }
+                previous
             }
-            Some(false) if annotations.switch(ALL_NODES) == Some(true) => {
-                annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
+            Some(false) => {
+                let covers_all_nodes = annotations.switch(ALL_NODES);
+                if covers_all_nodes == Some(true) {
+                    annotations.errors.push(format!("{ALL_NODES} has no effect; also set {EGRESS} to true"));
+                }
                 None
             }
-            Some(false) => None,
             None => previous,
         }
     }
@@ -95,7 +100,10 @@ impl EgressRequest {
 
     /// A warning if the annotations exclude every family of a Service.
     pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<String> {
-        let only = self.only_v6.filter(|only| !families.is_empty() && !families.contains(only))?;
+        let only = self.only_v6?;
+        if families.is_empty() || families.contains(&only) {
+            return None;
+        }
         let family = if only { "IPv6" } else { "IPv4" };
         Some(format!("{IPV6}: \"{only}\" selects {family}, but the Service has no such address; remove the annotation"))
     }

@@ -58,6 +58,7 @@ pub(super) fn notices_of(verdict: &ServiceVerdict, terms: &Terms, node: &str, pl
 
         // If all nodes announce the Service, do not wait for the local binding.
         let is_here = verdict.is_here || (term.is_none() && !verdict.served.is_empty());
+        // Only placed Services have an entry, and it is empty until they have an owner.
         match placements.services.get(&verdict.name) {
             Some(Some((owner, term))) => notices.push(served_notice(verdict, owner, Some(*term))),
             None if is_here && !placements.is_disconnected => notices.push(served_notice(verdict, node, term)),
@@ -87,15 +88,22 @@ fn served_notice(verdict: &ServiceVerdict, node: &str, term: Option<u64>) -> Not
 /// Why a Service is not served, if this node is the one to report it.
 fn unserved_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placements: &Placements) -> Option<String> {
     let reason = verdict.why_not.as_ref()?;
-    let term = terms.get(&verdict.nodes);
-    if placements.services.contains_key(&verdict.name) {
-        return (term.is_some() && verdict.is_general).then(|| reason.clone());
-    }
+    let has_grant = terms.contains_key(&verdict.nodes);
+    let is_leader = terms.get(&verdict.nodes).is_some_and(Option::is_some);
+    let is_placed = placements.services.contains_key(&verdict.name);
 
     // All nodes know a general reason. If there is a leader, it reports it.
-    if verdict.is_general && (term.is_some() || verdict.request.is_local) {
+    if verdict.is_general && has_grant {
         return Some(reason.clone());
     }
-    let is_leader = term.is_some_and(Option::is_some);
-    is_leader.then(|| format!("node {node} holds the lease but cannot announce the Service: {reason}"))
+    if is_placed {
+        return None;
+    }
+    if verdict.is_general && verdict.request.is_local {
+        return Some(reason.clone());
+    }
+    if is_leader {
+        return Some(format!("node {node} holds the lease but cannot announce the Service: {reason}"));
+    }
+    None
 }

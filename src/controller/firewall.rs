@@ -50,7 +50,8 @@ pub(super) async fn guard(
                         tracing::error!(
                             reason = %error,
                             event = "service_firewall_failed",
-                            "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); retrying"
+                            "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); \
+                             retrying"
                         );
                     }
                     needs_retry = true;

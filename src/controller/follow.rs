@@ -25,7 +25,6 @@ use crate::base::memory;
 use crate::base::publish;
 use crate::host::net::Links;
 use crate::integrations::kube::follow::{Fallback, ListError, Source, Updates};
-
 use crate::integrations::kube::{Endpoints, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::protocols::dns;
 use crate::settings::PoolName;
@@ -83,7 +82,7 @@ pub(crate) async fn run_reconciler(
     let mut due = Some(now());
     let mut release_at = None;
     services.admission.awaits_pool = pools.is_some();
-    let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::channel(Pool::default()).1));
+    let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::constant(Pool::default())));
     services.set_attachments(attachments(&links.get_and_update()));
 
     loop {
@@ -138,11 +137,13 @@ pub(crate) async fn run_reconciler(
 fn attachments(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
     let mut attachments = BTreeMap::new();
     for link in links.values().filter(|link| link.name != "lo" && !link.is_for_ipvs()) {
-        // The interface of each new pod has a link-local subnet, which must not affect all Services.
-        let is_link_local = |subnet: &IpNetwork| matches!(subnet.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-        let is_subnet = |subnet: &IpNetwork| *subnet != IpNetwork::from(subnet.ip()) && !is_link_local(subnet);
-        for subnet in link.addresses().into_iter().filter(is_subnet) {
-            attachments.insert(subnet, link.name.as_str().into());
+        for subnet in link.addresses() {
+            let is_host = subnet == IpNetwork::from(subnet.ip());
+            // The interface of each new pod has a link-local subnet, which must not affect all Services.
+            let is_link_local = matches!(subnet.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+            if !is_host && !is_link_local {
+                attachments.insert(subnet, link.name.as_str().into());
+            }
         }
     }
     attachments
@@ -160,6 +161,7 @@ fn watches(
     let scope = |select| WatchScope { namespace: config.namespace.clone().unwrap_or_default(), select };
     let convert = if services.needs_labels() { WatchedService::with_labels } else { WatchedService::without_labels };
     tasks.spawn(watch_services(api.clone(), scope(Selector::All), convert, queue.clone()));
+
     // Headless Services have no load balancer, and account for most endpoints in some clusters.
     let scope = scope(Selector::Labels("!service.kubernetes.io/headless".to_owned()));
     let order = if config.reads_endpoints {
@@ -265,28 +267,28 @@ async fn watch_endpoints(
 
         if active != source {
             active = source;
-            match source {
-                Some(Source::Preferred) => tracing::info!(kind, event = "endpoints_restored", "now watching {kind}"),
-                Some(Source::Alternative) => {
-                    tracing::info!(
-                        kind,
-                        reason,
-                        event = "endpoints_fallback",
-                        "cannot list {kind}; watching {other} instead"
-                    );
-                }
-                None => tracing::warn!(
-                    kind,
-                    reason,
-                    event = "endpoints_denied",
-                    "cannot list {kind} or {other}; Services with externalTrafficPolicy Cluster are announced without \
-                     checking their endpoints, and Services with Local cannot follow their pods"
-                ),
-            }
+            log_endpoint_source(source, kind, other, &reason);
         }
         if queue.send(update).await.is_err() {
             return;
         }
+    }
+}
+
+/// Logs which API is watched now. `source` is `None` if neither the preferred `kind` nor the `other` can be listed.
+fn log_endpoint_source(source: Option<Source>, kind: &str, other: &str, reason: &str) {
+    match source {
+        Some(Source::Preferred) => tracing::info!(kind, event = "endpoints_restored", "now watching {kind}"),
+        Some(Source::Alternative) => {
+            tracing::info!(kind, reason, event = "endpoints_fallback", "cannot list {kind}; watching {other} instead");
+        }
+        None => tracing::warn!(
+            kind,
+            reason,
+            event = "endpoints_denied",
+            "cannot list {kind} or {other}; Services with externalTrafficPolicy Cluster are announced without \
+             checking their endpoints, and Services with Local cannot follow their pods"
+        ),
     }
 }
 

@@ -61,7 +61,8 @@ pub(super) struct AddressIndex {
 impl AddressIndex {
     /// Replaces the addresses of a Service. If they differ, returns the old and the new ones.
     pub(super) fn put(&mut self, service: &ObjectName, addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-        if *self.by_service.get(service).map_or(&[][..], |known| known) == *addresses {
+        let known = self.by_service.get(service).map_or(&[][..], |known| known);
+        if known == addresses.as_slice() {
             return Vec::new();
         }
         let mut affected = self.by_service.remove(service).map(Vec::from).unwrap_or_default();

@@ -15,6 +15,8 @@ use crate::ownership::placement::demand::Age;
 
 /// Maximum number of Services with their own series, oldest first.
 const MAX_SERIES: usize = 1000;
+/// kube-vip's `reason` label for a misconfigured Service.
+const INVALID: &str = "invalid_config";
 
 /// The counters.
 pub(super) struct Metrics {
@@ -44,13 +46,16 @@ impl Metrics {
         let errors = counter("kube_vip_service_reconcile_errors_total", help, &["namespace", "name", "reason"])?;
         let help = "Number of times this node joined the leader election for the Service.";
         let attempts = counter("kube_vip_service_election_attempts_total", help, &["namespace", "name"])?;
+
         let help = "Whether this node takes part in a leader election for the Service.";
         let elections = GaugeVec::new(Opts::new("kube_vip_service_election_loops", help), &["namespace", "name"])?;
         registry.register(Box::new(elections.clone()))?;
+
         let help = "Time from a Service change to its reconciliation.";
         let durations = HistogramOpts::new("kube_vip_service_reconcile_duration_seconds", help);
         let durations = HistogramVec::new(durations, &["namespace"])?;
         registry.register(Box::new(durations.clone()))?;
+
         Ok(Self {
             events,
             durations,
@@ -85,11 +90,17 @@ impl Metrics {
                     }
                 }
                 _ => {
-                    new.into_iter().for_each(|verdict| self.add(verdict));
-                    old.into_iter().for_each(|verdict| self.remove(verdict));
+                    if let Some(new) = new {
+                        self.add(new);
+                    }
+                    if let Some(old) = old {
+                        self.remove(old);
+                    }
                 }
             }
         }
+
+        // The oldest Services without series get them, as far as the limit allows.
         while desired.verdicts.len() < MAX_SERIES + self.without_series.len()
             && let Some(oldest) = self.without_series.pop_first()
         {
@@ -141,9 +152,6 @@ impl Metrics {
         self.elections.with_label_values(&[namespace, name]).set(f64::from(u8::from(is_elected)));
     }
 }
-
-/// kube-vip's `reason` label for a misconfigured Service.
-const INVALID: &str = "invalid_config";
 
 #[cfg(test)]
 mod tests {

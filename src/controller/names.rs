@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::settings::{is_dns_subdomain, listed, shortened, virtual_ip};
+use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.
 const MAX_NAMES: usize = 256;
@@ -60,10 +60,9 @@ impl Names {
             }
             return None;
         }
-        let adoption = match previous.filter(|(before, _)| items(before).eq(items(object))) {
-            Some((before, adoption)) if before.ingress() == object.ingress() => adoption,
-            Some(_) if !object.ingress().iter().all(|address| self.is_known(object, *address)) => Adoption::Started,
-            Some(_) | None => Adoption::None,
+        let adoption = match previous {
+            Some((before, adoption)) => self.next_adoption(&before, object, adoption),
+            None => Adoption::None,
         };
 
         self.services.insert(object.full_name(), (object.clone(), adoption));
@@ -74,6 +73,19 @@ impl Names {
             }
         }
         Some(self.resolve(object, adoption))
+    }
+
+    /// The adoption after a Service has changed from `before` to `object`.
+    fn next_adoption(&self, before: &ServiceObject, object: &ServiceObject, current: Adoption) -> Adoption {
+        if items(before).ne(items(object)) {
+            return Adoption::None;
+        }
+        let ingress = object.ingress();
+        if before.ingress() == ingress {
+            return current;
+        }
+        let are_all_known = ingress.iter().all(|address| self.is_known(object, *address));
+        if are_all_known { Adoption::None } else { Adoption::Started }
     }
 
     fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
@@ -93,9 +105,10 @@ impl Names {
             let answer = self.answers.get(&name).unwrap_or(&refused);
             let count = texts.len();
             for is_v6 in families.iter().map(|family| *family == "IPv6") {
-                let chosen = answer.choose(is_v6, &unused, adoption);
-                unused.retain(|address| Some(*address) != chosen);
-                texts.extend(chosen.map(|address| address.to_string()));
+                if let Some(chosen) = answer.choose(is_v6, &unused, adoption) {
+                    unused.retain(|address| *address != chosen);
+                    texts.push(chosen.to_string());
+                }
             }
 
             let problem = match &answer.state {
@@ -134,7 +147,8 @@ impl Names {
     pub(super) fn update(&mut self, now: Instant, lookups: Vec<(String, Lookup)>) -> Vec<ServiceObject> {
         let mut changed = BTreeSet::new();
         for (name, lookup) in lookups {
-            if self.answers.get_mut(&name).is_some_and(|answer| answer.update(lookup)) {
+            let Some(answer) = self.answers.get_mut(&name) else { continue };
+            if answer.update(lookup) {
                 changed.insert(name);
             }
         }
@@ -199,7 +213,7 @@ impl Answer {
         let before = self.clone();
         match lookup {
             Ok(mut found) => {
-                found.retain(|address| virtual_ip(&address.to_string()).is_ok());
+                found.retain(|address| is_valid_vip(*address));
                 self.addresses.retain(|known| found.iter().all(|address| address.is_ipv6() != known.is_ipv6()));
                 self.addresses.extend(found);
                 self.state = LookupState::Resolved;

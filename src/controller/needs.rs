@@ -75,9 +75,11 @@ impl NeedsTable {
 
     /// Brings `needs` up to date. Returns the Services whose VLAN has crossed the limit in either direction.
     pub(super) fn merge_into(&mut self, needs: &mut Arc<Needs>) -> Vec<ObjectName> {
-        if !std::mem::take(&mut self.is_changed) {
+        if !self.is_changed {
             return Vec::new();
         }
+        self.is_changed = false;
+
         let oldest: BTreeSet<&Age> = self.vlan_users.values().filter_map(BTreeSet::first).collect();
         let mut vlans = oldest.into_iter().filter_map(|age| self.vlan_of.get(age)).cloned();
         let merged = Needs {
@@ -159,7 +161,8 @@ impl Requests {
         let binds_addresses = config.interface != Interface::None;
         let names_vlan = !annotations.text(VLAN).is_empty();
         requests.has_invalid_vlan = binds_addresses && names_vlan && requests.vlan.is_none();
-        if !binds_addresses && requests.vlan.take().is_some() {
+        if !binds_addresses && requests.vlan.is_some() {
+            requests.vlan = None;
             let remedy = "set --bgpAttachIPToInterface, or remove the annotation";
             wanted.refusals.push(format!("{VLAN} has no effect because Service addresses are not bound; {remedy}"));
         }
@@ -168,7 +171,9 @@ impl Requests {
         }
 
         // Replies must reach the node that translated the connection.
-        wanted.own_election |= requests.egress.is_some() && config.election == Election::None;
+        if requests.egress.is_some() && config.election == Election::None {
+            wanted.own_election = true;
+        }
         requests
     }
 
@@ -241,7 +246,11 @@ impl PodCache {
     /// Returns whether the cache was off until now, so that the endpoints have to be listed again.
     pub(super) fn enable(&mut self, is_needed: bool) -> bool {
         let was_off = self.all.is_none();
-        self.all = is_needed.then(|| self.all.take().unwrap_or_default());
+        if !is_needed {
+            self.all = None;
+        } else if was_off {
+            self.all = Some(BTreeMap::new());
+        }
         is_needed && was_off
     }
 

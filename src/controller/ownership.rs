@@ -184,13 +184,16 @@ impl Owners {
 
     /// Whether one of `addresses` may be announced elsewhere than `earlier`.
     fn differs_from(&self, earlier: &Self, addresses: &BTreeSet<IpAddr>) -> bool {
+        if self.facts.is_leaving != earlier.facts.is_leaving || self.facts.control_plane != earlier.facts.control_plane
+        {
+            return true;
+        }
+
+        // A grant that begins or ends may concern any address. A renewal concerns none.
         let leases = self.facts.grants.changed_keys(&earlier.facts.grants).cloned();
         let roles = self.facts.roles.changed_keys(&earlier.facts.roles);
         let mut groups = leases.chain(roles.map(|role| Nodes::Placed(Assignment::passive(*role))));
-        if self.facts.is_leaving != earlier.facts.is_leaving
-            || self.facts.control_plane != earlier.facts.control_plane
-            || groups.any(|nodes| may_announce(&self.facts, &nodes) != may_announce(&earlier.facts, &nodes))
-        {
+        if groups.any(|nodes| may_announce(&self.facts, &nodes) != may_announce(&earlier.facts, &nodes)) {
             return true;
         }
 

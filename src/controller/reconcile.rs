@@ -1,6 +1,7 @@
 //! Caches Services and their endpoints, and derives from them which addresses this node serves.
 //!
-//! Each edit of the cache marks the Services and addresses that it affects. [`ServiceCache::reconcile`] evaluates those.
+//! Each edit of the cache marks the Services and addresses that it affects. [`ServiceCache::reconcile`] evaluates
+//! those.
 
 mod absence;
 mod addresses;
@@ -35,7 +36,7 @@ use super::names::Names;
 use super::needs::{PodCache, Requests};
 use super::request::pooled::{self, PooledService};
 use super::request::{Origin, ServiceObject, ServiceRequest, WEIGHTED, read};
-use super::{Readiness, ReservedBy};
+use super::{Readiness, ReservedBy, hints};
 use crate::base::keyed::{Map, Set};
 use crate::base::vip::{Interface, ObjectName, PeerHost, Vip};
 use crate::ownership::placement::hints::{Hints, Labels};
@@ -265,10 +266,11 @@ impl ServiceCache {
 
     /// Parses a Service. If its BGP options are invalid, its routes keep their previous attributes.
     fn read(&mut self, name: &ObjectName, object: &ServiceObject, labels: Labels) -> Option<ServiceRequest> {
-        let previous = self.hints.remove(name).unwrap_or_default();
-        let requests = self.requests.remove(name).unwrap_or_default();
+        let previous_hints = self.hints.remove(name).unwrap_or_default();
+        let previous_requests = self.requests.remove(name).unwrap_or_default();
         self.egress_services.remove(name);
         self.weighted_services.remove(name);
+
         let mut wanted = match &mut self.pooled {
             Some(pooled) => {
                 pooled.requests.remove(name);
@@ -278,11 +280,13 @@ impl ServiceCache {
             }
             None => self.read_with_names(object)?,
         };
-        if is_weighted(object, &mut wanted) {
+
+        let is_weighted = read_weighted(object, &mut wanted);
+        if is_weighted {
             self.weighted_services.insert(name.clone());
         }
         if wanted.origin != Origin::Over {
-            let requests = Requests::read(object, requests, &self.config, &mut wanted);
+            let requests = Requests::read(object, previous_requests, &self.config, &mut wanted);
             if requests.egress.is_some() {
                 self.egress_services.insert(name.clone());
             }
@@ -290,10 +294,11 @@ impl ServiceCache {
                 self.requests.insert(name.clone(), requests);
             }
         }
-        let hints = super::hints::read(object, &previous, &mut wanted.refusals);
+        let hints = hints::read(object, &previous_hints, &mut wanted.refusals);
         if hints != Hints::default() {
             self.hints.insert(name.clone(), Arc::new(hints));
         }
+
         if wanted.attributes.is_none() {
             wanted.attributes = self.request(name).and_then(|before| before.attributes.clone());
         }
@@ -366,7 +371,7 @@ impl ServiceCache {
 }
 
 /// Whether a Service asks for weighted ECMP and can have it. Otherwise a request adds a refusal.
-fn is_weighted(object: &ServiceObject, wanted: &mut ServiceRequest) -> bool {
+fn read_weighted(object: &ServiceObject, wanted: &mut ServiceRequest) -> bool {
     let mut annotations = Annotations { object, errors: &mut wanted.refusals };
     if annotations.switch(WEIGHTED) != Some(true) || wanted.origin == Origin::Over {
         return false;
@@ -418,7 +423,8 @@ impl ServiceCache {
     }
 
     pub(super) fn set_pools(&mut self, pools: &Pools) {
-        if std::mem::take(&mut self.admission.awaits_pool) {
+        if self.admission.awaits_pool {
+            self.admission.awaits_pool = false;
             self.dirty.is_all = true;
         }
         match (pools, &mut self.pooled) {

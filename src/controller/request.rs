@@ -14,7 +14,7 @@ use super::annotations::Annotations;
 use super::ipam::record::{ALLOCATED, Record};
 use crate::base::vip::{Attributes, Interface, ObjectName};
 use crate::ownership::placement::hints::INTERFACE;
-use crate::settings::{ServicesConfig, attributes, listed, shortened, virtual_ip};
+use crate::settings::{ServicesConfig, attributes, is_dns_subdomain, is_interface_name, listed, shortened, virtual_ip};
 
 /// Comma-separated addresses and DNS names. Takes precedence over all other sources.
 pub(super) const ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
@@ -178,6 +178,8 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         refusals.extend(missing_family(&addresses, &by_dhcp));
     }
 
+    let interface = annotations.get(INTERFACE).and_then(|text| interface(text, config, &mut refusals));
+    let attributes = options(object, &mut refusals);
     Some(ServiceRequest {
         uid: object.uid.clone(),
         created: object.created,
@@ -190,12 +192,10 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         is_local,
         selector: if is_local { spec.selector.clone() } else { BTreeMap::new() },
         without_endpoints: is_on(WITHOUT_ENDPOINTS),
-        interface: annotations.get(INTERFACE).and_then(|text| interface(text, config, &mut refusals)),
+        interface,
         lease,
         own_election: is_on(OWN_ELECTION),
-        attributes: annotations
-            .get(OPTIONS)
-            .map_or_else(|| Some(Attributes::default()), |text| options(text, &mut refusals)),
+        attributes,
         ingress,
         is_assigned,
         awaits_cleanup: false,
@@ -207,13 +207,13 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
 
 /// A warning if a Service that requires both IP families requests only one.
 fn missing_family(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<String> {
-    let has = |is_v6: bool| {
-        addresses.iter().any(|address| address.is_ipv6() == is_v6) || by_dhcp.iter().any(|one| one.is_v6 == is_v6)
-    };
-    let missing = family_name(!has(true));
-    (has(false) != has(true)).then(|| {
-        format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}")
-    })
+    let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || by_dhcp.iter().any(|request| !request.is_v6);
+    let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || by_dhcp.iter().any(|request| request.is_v6);
+    if has_v4 == has_v6 {
+        return None;
+    }
+    let missing = if has_v4 { "IPv6" } else { "IPv4" };
+    Some(format!("ipFamilyPolicy is RequireDualStack but no {missing} address is requested; add one to {ADDRESSES}"))
 }
 
 /// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
@@ -222,8 +222,11 @@ fn overridden_request(object: &ServiceObject, effective: &[String]) -> Option<St
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
     let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
     let is_known = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
+    if is_known {
+        return None;
+    }
     let shown = shortened(requested);
-    (!is_known).then(|| format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
+    Some(format!("spec.loadBalancerIP {shown} is overridden by {ADDRESSES}; remove one of them"))
 }
 
 /// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
@@ -245,11 +248,16 @@ fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
 
 /// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
 fn released(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
-    let uid = object.uid.clone();
-    let origin = Origin::Over;
-    let awaits_cleanup = object.awaits_cleanup;
-    let released = ServiceRequest { uid, origin, is_assigned, awaits_cleanup, ..ServiceRequest::default() };
-    (object.is_deleted || is_assigned).then_some(released)
+    if !object.is_deleted && !is_assigned {
+        return None;
+    }
+    Some(ServiceRequest {
+        uid: object.uid.clone(),
+        origin: Origin::Over,
+        is_assigned,
+        awaits_cleanup: object.awaits_cleanup,
+        ..ServiceRequest::default()
+    })
 }
 
 /// The requested addresses in kube-vip's order of precedence: the annotation, then a status written by another
@@ -282,21 +290,24 @@ fn requested_addresses(
 fn by_dhcp(texts: &mut Vec<String>, object: &ServiceObject, refusals: &mut Vec<String>) -> Vec<DhcpRequest> {
     let annotation = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut wanted = Vec::new();
-    for (any, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
-        let before = texts.len();
-        let is_v6 = any == "::";
+    for (placeholder, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
+        let is_v6 = placeholder == "::";
         let family = family_name(is_v6);
         // A placeholder of the wrong family stays in the list and fails validation.
         let has_family = object.spec.ip_families.is_empty() || object.spec.ip_families.iter().any(|own| own == family);
-        texts.retain(|text| text != any || !has_family);
-        if texts.len() == before {
+        let is_requested = texts.iter().any(|text| text == placeholder);
+        if !has_family || !is_requested {
             continue;
         }
-
+        texts.retain(|text| text != placeholder);
         texts.extend(annotation(leased).map(str::to_owned));
-        let mut known = annotation(leased).into_iter().chain(annotation(REQUESTED_IP).into_iter().flat_map(listed));
+
+        // A leased address takes precedence over a requested one.
+        let requested = annotation(REQUESTED_IP).into_iter().flat_map(listed);
+        let candidates = annotation(leased).into_iter().chain(requested);
+        let known =
+            candidates.filter_map(|text| text.parse::<IpAddr>().ok()).find(|address| address.is_ipv6() == is_v6);
         let mac = annotation(MAC_ADDRESS).and_then(|text| configured_mac(text, refusals));
-        let known = known.find_map(|text| text.parse().ok().filter(|address: &IpAddr| address.is_ipv6() == is_v6));
         wanted.push(DhcpRequest {
             is_v6,
             host: annotation(DHCP_HOSTNAME).unwrap_or(&object.name).to_owned(),
@@ -360,7 +371,7 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
     if config.interface == Interface::None || name.is_empty() || name == "auto" {
         return None;
     }
-    if !crate::settings::is_interface_name(name) {
+    if !is_interface_name(name) {
         refusals.push(format!(
             "{INTERFACE}: {} is not a valid interface name; using the default interface",
             shortened(name)
@@ -379,17 +390,27 @@ fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>
     }
     // Per-Service lease names contain no dot.
     let name = format!("kubevip.{}", text.rsplit('/').next().unwrap_or_default());
-    if crate::settings::is_dns_subdomain(&name) {
+    if is_dns_subdomain(&name) {
         return Some(ObjectName::new(namespace, &name));
     }
     refusals.push(format!("{LEASE}: {} is not a valid lease name; using the default lease", shortened(text)));
     None
 }
 
-fn options(text: &str, refusals: &mut Vec<String>) -> Option<Attributes> {
-    // The errors quote input of any length.
-    let shorten = |error: &String| format!("{OPTIONS}: {}", error.chars().take(MAX_ERROR_CHARS).collect::<String>());
-    attributes(text).map_err(|errors| refusals.extend(errors.iter().take(MAX_ADDRESSES).map(shorten))).ok()
+/// The BGP attributes; `None` if the annotation is invalid.
+fn options(object: &ServiceObject, refusals: &mut Vec<String>) -> Option<Attributes> {
+    let Some(text) = object.annotations.get(OPTIONS) else { return Some(Attributes::default()) };
+    match attributes(text) {
+        Ok(attributes) => Some(attributes),
+        Err(errors) => {
+            for error in errors.iter().take(MAX_ADDRESSES) {
+                // The errors quote input of any length.
+                let shown: String = error.chars().take(MAX_ERROR_CHARS).collect();
+                refusals.push(format!("{OPTIONS}: {shown}"));
+            }
+            None
+        }
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use http::StatusCode;
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
@@ -168,11 +169,14 @@ async fn update_service(client: Client, Write { verdict, host }: Write) -> kube:
         Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
         None => annotations.remove(VIP_HOST),
     };
+
     let mut annotated = Ok(());
     if annotations.get(VIP_HOST) != before.as_ref() {
         match api.replace(name, &PostParams::default(), &service).await {
             // The status has a permission of its own.
-            Err(kube::Error::Api(status)) if status.code == 403 => annotated = Err(kube::Error::Api(status)),
+            Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => {
+                annotated = Err(kube::Error::Api(status));
+            }
             result => service = result?,
         }
     }
@@ -187,25 +191,42 @@ async fn update_service(client: Client, Write { verdict, host }: Write) -> kube:
 
 /// Whether the status already has these addresses and the matching condition.
 fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
-    let list = |path| service.pointer(path).and_then(Value::as_array).into_iter().flatten();
-    let ingress = list("/status/loadBalancer/ingress").map(|one| one.get("ip").and_then(Value::as_str)?.parse().ok());
-    let is_assigned = list("/status/conditions").any(|one| one.get("type").is_some_and(|kind| kind == ASSIGNED));
-    ingress.eq(addresses.iter().copied().map(Some)) && is_assigned != addresses.is_empty()
+    let ingress = array_at(service, "/status/loadBalancer/ingress").iter().map(ingress_address);
+    let has_addresses = ingress.eq(addresses.iter().copied().map(Some));
+    let has_condition = array_at(service, "/status/conditions").iter().any(is_assigned_condition);
+    let needs_condition = !addresses.is_empty();
+    has_addresses && has_condition == needs_condition
+}
+
+/// The array at a JSON pointer; empty if there is none.
+fn array_at<'a>(service: &'a Value, pointer: &str) -> &'a [Value] {
+    service.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+fn ingress_address(ingress: &Value) -> Option<IpAddr> {
+    ingress.get("ip")?.as_str()?.parse().ok()
+}
+
+fn is_assigned_condition(condition: &Value) -> bool {
+    condition.get("type").is_some_and(|kind| kind == ASSIGNED)
 }
 
 /// Sets the ingress addresses, and the condition that marks them as written by vipcast.
 fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
     let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
-    let conditions = service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
-    let of_others =
-        conditions.into_iter().filter(|condition| condition.get("type").is_none_or(|kind| kind != ASSIGNED));
-    let ours = (!addresses.is_empty()).then(|| {
-        json!({
-            "type": ASSIGNED, "status": "True", "reason": "AsTheServiceSays", "lastTransitionTime": Timestamp::now(),
+
+    let mut conditions = array_at(service, "/status/conditions").to_vec();
+    conditions.retain(|condition| !is_assigned_condition(condition));
+    if !addresses.is_empty() {
+        conditions.push(json!({
+            "type": ASSIGNED,
+            "status": "True",
+            "reason": "AsTheServiceSays",
+            "lastTransitionTime": Timestamp::now(),
             "message": "vipcast assigned the addresses that the Service requests",
-        })
-    });
-    let conditions: Vec<Value> = of_others.chain(ours).collect();
+        }));
+    }
+
     if let Some(service) = service.as_object_mut() {
         service.insert("status".to_owned(), json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}));
     }

@@ -125,7 +125,10 @@ pub(crate) fn start(
     };
 
     let is_elected = config.election.is_some() || services.lease.is_some();
-    outputs.neighbours = (!is_elected).then(|| neighbours(config, nodes.addresses(&api)));
+    if !is_elected {
+        outputs.neighbours = Some(neighbours(config, nodes.addresses(&api)));
+    }
+
     let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
     let pool = controller.watch_pools(tasks, &notices);
     let reconciled = controller.reconcile(tasks, initial, pool.clone(), &outputs.placements);
@@ -226,12 +229,15 @@ impl Controller<'_> {
         if config.metallb_namespace.is_some() {
             cache.use_pool_objects();
         }
-        let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
-        cache.admission.control_plane_ports = config.shares_control_plane_vip.then(|| ports.collect());
+        if config.shares_control_plane_vip {
+            let ports = config.balancers.iter().map(|balancer| balancer.port).chain([config.api_port]);
+            cache.admission.control_plane_ports = Some(ports.collect());
+        }
         cache
     }
 
-    /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service requests one.
+    /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service
+    /// requests one.
     fn fulfil_needs(
         &self,
         tasks: &mut Tasks,
@@ -287,28 +293,7 @@ impl Controller<'_> {
         tasks.spawn("Service DHCP client", leaser.run());
 
         if let (Some(source), Some(lease)) = (pool, &services.lease) {
-            let (usage, usage_rx) = publish::channel(BTreeMap::new());
-            if let Some(namespace) = &self.config.metallb_namespace {
-                let statuses = metallb::StatusWriter {
-                    namespace: namespace.clone(),
-                    lease: lease.lease(),
-                    writer: writer.clone(),
-                    announcer: self.inputs.announcer.clone(),
-                    peers: self.inputs.declared_peers.subscribe(),
-                    usage: usage_rx,
-                    inventory: self.nodes.inventory(self.api),
-                };
-                tasks.spawn("MetalLB status writer", statuses.run());
-            }
-            tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage));
-            let allocator = Allocator {
-                lease: lease.lease(),
-                config: services.clone(),
-                source,
-                writer: writer.clone(),
-                refused: BTreeMap::new(),
-            };
-            tasks.spawn("IP allocator", allocator.run());
+            self.allocate(tasks, source, lease, &writer);
         }
 
         let reporting = Reporting::new(outputs.placements.clone());
@@ -332,6 +317,33 @@ impl Controller<'_> {
         if services.writes_status {
             tasks.spawn("Service status writer", writer.write_statuses(reporting));
         }
+    }
+
+    /// Starts the allocator, and the tasks that report the usage of pools and MetalLB's statuses.
+    fn allocate(&self, tasks: &mut Tasks, source: PoolSource, lease: &LeaseConfig, writer: &ServiceWriter) {
+        let (usage, usage_rx) = publish::channel(BTreeMap::new());
+        if let Some(namespace) = &self.config.metallb_namespace {
+            let statuses = metallb::StatusWriter {
+                namespace: namespace.clone(),
+                lease: lease.lease(),
+                writer: writer.clone(),
+                announcer: self.inputs.announcer.clone(),
+                peers: self.inputs.declared_peers.subscribe(),
+                usage: usage_rx,
+                inventory: self.nodes.inventory(self.api),
+            };
+            tasks.spawn("MetalLB status writer", statuses.run());
+        }
+        tasks.spawn("pool usage", usage::task::run(source.clone(), writer.clone(), lease.lease(), usage));
+
+        let allocator = Allocator {
+            lease: lease.lease(),
+            config: self.services.clone(),
+            source,
+            writer: writer.clone(),
+            refused: BTreeMap::new(),
+        };
+        tasks.spawn("IP allocator", allocator.run());
     }
 }
 

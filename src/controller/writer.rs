@@ -31,7 +31,7 @@ pub(crate) struct Reporting {
 
 impl Default for Reporting {
     fn default() -> Self {
-        Self::new(publish::channel(Placements::default()).1)
+        Self::new(publish::constant(Placements::default()))
     }
 }
 

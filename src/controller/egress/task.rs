@@ -11,6 +11,7 @@ use super::plan::{Cluster, EgressOutcome};
 use super::reachability::{PROBE_INTERVAL, Reachability};
 use crate::base::clock::now;
 use crate::base::publish;
+use crate::base::time::Instant;
 use crate::controller::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
 use crate::controller::needs::Needs;
 use crate::controller::ownership::Ownership;
@@ -70,19 +71,22 @@ impl EgressTask {
                 self.reporter.flushed(result.flushed);
                 errors = result.errors;
 
-                let refresh = has_tunnel.then_some(if had_tunnel { REFRESH_INTERVAL } else { SETTLE_DELAY });
-                let delay = if errors.is_empty() { refresh } else { Some(RETRY_INTERVAL) };
-                let next = delay.map(|delay| now() + delay);
-                // An earlier refresh that is still outstanding is not postponed.
-                due = next.into_iter().chain(due.filter(|at| now() < *at)).min();
+                let delay = if !errors.is_empty() {
+                    Some(RETRY_INTERVAL)
+                } else if has_tunnel && had_tunnel {
+                    Some(REFRESH_INTERVAL)
+                } else if has_tunnel {
+                    Some(SETTLE_DELAY)
+                } else {
+                    None
+                };
+                due = next_refresh(delay, due);
             }
 
             problems.extend(errors.iter().flat_map(|error| failures(&needs, error)));
             self.reporter.set_problems(Feature::Egress, problems);
             if errors.is_empty() && states != logged {
-                for state in states.iter().filter(|state| state.pods > 0 && !logged.contains(*state)) {
-                    log(state);
-                }
+                log_changes(&states, &logged);
                 logged.clone_from(&states);
             }
             self.reporter.change(|effects| effects.egress = states);
@@ -140,6 +144,13 @@ impl EgressTask {
     }
 }
 
+/// When the plan is applied again: after `delay`, or as `scheduled` if that is earlier and still outstanding.
+fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<Instant> {
+    let next = delay.map(|delay| now() + delay);
+    let outstanding = scheduled.filter(|at| now() < *at);
+    next.into_iter().chain(outstanding).min()
+}
+
 /// All Services share the kernel state, so a failure concerns each of them.
 fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
     let mut all: Vec<Problem> = needs.egress.iter().map(|one| Problem::failure(&one.target.service, error)).collect();
@@ -148,6 +159,14 @@ fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
         all.push(Problem { service: None, text: format!("failed to {error}") });
     }
     all
+}
+
+fn log_changes(states: &[EgressState], logged: &[EgressState]) {
+    for state in states {
+        if state.pods > 0 && !logged.contains(state) {
+            log(state);
+        }
+    }
 }
 
 fn log(EgressState { service, address, owner, treatment, pods }: &EgressState) {

@@ -28,8 +28,9 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
         let mut problems = Vec::new();
         if !due.is_empty() {
             let flushes = due.clone();
-            match tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow))).await?
-            {
+            let deletion =
+                tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow)));
+            match deletion.await? {
                 Ok(count) => {
                     flushed.extend(due.iter().map(|(target, _)| target.address));
                     reporter.flushed(count);

@@ -62,7 +62,7 @@ impl Allocator {
         let nodes = Nodes::Holder(self.lease.clone());
         let mut ledger = Ledger::default();
         let mut logged = LogThrottle::default();
-        let mut before = None;
+        let mut last_term = None;
         let mut ready_at = now();
         let mut has_led = false;
         let mut listed_in = None;
@@ -70,8 +70,8 @@ impl Allocator {
         let mut pools = self.source.get_and_update();
         loop {
             let term = entitled_term(&self.writer.facts.get(), &nodes);
-            if before != term {
-                before = term;
+            if last_term != term {
+                last_term = term;
                 ledger.retry_all();
                 ready_at = now() + TAKEOVER_DELAY;
                 if !has_led && self.is_first_holder(&mut route, &nodes).await {
@@ -138,10 +138,10 @@ impl Allocator {
                 Api::<Lease>::namespaced(client, namespace).get(name).await
             }
         });
-        lease.await.is_ok_and(|lease| {
-            let is_resumed = lease.metadata.annotations.is_some_and(|all| all.contains_key(RESUMED));
-            !is_resumed && lease.spec.is_some_and(|spec| spec.lease_transitions.unwrap_or_default() == 0)
-        })
+        let Ok(lease) = lease.await else { return false };
+        let is_resumed = lease.metadata.annotations.is_some_and(|all| all.contains_key(RESUMED));
+        let has_no_transitions = lease.spec.is_some_and(|spec| spec.lease_transitions.unwrap_or_default() == 0);
+        !is_resumed && has_no_transitions
     }
 
     /// Forgets the errors of the Services that have stopped waiting since the `earlier` verdicts.
@@ -163,10 +163,13 @@ impl Allocator {
     ) -> Result<(), CallError> {
         let mut outcome = Ok(());
         for verdict in ledger.due() {
-            let next = ledger.next_write(pools, &verdict).unwrap_or_else(|error| {
-                self.refuse(&verdict, error.to_string());
-                None
-            });
+            let next = match ledger.next_write(pools, &verdict) {
+                Ok(next) => next,
+                Err(error) => {
+                    self.refuse(&verdict, error.to_string());
+                    None
+                }
+            };
             let Some(allocation) = next else {
                 ledger.settle(&verdict);
                 continue;
@@ -218,7 +221,12 @@ impl Allocator {
         let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
         let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
         if !names.is_empty() {
-            tracing::info!(service = %verdict.name, addresses = names, event = "ip_allocated", "allocated addresses from the pool");
+            tracing::info!(
+                service = %verdict.name,
+                addresses = names,
+                event = "ip_allocated",
+                "allocated addresses from the pool"
+            );
             let text = format!("allocated {names} from the pool");
             self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
             self.report_pool_warnings(verdict);
@@ -234,7 +242,7 @@ impl Allocator {
         }
     }
 
-    /// Reports the mistakes in the pool ConfigMap to a Service whose allocation they may have affected.
+    /// Reports the errors in the pool ConfigMap to a Service whose allocation they may have affected.
     fn report_pool_warnings(&self, verdict: &ServiceVerdict) {
         let PoolSource::ConfigMap(pool) = &self.source else { return };
         for warning in pool.get().warnings() {
@@ -273,7 +281,11 @@ impl Allocator {
 fn retry_time(error: &CallError, logged: &mut LogThrottle) -> Instant {
     // A conflict means only that the Service has changed.
     if *error != CallError::Answer(Rejection::Conflict) && logged.should_log(now(), &error.to_string()) {
-        tracing::warn!(reason = %error, event = "ip_allocation_failed", "failed to allocate Service addresses; retrying");
+        tracing::warn!(
+            reason = %error,
+            event = "ip_allocation_failed",
+            "failed to allocate Service addresses; retrying"
+        );
     }
     now() + RETRY_INTERVAL
 }

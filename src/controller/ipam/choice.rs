@@ -32,8 +32,8 @@ impl Applicant<'_> {
         self.has_requested_pool() || self.current_pool(model) == self.pool_request.allocated_from.as_ref()
     }
 
-    /// Whether the addresses were allocated from the requested pool. A split or a renaming may have left them to another
-    /// pool since. The annotation then stays, because it is all that shows that the request was granted.
+    /// Whether the addresses were allocated from the requested pool. A split or a renaming may have left them to
+    /// another pool since. The annotation then stays, because it is all that shows that the request was granted.
     fn has_requested_pool(&self) -> bool {
         let PoolRequest { pool, allocated_from, .. } = self.pool_request;
         pool.is_some() && pool == allocated_from
@@ -77,11 +77,17 @@ impl Occupancy<'_> {
     /// Whether an address is free, or its users may share it with the applicant.
     fn is_available(&self, applicant: Applicant<'_>, address: IpAddr) -> bool {
         let Some(users) = self.taken.get(&address) else { return true };
-        let key = applicant.pool_request.sharing_key.as_deref();
+        // The users are unknown, so the address cannot be shared.
+        if users.is_empty() {
+            return false;
+        }
         let mut others = users.iter().filter(|user| user.uid != applicant.request.uid);
-        let are_compatible = others
-            .all(|other| key.is_some() && (self.sharing_key)(other) == key && applicant.request.can_share_with(other));
-        !users.is_empty() && are_compatible
+        others.all(|other| self.may_share(applicant, other))
+    }
+
+    fn may_share(&self, applicant: Applicant<'_>, other: &ServiceRequest) -> bool {
+        let Some(key) = applicant.pool_request.sharing_key.as_deref() else { return false };
+        (self.sharing_key)(other) == Some(key) && applicant.request.can_share_with(other)
     }
 
     /// Whether the applicant has lost an address to a Service that uses one of its ports.
@@ -178,15 +184,23 @@ fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Re
     allocated.ok_or_else(|| shortage(&candidates, applicant, used))
 }
 
-/// Pools with a priority come first, then the others with a scope, and then the rest.
-fn rank(pool: &AddressPool) -> u64 {
+/// The order in which pools are tried.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Priority(u32),
+    Scoped,
+    Unscoped,
+}
+
+fn rank(pool: &AddressPool) -> Rank {
     match &pool.scope {
-        Some(scope) => scope.priority.map_or(u64::MAX - 1, u64::from),
-        None => u64::MAX,
+        Some(scope) => scope.priority.map_or(Rank::Scoped, Rank::Priority),
+        None => Rank::Unscoped,
     }
 }
 
-/// All addresses of a Service come from one pool. One with both families is preferred, then one with the primary family.
+/// All addresses of a Service come from one pool. One with both families is preferred, then one with the primary
+/// family.
 fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
     let families = applicant.families();
     let mut acceptable = vec![families];

@@ -1,5 +1,5 @@
-//! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses maintains
-//! the leases. Without such a node, all nodes maintain them under the same client identity.
+//! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses
+//! maintains the leases. Without such a node, all nodes maintain them under the same client identity.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -219,7 +219,12 @@ async fn maintain_lease(
 }
 
 fn report_assignment(writer: &ServiceWriter, spec: &LeaseSpec, subject: &Subject, address: IpAddr) {
-    tracing::info!(service = %spec.service, vip = %address, event = "dhcp_assigned", "assigned a DHCP address to the Service");
+    tracing::info!(
+        service = %spec.service,
+        vip = %address,
+        event = "dhcp_assigned",
+        "assigned a DHCP address to the Service"
+    );
     let text = format!("Assigned {address} from DHCP");
     writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
 }
@@ -229,7 +234,13 @@ fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Du
     if *error == CallError::Answer(Rejection::Conflict) {
         return CONFLICT_RETRY_INTERVAL;
     }
-    tracing::warn!(service = %spec.service, vip = %address, reason = %error, event = "dhcp_write_failed", "failed to record the DHCP address in the Service; retrying");
+    tracing::warn!(
+        service = %spec.service,
+        vip = %address,
+        reason = %error,
+        event = "dhcp_write_failed",
+        "failed to record the DHCP address in the Service; retrying"
+    );
     RETRY_INTERVAL
 }
 

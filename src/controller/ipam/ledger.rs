@@ -81,7 +81,11 @@ impl Ledger {
             if let Some(new) = new {
                 self.add_service(now, new);
             }
-            has_new_room |= old.zip(new).is_some_and(|(old, new)| sharing_key_of(old) != sharing_key_of(new));
+            if let (Some(old), Some(new)) = (old, new)
+                && sharing_key_of(old) != sharing_key_of(new)
+            {
+                has_new_room = true;
+            }
         }
         self.dirty_addresses.extend(desired.reserved.changed_keys(&before.reserved));
 
@@ -137,9 +141,14 @@ impl Ledger {
         }
     }
 
-    /// Drops what the watch has made unnecessary to remember about a Service.
+    fn verdict_of(&self, uid: &str) -> Option<&Arc<ServiceVerdict>> {
+        let name = self.names.get(uid)?;
+        self.desired.verdicts.get(name)
+    }
+
+    /// Forgets the writes to a Service that the watch shows by now.
     fn check_service(&mut self, uid: &String) {
-        let verdict = self.names.get(uid).and_then(|name| self.desired.verdicts.get(name)).cloned();
+        let verdict = self.verdict_of(uid).cloned();
         if verdict.as_ref().is_none_or(|verdict| !verdict.needs_address) {
             self.stored.remove(uid);
         }
@@ -192,9 +201,15 @@ impl Ledger {
     fn release(&mut self, uid: &String) {
         self.reservation_ends.remove(uid);
         // The reservation kept its Service from another allocation.
-        let verdict = self.names.get(uid).and_then(|name| self.desired.verdicts.get(name));
-        self.due.extend(verdict.filter(|verdict| verdict.needs_address).map(|verdict| verdict.age()));
-        for address in self.reservations.remove(uid).into_iter().flat_map(|one| one.allocation.addresses) {
+        if let Some(verdict) = self.verdict_of(uid)
+            && verdict.needs_address
+        {
+            let age = verdict.age();
+            self.due.insert(age);
+        }
+
+        let Some(reservation) = self.reservations.remove(uid) else { return };
+        for address in reservation.allocation.addresses {
             self.dirty_addresses.insert(address);
             let holders = self.reserved_by.entry(address).or_default();
             holders.remove(uid);
@@ -248,8 +263,11 @@ impl Ledger {
         if let Some(reservation) = self.reservations.get(&verdict.request.uid)
             && reservation.is_current(verdict)
         {
+            if reservation.is_written {
+                return Ok(None);
+            }
             // Repeat an unconfirmed write with the same addresses.
-            return Ok((!reservation.is_written).then(|| reservation.allocation.clone()));
+            return Ok(Some(reservation.allocation.clone()));
         }
 
         match pools {
@@ -270,7 +288,7 @@ impl Ledger {
     }
 
     fn sharing_key(&self, request: &ServiceRequest) -> Option<&str> {
-        sharing_key_of(self.desired.verdicts.get(self.names.get(&request.uid)?)?)
+        sharing_key_of(self.verdict_of(&request.uid)?)
     }
 
     fn allocate_from_config_map(&self, pool: &Pool, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {

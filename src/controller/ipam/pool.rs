@@ -37,7 +37,10 @@ const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::
 pub(crate) enum PoolError {
     #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
     Missing { namespace: String },
-    #[error("pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20", shortened(.entry))]
+    #[error(
+        "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
+        shortened(.entry)
+    )]
     Invalid { key: String, entry: String },
     #[error("pool {key} has no {family} range; add one")]
     NoRange { key: String, family: &'static str },
@@ -46,7 +49,8 @@ pub(crate) enum PoolError {
     #[error("pool {key} is exhausted; extend it")]
     Exhausted { key: String },
     #[error(
-        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with metallb.io/address-pool"
+        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with \
+         metallb.io/address-pool"
     )]
     NoCandidate,
     #[error("pool {} does not exist; create it, or correct metallb.io/address-pool", shortened(.named))]
@@ -104,8 +108,9 @@ impl Pool {
         let interface =
             if is_update { None } else { self.setting(namespace, "interface").map(|(_, name)| name.to_owned()) };
         let pool = self.for_namespace(namespace)?;
-        // A DHCP server assigns the address.
-        if pool.ranges == [BY_DHCP] && !is_update && wanted.families.first() != Some(&true) {
+        let is_v6_primary = wanted.families.first() == Some(&true);
+        if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
+            // A DHCP server assigns the address.
             return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
         }
 
@@ -118,6 +123,8 @@ impl Pool {
         let mut addresses = Vec::new();
         for &is_v6 in &families {
             let is_in_pool = |address: IpAddr| address.is_ipv6() == is_v6 && pool.spans(address);
+
+            // In order of preference: the held address, the one in the status, a shared one, and a free one.
             let mut held = held.iter().copied().filter(|address| address.is_ipv6() == is_v6);
             let mut chosen = held.find(|address| is_update || is_in_pool(*address));
             chosen = chosen.or_else(|| former(wanted, taken, is_in_pool));
@@ -210,8 +217,8 @@ impl Pool {
 
     /// The ranges in the value of a `cidr-` or `range-` key.
     fn parse(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
-        let edge = u128::from(self.is_on("skip-end-ips-in-cidr", "true"));
-        let read = |entry: &str| if entry.contains('/') { cidr(entry, edge) } else { range(entry) };
+        let skips_ends = self.is_on("skip-end-ips-in-cidr", "true");
+        let read = |entry: &str| if entry.contains('/') { cidr(entry, skips_ends) } else { range(entry) };
         entries(text).into_iter().map(|entry| read(&entry).ok_or(InvalidRange(entry))).collect()
     }
 }
@@ -251,19 +258,24 @@ fn entries(text: &str) -> Vec<String> {
     entries
 }
 
-/// Parses a CIDR. For IPv4, `edge` addresses are excluded at each end.
-fn cidr(text: &str, edge: u128) -> Option<Range> {
+/// Parses a CIDR. For IPv4, `skips_ends` excludes the first and the last address.
+fn cidr(text: &str, skips_ends: bool) -> Option<Range> {
     let (address_text, length) = text.split_once('/')?;
     let base = address_text.parse::<IpAddr>().ok()?;
     let length = length.parse::<u32>().ok()?;
+
     let bits = if base.is_ipv6() { 128 } else { 32 };
-    let hosts = u32::checked_sub(bits, length)?;
-    let mask = 1_u128.checked_shl(hosts).map_or(u128::MAX, |size| size - 1);
+    let host_bits = u32::checked_sub(bits, length)?;
+    let mask = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
     let first = number(base) & !mask;
     let last = number(base) | mask;
+
     // Both addresses of a /31 are usable (RFC 3021).
-    let edge = if base.is_ipv6() || hosts < 2 { 0 } else { edge };
-    Some((address(first + edge, base.is_ipv6()), address(last - edge, base.is_ipv6())))
+    let is_v6 = base.is_ipv6();
+    if skips_ends && !is_v6 && host_bits >= 2 {
+        return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
+    }
+    Some((address(first, is_v6), address(last, is_v6)))
 }
 
 fn range(text: &str) -> Option<Range> {

@@ -23,15 +23,22 @@ impl Record {
     /// Returns `None` if the annotation is missing, requests DHCP or was written by someone else.
     pub(crate) fn of(object: &ServiceObject) -> Option<Self> {
         let ServiceObject { annotations, spec, .. } = object;
-        let parse =
-            |text: &str| virtual_ip(text.trim()).ok().map(|vip| vip.address()).filter(|ip| !ip.is_unspecified());
-        let text = annotations.get(ALLOCATED).filter(|text| annotations.get(ADDRESSES) == Some(*text))?;
-        let addresses: Vec<IpAddr> = listed(text).map(parse).collect::<Option<_>>()?;
-        let was_pinned = annotations.get(PINNED).map(String::as_str).and_then(parse);
-        let requested = spec.load_balancer_ip.as_deref().and_then(parse);
-        let pinned = requested.filter(|address| !addresses.contains(address) || was_pinned == Some(*address));
+        let text = annotations.get(ALLOCATED)?;
+        if annotations.get(ADDRESSES) != Some(text) {
+            return None;
+        }
+
+        let addresses: Vec<IpAddr> = listed(text).map(parse_address).collect::<Option<_>>()?;
         // The allocator writes one address per family.
-        matches!(addresses.len(), 1 | 2).then_some(Self { addresses, pinned })
+        if !matches!(addresses.len(), 1 | 2) {
+            return None;
+        }
+
+        // The allocator sets `loadBalancerIP` too, so an allocated address counts only if it was pinned before.
+        let was_pinned = annotations.get(PINNED).map(String::as_str).and_then(parse_address);
+        let requested = spec.load_balancer_ip.as_deref().and_then(parse_address);
+        let pinned = requested.filter(|address| !addresses.contains(address) || was_pinned == Some(*address));
+        Some(Self { addresses, pinned })
     }
 
     /// The addresses after applying `spec.loadBalancerIP` and `spec.ipFamilies`.
@@ -60,4 +67,10 @@ impl Record {
         let is_outdated = self.addresses != accepted || accepted.len() < wanted.families.len();
         is_outdated && wanted.addresses.iter().all(|address| accepted.contains(address) || is_replaceable(address))
     }
+}
+
+/// `None` for anything but a valid VIP, which excludes the unspecified address that requests DHCP.
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let vip = virtual_ip(text.trim()).ok()?;
+    Some(vip.address())
 }

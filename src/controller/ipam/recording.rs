@@ -103,21 +103,28 @@ impl Recording {
             annotations.remove(VIP_HOST);
         }
         let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address})).collect();
-        let status = service.data.as_object_mut().map(|data| data.entry("status").or_insert_with(|| json!({})));
-        if let Some(status) = status.and_then(Value::as_object_mut) {
+        let Some(data) = service.data.as_object_mut() else { return };
+        let status = data.entry("status").or_insert_with(|| json!({}));
+        if let Some(status) = status.as_object_mut() {
             status.insert("loadBalancer".to_owned(), json!({"ingress": ingress}));
         }
     }
 }
 
-/// Stores an allocation in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it is.
+/// Stores an allocation in the annotations and the spec. `pinned` is the owner's `loadBalancerIP`, which is left as it
+/// is.
 fn set_annotations(service: &mut DynamicObject, allocation: &Allocation, pinned: Option<IpAddr>) {
     let names: Vec<String> = allocation.addresses.iter().map(ToString::to_string).collect();
     let (label, value) = IMPLEMENTATION;
     service.metadata.labels.get_or_insert_default().insert(label.to_owned(), value.to_owned());
+
     let annotations = service.metadata.annotations.get_or_insert_default();
-    annotations.extend([ADDRESSES, ALLOCATED].map(|key| (key.to_owned(), names.join(","))));
-    annotations.extend(allocation.interface.clone().map(|name| (INTERFACE.to_owned(), name)));
+    annotations.insert(ADDRESSES.to_owned(), names.join(","));
+    annotations.insert(ALLOCATED.to_owned(), names.join(","));
+    if let Some(interface) = &allocation.interface {
+        annotations.insert(INTERFACE.to_owned(), interface.clone());
+    }
+
     annotations.remove(PINNED);
     if let Some(pinned) = pinned {
         annotations.insert(PINNED.to_owned(), pinned.to_string());

@@ -137,12 +137,23 @@ impl BgpForm {
         }
 
         let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
-        let covered = selection.pools(pool_labels);
         let form = Self { selection, advertisement };
+        form.check_aggregates(pools, pool_labels, warnings)?;
+        Ok(form)
+    }
+
+    /// Warns of each selected pool that is smaller than an aggregate. Fails if all of them are.
+    fn check_aggregates(
+        &self,
+        pools: &[AddressPool],
+        pool_labels: &BTreeMap<PoolId, Labels>,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Invalid> {
+        let covered = self.selection.pools(pool_labels);
         let mut covers_any = false;
         let mut exceeded = Vec::new();
         for pool in pools.iter().filter(|pool| covered.as_ref().is_none_or(|names| names.contains(&pool.name))) {
-            match form.exceeded_range(pool) {
+            match self.exceeded_range(pool) {
                 Some((first, last)) => exceeded.push(format!(
                     "the aggregate is larger than {first}-{last}, so it cannot cover IPAddressPool {}; raise the \
                      aggregation length",
@@ -156,7 +167,7 @@ impl BgpForm {
             return Err(Invalid(text));
         }
         warnings.extend(exceeded);
-        Ok(form)
+        Ok(())
     }
 
     /// A range of the pool that is too small for an aggregate.
@@ -168,7 +179,8 @@ impl BgpForm {
     pub(super) fn resolve(&self, universe: &Universe<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
         let mut coverage = self.selection.resolve(universe);
         for pool in pools.iter().filter(|pool| self.exceeded_range(pool).is_some()) {
-            coverage.pools.get_or_insert_with(|| universe.pools.keys().cloned().collect()).remove(&pool.name);
+            let covered = coverage.pools.get_or_insert_with(|| universe.pools.keys().cloned().collect());
+            covered.remove(&pool.name);
         }
         BgpAdvertisement { coverage, ..self.advertisement.clone() }
     }
@@ -199,15 +211,18 @@ pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> V
 
 /// Whether both certainly yield some route. With Service selectors, that depends on the Services.
 fn share_routes(one: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
-    let intersect = |one: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>| {
-        one.zip(other).is_none_or(|(one, other)| !one.is_disjoint(other))
-    };
     one.length_v4 == other.length_v4
         && one.length_v6 == other.length_v6
         && one.coverage.services == other.coverage.services
         && !one.coverage.nodes.is_disjoint(&other.coverage.nodes)
         && intersect(one.coverage.pools.as_ref(), other.coverage.pools.as_ref())
         && intersect(one.peers.as_deref(), other.peers.as_deref())
+}
+
+/// Whether two selections have a name in common. `None` selects all names.
+fn intersect(one: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>) -> bool {
+    let (Some(one), Some(other)) = (one, other) else { return true };
+    !one.is_disjoint(other)
 }
 
 fn communities(texts: &[String], aliases: &Aliases) -> Result<Communities, Invalid> {

@@ -37,16 +37,20 @@ impl PoolForm {
             return Err(invalid!("addresses is empty; expected at least one CIDR or range"));
         }
 
-        let (scope, namespace_selectors) = spec.allocation.map(scope).transpose()?.unzip();
-        let pool = AddressPool {
+        let mut pool = AddressPool {
             name: object.name().into(),
             ranges,
             auto_assign: spec.auto_assign.unwrap_or(true),
             avoids_ends: spec.avoids_ends,
             is_descending: false,
-            scope,
+            scope: None,
         };
-        Ok(Self { pool, namespace_selectors: namespace_selectors.unwrap_or_default() })
+        let Some(allocation) = spec.allocation else {
+            return Ok(Self { pool, namespace_selectors: AnyOf::default() });
+        };
+        let (scope, namespace_selectors) = scope(allocation)?;
+        pool.scope = Some(scope);
+        Ok(Self { pool, namespace_selectors })
     }
 
     /// Describes an overlap with one of the `others`.

@@ -121,14 +121,15 @@ impl Report {
 
     /// Sets the pools whose status this node writes.
     pub(super) fn set_pools(&mut self, pools: &BTreeMap<PoolId, PoolUsage>) {
-        let earlier = self.wanted.range((Kind::Pool, String::new())..).take_while(|((kind, _), _)| *kind == Kind::Pool);
-        let gone: Vec<Key> =
-            earlier.map(|(key, _)| key).filter(|(_, name)| !pools.contains_key(&**name)).cloned().collect();
+        // Pools sort before all other kinds.
+        let earlier = self.wanted.keys().take_while(|(kind, _)| *kind == Kind::Pool);
+        let gone: Vec<Key> = earlier.filter(|(_, name)| !pools.contains_key(name.as_str())).cloned().collect();
         for key in gone {
             self.wanted.remove(&key);
             // Another node may write it from now on.
             self.written.remove(&key);
         }
+
         let saturated = |count: u128| i64::try_from(count).unwrap_or(i64::MAX);
         for (name, usage) in pools {
             let status = PoolStatus {
@@ -161,8 +162,8 @@ impl Report {
     pub(super) fn set_listed(&mut self, kind: Kind, objects: impl Iterator<Item = (String, Written)>) {
         self.written.retain(|(other, _), _| *other != kind);
         self.written.extend(objects.map(|(name, written)| ((kind, name), written)));
-        self.outdated
-            .extend(self.wanted.keys().chain(self.written.keys()).filter(|(other, _)| *other == kind).cloned());
+        let keys = self.wanted.keys().chain(self.written.keys());
+        self.outdated.extend(keys.filter(|(other, _)| *other == kind).cloned());
     }
 
     /// Takes the next write. Unless it is passed to [`Self::set_written`], it is repeated after the next list.

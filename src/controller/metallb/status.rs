@@ -171,8 +171,12 @@ impl Client {
 
     async fn list(&mut self, report: &mut Report) -> Result<(), CallError> {
         let own = ListParams::default().labels(&format!("{WRITER_LABEL}={}", self.writer));
-        let pools = report.has_pools().then(|| (Kind::Pool, ListParams::default()));
-        for (kind, params) in [(Kind::L2Status, own.clone()), (Kind::BgpStatus, own)].into_iter().chain(pools) {
+        let mut queries = vec![(Kind::L2Status, own.clone()), (Kind::BgpStatus, own)];
+        if report.has_pools() {
+            queries.push((Kind::Pool, ListParams::default()));
+        }
+
+        for (kind, params) in queries {
             let list = self.call(kind, |api| {
                 // The watch cache spares etcd a scan of the objects of all nodes.
                 let params = params.clone().match_any();
@@ -189,7 +193,8 @@ impl Client {
         let preconditions = Some(Preconditions { uid, resource_version: None });
         let params = DeleteParams { preconditions, ..DeleteParams::default() };
         let deletion = self.call(*kind, |api| {
-            let (name, params) = (name.clone(), params.clone());
+            let name = name.clone();
+            let params = params.clone();
             async move { api.delete(&name, &params).await.map(drop) }
         });
         match deletion.await {
@@ -217,7 +222,8 @@ impl Client {
     async fn set_status(&mut self, (kind, name): &Key, status: Value) -> Result<Written, CallError> {
         let patch = Patch::Merge(json!({"status": status}));
         let patched = self.call(*kind, |api| {
-            let (name, patch) = (name.clone(), patch.clone());
+            let name = name.clone();
+            let patch = patch.clone();
             async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
         });
         patched.await?.map(written).ok_or_else(|| CallError::Answer(Rejection::NotFound(name.clone())))

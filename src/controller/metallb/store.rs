@@ -78,7 +78,10 @@ impl Store {
         for Collection { live, orphans, orphans_until } in self.kinds.values_mut() {
             if orphans.is_empty() || live.is_empty() {
                 *orphans_until = None;
-            } else if *orphans_until.get_or_insert(now + RESTORE_PERIOD) <= now {
+                continue;
+            }
+            let until = *orphans_until.get_or_insert(now + RESTORE_PERIOD);
+            if until <= now {
                 orphans.clear();
                 *orphans_until = None;
                 is_changed = true;

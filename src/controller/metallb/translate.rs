@@ -118,9 +118,9 @@ impl Translator {
         let bgp: Vec<_> = self.bgp.values().map(|form| form.resolve(&universe, &pools)).collect();
         let names: Vec<&String> = self.bgp.keys().collect();
         for (name, text) in advertisements::conflicts(&names, &bgp) {
-            let object = store.get(Kind::BgpAdvertisement, name);
-            pass.problems
-                .extend(object.map(|object| Problem::new(Kind::BgpAdvertisement, object, Effect::Partial, text)));
+            if let Some(object) = store.get(Kind::BgpAdvertisement, name) {
+                pass.problems.insert(Problem::new(Kind::BgpAdvertisement, object, Effect::Partial, text));
+            }
         }
 
         let peers = self.peers(&mut pass, &with_speaker_label(nodes.local));
@@ -163,8 +163,8 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Replaces `forms` with those of the current objects. An object that `parse` rejects, or that has a `conflict` with
-    /// one of higher precedence, keeps its last form if that has none.
+    /// Replaces `forms` with those of the current objects. An object that `parse` rejects, or that has a `conflict`
+    /// with one of higher precedence, keeps its last form if that has none.
     fn update<T>(
         &mut self,
         kind: Kind,
@@ -181,9 +181,13 @@ impl Pass<'_> {
             Some(_) => Precedence::Edited,
             None => Precedence::New,
         });
+
         for object in objects {
             let mut warnings = Vec::new();
-            let parsed = parse(object, &mut warnings).and_then(|form| conflict(&form, forms).map_or(Ok(form), Err));
+            let parsed = parse(object, &mut warnings).and_then(|form| match conflict(&form, forms) {
+                Some(error) => Err(error),
+                None => Ok(form),
+            });
             let form = match parsed {
                 Ok(form) => {
                     specs.insert(object.name().to_owned(), object.spec.clone());
@@ -196,7 +200,9 @@ impl Pass<'_> {
                     last
                 }
             };
-            forms.extend(form.map(|form| (object.name().to_owned(), form)));
+            if let Some(form) = form {
+                forms.insert(object.name().to_owned(), form);
+            }
             self.problems.extend(warnings.into_iter().map(|text| Problem::new(kind, object, Effect::Partial, text)));
         }
         specs.retain(|name, _| forms.contains_key(name));

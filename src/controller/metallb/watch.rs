@@ -246,5 +246,7 @@ fn api_of(kind: Kind) -> fn(Client, &str) -> Api<Object> {
             }
         };
     }
-    functions!(Pool L2Advertisement BgpAdvertisement Peer BfdProfile Community L2Status BgpStatus Secret Namespace Definition)
+    functions!(
+        Pool L2Advertisement BgpAdvertisement Peer BfdProfile Community L2Status BgpStatus Secret Namespace Definition
+    )
 }

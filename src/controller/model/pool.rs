@@ -73,20 +73,23 @@ impl AddressPool {
 
 /// The number of IPv4 addresses below `end` that end in neither 0 nor 255.
 const fn usable_below(end: u128) -> u128 {
-    end / BLOCK * (BLOCK - 2) + (end % BLOCK).saturating_sub(1)
+    let in_whole_blocks = end / BLOCK * (BLOCK - 2);
+    // A partial block has the address that ends in 0, but not the one that ends in 255.
+    let in_partial_block = (end % BLOCK).saturating_sub(1);
+    in_whole_blocks + in_partial_block
 }
 
 /// Sorts ranges and joins those that overlap.
 fn merged(mut all: Vec<Range>) -> Vec<Range> {
     all.sort_unstable();
-    all.dedup_by(|(first, last), (_, end)| {
-        let overlaps = first <= end;
-        if overlaps {
-            *end = *last.max(end);
+    let mut merged: Vec<Range> = Vec::new();
+    for (first, last) in all {
+        match merged.last_mut() {
+            Some((_, end)) if first <= *end => *end = last.max(*end),
+            Some(_) | None => merged.push((first, last)),
         }
-        overlaps
-    });
-    all
+    }
+    merged
 }
 
 /// An address as a number.

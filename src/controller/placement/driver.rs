@@ -96,12 +96,6 @@ impl PlacementSetup {
         let announce_mode =
             if config.metallb_namespace.is_some() { AnnounceMode::Arp } else { AnnounceMode::of(config) };
         let bgp = (config.bgp.is_on && announce_mode != AnnounceMode::Arp).then_some(&config.bgp);
-        let strategy = match services.election {
-            _ if !config.places_services() => None,
-            Election::None => None,
-            Election::One => Some(Strategy::Pack),
-            Election::Each => Some(Strategy::Spread),
-        };
         let interface = match &services.interface {
             _ if !announce_mode.uses_arp() => "",
             Interface::Named(name) => name,
@@ -119,7 +113,7 @@ impl PlacementSetup {
             node: config.node_name.clone(),
             // Known once the elections have started.
             instance: String::new(),
-            strategy,
+            strategy: strategy(config, services),
             fence,
             announce_mode,
             has_holdover: config.services_holdover,
@@ -137,7 +131,7 @@ impl PlacementSetup {
             },
             peering: match bgp {
                 Some(_) => watch_peering(config, channels.peers.clone()),
-                None => publish::channel(None).1,
+                None => publish::constant(None),
             },
             silent_sessions: watch_silent_sessions(channels.peers.clone()),
             honors_exclude_label: config.honors_exclude_label,
@@ -171,7 +165,7 @@ impl PlacementSetup {
         let driver = Driver {
             placer: Placer::new(self.settings.clone()),
             heartbeats: Heartbeats::new(&self.channels.liveness, self.records.clone(), &self.settings.node),
-            member: Slot::Idle((self.store.session(RENEWALS), None)),
+            member: Slot::Idle(MemberSession { store: self.store.session(RENEWALS), last: None }),
             coordinator: Slot::Idle(self.store.session("placement")),
             watch: None,
             idle: Sender::new(GONE_AFTER),
@@ -189,6 +183,18 @@ impl PlacementSetup {
         };
         tasks.spawn("Service placement", driver.run());
         handle
+    }
+}
+
+/// How addresses are distributed over the nodes. `None` if they are not placed.
+fn strategy(config: &Config, services: &ServicesConfig) -> Option<Strategy> {
+    if !config.places_services() {
+        return None;
+    }
+    match services.election {
+        Election::None => None,
+        Election::One => Some(Strategy::Pack),
+        Election::Each => Some(Strategy::Spread),
     }
 }
 
@@ -221,12 +227,18 @@ impl ServicesLease {
     }
 }
 
+/// The store session for this node's member Lease.
+struct MemberSession {
+    store: Box<dyn LeaseStore>,
+    /// The Lease as last stored.
+    last: Option<Lease>,
+}
+
 struct Driver {
     setup: PlacementSetup,
     placer: Placer,
     heartbeats: Heartbeats,
-    /// The session for this node's member Lease, with the Lease as last stored.
-    member: Slot<(Box<dyn LeaseStore>, Option<Lease>), Response>,
+    member: Slot<MemberSession, Response>,
     coordinator: Slot<Box<dyn LeaseStore>, Result<(), RequestFailure>>,
     watch: Option<(WatchScope, BoxStream<'static, WatchEvent>)>,
     /// How long the watch may be silent before it lists again.
@@ -404,10 +416,10 @@ impl Driver {
         if let Some(request) = request {
             let records = self.setup.records.clone();
             let node = self.setup.settings.node.clone();
-            self.member.start(|(mut store, mut last)| {
+            self.member.start(|MemberSession { mut store, mut last }| {
                 Box::pin(async move {
                     let response = records.send(store.as_mut(), &mut last, &node, is_holder, request).await;
-                    ((store, last), response)
+                    (MemberSession { store, last }, response)
                 })
             });
         }
@@ -433,8 +445,11 @@ impl Driver {
         self.observes.set(!matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_))));
 
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
-            let store = || self.setup.store.session("placement watch");
-            self.watch = scope.map(|scope| (scope, self.setup.records.watch(store(), scope, self.idle.subscribe())));
+            self.watch = scope.map(|scope| {
+                let store = self.setup.store.session("placement watch");
+                let events = self.setup.records.watch(store, scope, self.idle.subscribe());
+                (scope, events)
+            });
             self.placer.agent.restart_watch(scope);
         }
     }

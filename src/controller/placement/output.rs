@@ -154,9 +154,14 @@ fn labels(inventory: &Inventory) -> impl Iterator<Item = (&String, &BTreeMap<Str
 /// Nodes write in the order of their names, ready ones first.
 fn turn(node: &str, inventory: &Inventory) -> Option<usize> {
     let is_ready = inventory.get(node)?.is_ready;
-    let precedes =
-        |name: &str, other_is_ready: bool| if other_is_ready == is_ready { name < node } else { other_is_ready };
-    Some(inventory.iter().filter(|(name, other)| precedes(name, other.is_ready)).count())
+    let mut position = 0;
+    for (name, other) in inventory {
+        let precedes = if other.is_ready == is_ready { name.as_str() < node } else { other.is_ready };
+        if precedes {
+            position += 1;
+        }
+    }
+    Some(position)
 }
 
 impl Renderer<'_> {
@@ -265,13 +270,16 @@ impl Output {
         for role in roles_of(self.desired.claims.get(&vip)) {
             match self.roles.get_mut(&role) {
                 Some(count) if *count > 1 => *count -= 1,
-                Some(_) | None => drop(self.roles.remove(&role)),
+                Some(_) | None => {
+                    self.roles.remove(&role);
+                }
             }
         }
         self.desired.claims.put(vip, claims);
     }
 
     fn put_service(&mut self, name: ObjectName, service: Option<render::RenderedService>) {
+        // Only placed Services have an entry, and it is empty until they have an owner.
         let placed = service.as_ref().filter(|service| service.is_placed);
         let owner = placed.map(|service| service.owner.clone().map(|owner| (owner.node, owner.term)));
         self.placements.services.put(name.clone(), owner);

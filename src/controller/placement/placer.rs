@@ -145,9 +145,11 @@ impl Placer {
 
     /// Brings the output up to date. Returns whether it may have changed.
     pub(crate) fn render(&mut self, now: Instant, inventory: &Inventory) -> bool {
-        if !std::mem::take(&mut self.is_outdated) {
+        if !self.is_outdated {
             return false;
         }
+        self.is_outdated = false;
+
         let settings = self.agent.settings();
         let renderer = Renderer {
             now,

@@ -72,7 +72,7 @@ impl CheckHistory {
 /// Checks kube-proxy's health endpoint until the process exits.
 pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) {
     let url = format!("http://{address}/healthz");
-    let vips = publish::channel(Vec::new()).1;
+    let vips = publish::constant(Vec::new());
     let mut prober = HttpProber::new(ProbeTarget {
         url,
         server_name: None,

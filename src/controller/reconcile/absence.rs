@@ -88,7 +88,8 @@ impl ServiceCache {
             Origin::Words | Origin::Status => Absence::NoAddress("none of the requested addresses is usable"),
             Origin::None if self.has_pools() => Absence::NoAddress("waiting for an address from the pool"),
             Origin::None => Absence::Everywhere(format!(
-                "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)"
+                "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
+                 (svc_pool)"
             )),
         }
     }

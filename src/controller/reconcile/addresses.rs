@@ -113,8 +113,10 @@ impl<'a> AddressUse<'a> {
         if let Some(refusal) = usage.refusal(service.wanted) {
             return Some(refusal);
         }
-        (usage.nodes != service.nodes)
-            .then(|| format!("cannot be shared with {}, which is announced from different nodes", usage.first))
+        if usage.nodes != service.nodes {
+            return Some(format!("cannot be shared with {}, which is announced from different nodes", usage.first));
+        }
+        None
     }
 }
 
@@ -148,7 +150,9 @@ impl ServiceCache {
                          address"
                     ));
                 } else {
-                    room -= usize::from(is_unused);
+                    if is_unused {
+                        room -= 1;
+                    }
                     service.addresses.push(address);
                 }
             }

@@ -83,8 +83,8 @@ impl Advertised<'_> {
         own.map(|advertisement| advertisement.route(address)).collect()
     }
 
-    /// Why this node does not advertise a Service that has no L2 advertisement. `own` is the reason that applies without
-    /// regard to advertisements.
+    /// Why this node does not advertise a Service that has no L2 advertisement. `own` is the reason that applies
+    /// without regard to advertisements.
     pub(super) fn bgp_absence(
         &self,
         wanted: &ServiceRequest,

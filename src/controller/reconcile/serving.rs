@@ -47,8 +47,12 @@ impl ServiceCache {
             if self.reserved_by(*address).is_some() {
                 continue;
             }
-            match self.add_address(&mut serving, service, *address) {
-                _ if self.host.answered_elsewhere.contains_key(address) => {}
+            let absence = self.add_address(&mut serving, service, *address);
+            // A conflicting address stays claimed, but does not count as served.
+            if self.host.answered_elsewhere.contains_key(address) {
+                continue;
+            }
+            match absence {
                 None => serving.served.push(*address),
                 Some(absence) => serving.why_not = serving.why_not.or(Some(absence)),
             }
@@ -56,7 +60,8 @@ impl ServiceCache {
         serving
     }
 
-    /// Adds the demand for an address if any node can serve it, and the claims if this node can. Otherwise returns why not.
+    /// Adds the demand for an address if any node can serve it, and the claims if this node can. Otherwise returns why
+    /// not.
     fn add_address(&self, serving: &mut Serving, service: Subject<'_>, address: IpAddr) -> Option<Absence> {
         let Subject { name, wanted, nodes, advertised } = service;
         if self.requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {

@@ -91,8 +91,8 @@ impl ServiceCache {
             .collect()
     }
 
-    /// Whether the status needs an update. A status written by another controller is left alone. So is an address that only
-    /// this host may reject, because other nodes would write it back.
+    /// Whether the status needs an update. A status written by another controller is left alone. So is an address that
+    /// only this host may reject, because other nodes would write it back.
     fn is_status_wrong(&self, wanted: &ServiceRequest, addresses: &[IpAddr]) -> bool {
         match wanted.origin {
             Origin::Status => return false,

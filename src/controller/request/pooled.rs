@@ -7,7 +7,7 @@ use super::{
 };
 use crate::controller::model::PoolId;
 use crate::ownership::placement::hints::Labels;
-use crate::settings::{ServicesConfig, listed, shortened, virtual_ip};
+use crate::settings::{ServicesConfig, is_valid_vip, listed, shortened, virtual_ip};
 
 /// The prefixes of MetalLB's annotations. If a Service has a key under both, the first applies.
 const PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
@@ -94,10 +94,13 @@ pub(in crate::controller) fn read(
         request.refusals.push(format!("{OPTIONS} has no effect with --metallbNamespace; use a BGPAdvertisement"));
     }
 
-    let addresses = requested_addresses(object, &request).unwrap_or_else(|error| {
-        request.refusals.push(error.to_string());
-        RequestedAddresses::Invalid
-    });
+    let addresses = match requested_addresses(object, &request) {
+        Ok(addresses) => addresses,
+        Err(error) => {
+            request.refusals.push(error.to_string());
+            RequestedAddresses::Invalid
+        }
+    };
     let pool_request = PoolRequest {
         addresses,
         pool: annotation(object, REQUESTED_POOL).map(PoolId::from),
@@ -112,7 +115,7 @@ pub(in crate::controller) fn read(
 fn usable(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
     let mut addresses = Vec::with_capacity(ingress.len());
     for address in ingress.iter().take(super::MAX_ADDRESSES) {
-        let is_valid = has_family(families, *address) && virtual_ip(&address.to_string()).is_ok();
+        let is_valid = has_family(families, *address) && is_valid_vip(*address);
         if is_valid && !addresses.contains(address) {
             addresses.push(*address);
         }

@@ -29,7 +29,8 @@ impl Write {
     /// The update that a Service needs, if any.
     fn of(view: &View, service: &ObjectName) -> Option<Self> {
         let verdict = view.desired.verdicts.get(service)?;
-        let is_sole_owner = verdict.is_here && matches!(view.terms.get(&verdict.nodes), Some(Some(_)));
+        let is_leader = view.terms.get(&verdict.nodes).is_some_and(Option::is_some);
+        let is_sole_owner = verdict.is_here && is_leader;
         let host = match view.placements.services.get(service) {
             Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
             None => is_sole_owner.then(|| view.node.clone()),

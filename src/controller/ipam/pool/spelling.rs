@@ -22,9 +22,7 @@ impl Pool {
 
 fn warning(stored: &str, value: &str) -> Option<String> {
     let key = stored.to_lowercase();
-    let is_scoped = |name: &str| key.strip_prefix(name).is_some_and(|scope| scope.starts_with('-'));
-    let setting = SETTINGS.iter().find(|(name, _)| *name == key);
-    let Some((_, values)) = setting.or_else(|| SCOPED.iter().find(|(name, _)| is_scoped(name))) else {
+    let Some(values) = valid_values(&key) else {
         let intended = intended(&key)?;
         return Some(format!("pool key {} is unknown and has no effect; did you mean {intended}?", shortened(stored)));
     };
@@ -34,6 +32,21 @@ fn warning(stored: &str, value: &str) -> Option<String> {
     }
     let expected = values.join(" or ");
     Some(format!("pool key {stored}: {} is invalid and has no effect; expected {expected}", shortened(value)))
+}
+
+/// The valid values of a key; empty if they are not restricted. `None` if the key is unknown.
+fn valid_values(key: &str) -> Option<&'static [&'static str]> {
+    for (name, values) in SETTINGS {
+        if key == name {
+            return Some(values);
+        }
+    }
+    for (name, values) in SCOPED {
+        if key.strip_prefix(name).is_some_and(|scope| scope.starts_with('-')) {
+            return Some(values);
+        }
+    }
+    None
 }
 
 /// The known key that an unknown one resembles.

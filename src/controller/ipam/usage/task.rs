@@ -64,6 +64,27 @@ struct Gauges {
 }
 
 impl Gauges {
+    fn register(
+        registry: &Registry,
+        size_name: &str,
+        assigned_name: &str,
+        labels: &[&str],
+    ) -> prometheus::Result<Self> {
+        let size = GaugeVec::new(Opts::new(size_name, "Number of addresses in the pool."), labels)?;
+        registry.register(Box::new(size.clone()))?;
+
+        let help = "Number of addresses in the pool that Services have.";
+        let assigned = GaugeVec::new(Opts::new(assigned_name, help), labels)?;
+        registry.register(Box::new(assigned.clone()))?;
+        Ok(Self { size, assigned })
+    }
+
+    /// Registers the gauges under MetalLB's names. `family` is empty for the sum of both families.
+    fn for_metallb(registry: &Registry, family: &str) -> prometheus::Result<Self> {
+        let prefix = format!("metallb_allocator_{family}addresses");
+        Self::register(registry, &format!("{prefix}_total"), &format!("{prefix}_in_use_total"), &["pool"])
+    }
+
     fn set(&self, labels: &[&str], assigned: u128, available: u128) {
         self.size.with_label_values(labels).set(assigned.saturating_add(available) as f64);
         self.assigned.with_label_values(labels).set(assigned as f64);
@@ -84,23 +105,18 @@ struct PoolMetrics {
 
 impl PoolMetrics {
     fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let gauge = |name: &str, help: &str, labels: &[&str]| {
-            let gauge = GaugeVec::new(Opts::new(name, help), labels)?;
-            registry.register(Box::new(gauge.clone())).map(|()| gauge)
-        };
-        let size_help = "Number of addresses in the pool.";
-        let assigned_help = "Number of addresses in the pool that Services have.";
-        let by_family = Gauges {
-            size: gauge("vipcast_pool_addresses", size_help, &["pool", "family"])?,
-            assigned: gauge("vipcast_pool_addresses_assigned", assigned_help, &["pool", "family"])?,
-        };
-        let for_metallb = |family: &str| -> prometheus::Result<Gauges> {
-            let prefix = format!("metallb_allocator_{family}addresses");
-            let size = gauge(&format!("{prefix}_total"), size_help, &["pool"])?;
-            let assigned = gauge(&format!("{prefix}_in_use_total"), assigned_help, &["pool"])?;
-            Ok(Gauges { size, assigned })
-        };
-        Ok(Self { by_family, metallb: [for_metallb("")?, for_metallb("ipv4_")?, for_metallb("ipv6_")?] })
+        let by_family = Gauges::register(
+            registry,
+            "vipcast_pool_addresses",
+            "vipcast_pool_addresses_assigned",
+            &["pool", "family"],
+        )?;
+        let metallb = [
+            Gauges::for_metallb(registry, "")?,
+            Gauges::for_metallb(registry, "ipv4_")?,
+            Gauges::for_metallb(registry, "ipv6_")?,
+        ];
+        Ok(Self { by_family, metallb })
     }
 
     fn update(&self, before: &Usages, current: &Usages) {
