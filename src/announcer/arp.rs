@@ -46,7 +46,7 @@ pub(crate) struct ArpSettings {
 impl ArpSettings {
     /// Without relocated VIPs or a limit on bursts.
     pub(crate) fn new(interval: Duration, lease: Duration, links: publish::Receiver<Links>) -> Self {
-        Self { interval, lease, links, relocated: publish::channel(Set::new()).1, pacer: Pacer::default() }
+        Self { interval, lease, links, relocated: publish::constant(Set::new()), pacer: Pacer::default() }
     }
 }
 
@@ -190,7 +190,13 @@ impl LinkAnnouncer {
         if let Err(error) = result {
             let reason = error.to_string();
             if self.logged_errors.insert(reason.clone()) {
-                tracing::warn!(interface = self.interface, %vip, reason, event = "garp_failed", "failed to send gratuitous ARP or Neighbor Advertisement; retrying");
+                tracing::warn!(
+                    interface = self.interface,
+                    %vip,
+                    reason,
+                    event = "garp_failed",
+                    "failed to send gratuitous ARP or Neighbor Advertisement; retrying"
+                );
             }
             return self.announcements.failed(now, turn, packets, reason);
         }
@@ -200,7 +206,8 @@ impl LinkAnnouncer {
 
         let sent = self.announcements.sent(now, turn, packets);
         if sent.is_first {
-            self.burst.get_or_insert(Burst { count: 0, reported_at: now }).count += 1;
+            let burst = self.burst.get_or_insert(Burst { count: 0, reported_at: now });
+            burst.count += 1;
         }
         sent.ends_problem || (sent.is_first && !turn.is_service)
     }
@@ -264,7 +271,8 @@ impl LinkAnnouncer {
     fn handle_timeout(&mut self) -> bool {
         let has_timed_out = self.announcements.handle_timeout(now());
         let is_changed = match self.retry_at {
-            Some(retry_at) => retry_at <= now() && self.update_link(),
+            Some(retry_at) if retry_at <= now() => self.update_link(),
+            Some(_) => false,
             None => self.send_due(),
         };
         has_timed_out || is_changed

@@ -65,7 +65,12 @@ impl ArpBackend {
                 self.announcers.insert(name.clone(), announcer);
             }
             Err(error) => {
-                tracing::warn!(interface = %name, reason = %error, event = "lan_socket_failed", "ARP/NDP socket failed; retrying");
+                tracing::warn!(
+                    interface = %name,
+                    reason = %error,
+                    event = "lan_socket_failed",
+                    "ARP/NDP socket failed; retrying"
+                );
             }
         }
     }

@@ -37,10 +37,13 @@ impl Directives {
     /// Sets or removes the directive of a VIP, for the backends that it is meant for.
     pub(super) fn put(&mut self, vip: Vip, directive: Option<Directive>) {
         let is_lan_only = matches!(directive, Some(Directive::Announce(Announcement { via: Via::Lan, .. })));
-        let (used, unused) =
-            if is_lan_only { (&mut self.lan, &mut self.vips) } else { (&mut self.vips, &mut self.lan) };
-        used.put(vip, directive);
-        unused.put(vip, None);
+        if is_lan_only {
+            self.lan.put(vip, directive);
+            self.vips.put(vip, None);
+        } else {
+            self.vips.put(vip, directive);
+            self.lan.put(vip, None);
+        }
     }
 
     /// How the VIP is to be advertised, if it is.

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::net::IpAddr;
 
 use crate::base::time::Until;
-use crate::host::net::{Binding, Form};
+use crate::host::net::{self, Addresses, Binding, Form};
 
 /// One result per address, or an error that affects all of them.
 pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
 
-/// Binds addresses. Implemented by [`crate::host::net::Addresses`] and by test doubles.
+/// Binds addresses. Implemented by [`Addresses`] and by test doubles.
 pub trait Binder: Send + Sync + 'static {
     /// The error type.
     type Error: std::fmt::Display + Send;
@@ -19,8 +19,8 @@ pub trait Binder: Send + Sync + 'static {
     fn is_everywhere(error: &Self::Error) -> bool;
     /// Binds and verifies addresses. Each result is `true` if the address was added.
     fn bind(&self, bindings: &[Binding]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
-    /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor address
-    /// extends it.
+    /// Like [`Self::bind`], but lets the addresses share one lifetime, which ends by `until`. Renewing the anchor
+    /// address extends it.
     #[doc(hidden)]
     fn bind_shared(&self, bindings: &[Binding], _until: Until) -> impl Future<Output = Outcomes<Self::Error>> + Send {
         self.bind(bindings)
@@ -47,15 +47,15 @@ pub trait Binder: Send + Sync + 'static {
     fn unbind(&self, addresses: &[IpAddr]) -> impl Future<Output = Outcomes<Self::Error>> + Send;
 }
 
-impl Binder for crate::host::net::Addresses {
-    type Error = crate::host::net::Error;
+impl Binder for Addresses {
+    type Error = net::Error;
 
     fn form(&self) -> Form {
         Self::form(self)
     }
 
     fn is_everywhere(error: &Self::Error) -> bool {
-        matches!(error, crate::host::net::Error::Taken(..) | crate::host::net::Error::Anothers(_))
+        matches!(error, net::Error::Taken(..) | net::Error::Anothers(_))
     }
 
     async fn bind(&self, bindings: &[Binding]) -> Outcomes<Self::Error> {

@@ -14,7 +14,12 @@ pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>,
     let new_failures: Vec<_> =
         failures.changes_since(before).filter_map(|change| Some((change.key, change.new?))).collect();
     for (vip, failure) in new_failures.iter().take(MAX_LINES) {
-        tracing::error!(%vip, reason = failure.text, event = "address_change_failed", "failed to {operation} the address; retrying");
+        tracing::error!(
+            %vip,
+            reason = failure.text,
+            event = "address_change_failed",
+            "failed to {operation} the address; retrying"
+        );
     }
     if new_failures.len() > MAX_LINES {
         tracing::error!(

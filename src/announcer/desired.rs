@@ -1,5 +1,5 @@
-//! Keeps the result of [`crate::base::vip::desired_of`] current, and evaluates only the VIPs that a change affects. Performs
-//! no I/O.
+//! Keeps the result of [`crate::base::vip::desired_of`] current, and evaluates only the VIPs that a change affects.
+//! Performs no I/O.
 
 mod grants;
 

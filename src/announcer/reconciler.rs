@@ -21,13 +21,14 @@ use super::sharing::Sharing;
 use crate::base::observed::{AnnouncerState, BackendStatus};
 use crate::base::time::Instant;
 use crate::base::vip::{Claim, DesiredVip, Facts, Leftovers, Lifetimes, Vip};
+use crate::host::net;
 
 /// When a failed binding is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// An expiring address is unbound this much early, so that its connections can still be reset.
 const UNBIND_LEAD: Duration = Duration::from_millis(250);
 /// The address whose lifetime many VIPs share. It is renewed like a VIP, but never reported as one.
-const ANCHOR: Vip = Vip::new(crate::host::net::ANCHOR);
+const ANCHOR: Vip = Vip::new(net::ANCHOR);
 
 /// How addresses are bound.
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +76,8 @@ pub(crate) struct Reconciler {
     leftover: BTreeSet<Vip>,
     /// VIPs already checked for a binding from a previous run.
     checked: BTreeSet<Vip>,
-    /// Service addresses whose claim ended before they were checked. Nothing else identifies a binding that kube-vip left.
+    /// Service addresses whose claim ended before they were checked. Nothing else identifies a binding that kube-vip
+    /// left.
     departed: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
@@ -154,10 +156,15 @@ impl Reconciler {
         for &vip in changed {
             if !facts.control_plane.has(&vip) {
                 self.added.remove(&vip);
-            } else if !self.facts.control_plane.has(&vip)
-                && let Some(claim) = facts.claims_of(vip).next()
-                && let Some(term) = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim))
-            {
+                continue;
+            }
+            if self.facts.control_plane.has(&vip) {
+                continue;
+            }
+
+            let Some(claim) = facts.claims_of(vip).next() else { continue };
+            let served_term = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim));
+            if let Some(term) = served_term {
                 self.added.insert(vip, term);
             }
         }
@@ -194,8 +201,8 @@ impl Reconciler {
 
     /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
     ///
-    /// `backends` gets the directives if they have changed. It must apply them and only then read the status, which thus
-    /// includes the advertisements that are still in flight.
+    /// `backends` gets the directives if they have changed. It must apply them and only then read the status, which
+    /// thus includes the advertisements that are still in flight.
     pub(crate) fn reconcile(
         &mut self,
         now: Instant,
@@ -207,13 +214,11 @@ impl Reconciler {
             let mut affected = std::mem::take(&mut self.dirty);
             self.update_wanted(now, &mut affected);
             for &vip in &affected {
-                let directive = directive(&self.facts, vip, self.wanted(&vip), self.address(&vip));
-                self.directives.put(vip, directive);
-                let routed: Vec<Claim> = self.facts.routed(vip).cloned().collect();
-                self.directives.routed.put(vip, (!routed.is_empty()).then(|| routed.into()));
+                self.update_directives(vip);
             }
 
-            let status = backends((self.directives != before).then_some(&self.directives));
+            let new_directives = if self.directives == before { None } else { Some(&self.directives) };
+            let status = backends(new_directives);
             affected.extend(status.outstanding.changed_keys(&self.state.backend.outstanding));
             affected.extend(status.contested.changed_keys(&self.state.backend.contested));
             self.state.backend = status;
@@ -227,6 +232,15 @@ impl Reconciler {
                 return evaluated;
             }
         }
+    }
+
+    fn update_directives(&mut self, vip: Vip) {
+        let directive = directive(&self.facts, vip, self.wanted(&vip), self.address(&vip));
+        self.directives.put(vip, directive);
+
+        let claims: Vec<Claim> = self.facts.routed(vip).cloned().collect();
+        let routed = if claims.is_empty() { None } else { Some(claims.into()) };
+        self.directives.routed.put(vip, routed);
     }
 
     /// Updates what this node should serve. Adds the VIPs that grants and the shared lifetime affect.
@@ -314,8 +328,10 @@ impl Reconciler {
             let should_share = self.sharing.is_for(&vip);
             // Moving to or from the shared lifetime is not worthwhile during a handover.
             let is_misplaced = should_share != self.sharing.contains(&vip) && !yields(desired);
-            let step = if should_share { Step::Share } else { Step::Bind };
-            return (!address.is_ours() || is_misplaced).then_some(step);
+            if address.is_ours() && !is_misplaced {
+                return None;
+            }
+            return Some(if should_share { Step::Share } else { Step::Bind });
         }
 
         // Withdraw first, unbind last: traffic that still arrives must be served.

@@ -37,12 +37,12 @@ pub(crate) fn enable(
     }
     let (complete, loading) = publish::channel(Loading::Incomplete);
     let search = Search { ignores_flags: !config.bgp.is_on, resume_at: None };
-    tasks
-        .spawn("End-of-RIB deferral", await_routes(search, facts.clone(), announcer.clone(), routes.clone(), complete));
+    let deferral = await_routes(search, facts.clone(), announcer.clone(), routes.clone(), complete);
+    tasks.spawn("End-of-RIB deferral", deferral);
 
     if is_for_declared {
-        speaker =
-            speaker.with_declared_restart(GracefulRestart { time: DECLARED_RESTART_TIME, loading: loading.clone() });
+        let restart = GracefulRestart { time: DECLARED_RESTART_TIME, loading: loading.clone() };
+        speaker = speaker.with_declared_restart(restart);
     }
     match config.graceful_restart {
         Some(time) => speaker.with_graceful_restart(GracefulRestart { time, loading }),
@@ -79,18 +79,20 @@ async fn await_routes(
 struct Search {
     /// Whether the VIPs that follow the flags get no routes.
     ignores_flags: bool,
-    /// The Service address at which the last search stopped. Resuming there avoids a full pass for each route that loads.
+    /// The Service address at which the last search stopped. Resuming there avoids a full pass for each route that
+    /// loads.
     resume_at: Option<Vip>,
 }
 
 impl Search {
     /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
     fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, set: &RouteSet, now: Instant) -> bool {
-        let has_route_or_error =
-            |vip: Vip| set.routes.contains_key(&vip.network()) || announcer.failures.contains_key(&vip);
-        let ignores_flags = self.ignores_flags;
-        let lacks_host_route = |vip: Vip| !ignores_flags && is_announced(facts, vip, now) && !has_route_or_error(vip);
-        let is_pending = |vip: Vip| is_undecided(facts, vip) || lacks_host_route(vip) || lacks_prefix(facts, vip, set);
+        let needs_host_routes = !self.ignores_flags;
+        let is_pending = |vip: Vip| {
+            is_undecided(facts, vip)
+                || (needs_host_routes && lacks_host_route(facts, announcer, vip, set, now))
+                || lacks_prefix(facts, vip, set)
+        };
 
         if facts.is_incomplete || facts.control_plane.iter().any(|claim| is_pending(claim.vip)) {
             return false;
@@ -110,6 +112,11 @@ impl Search {
 fn is_undecided(facts: &Facts, vip: Vip) -> bool {
     let mut unelected = facts.claims_of(vip).filter(|claim| matches!(claim.nodes, Nodes::Healthy | Nodes::All));
     unelected.any(|claim| facts.grant(&claim.nodes) == Grant::UNKNOWN)
+}
+
+/// Whether an address that follows the flags has neither reached the route set nor failed to bind.
+fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, set: &RouteSet, now: Instant) -> bool {
+    is_announced(facts, vip, now) && !set.routes.contains_key(&vip.network()) && !announcer.failures.contains_key(&vip)
 }
 
 fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {

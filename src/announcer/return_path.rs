@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{now, sleep_until, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
@@ -40,9 +40,9 @@ pub(crate) struct Handle(publish::Sender<()>);
 impl Handle {
     pub(crate) async fn remove(self) {
         self.0.send(());
-        tokio::select! {
-            () = self.0.closed() => {}
-            () = sleep_until(now() + REMOVE_TIMEOUT) => tracing::warn!(event = "shutdown_return_path_timeout", "timed out removing the return path's policy rules"),
+        let removed = timeout_at(now() + REMOVE_TIMEOUT, self.0.closed()).await;
+        if removed.is_none() {
+            tracing::warn!(event = "shutdown_return_path_timeout", "timed out removing the return path's policy rules");
         }
     }
 }
@@ -144,7 +144,13 @@ impl Reconciler {
         for Network { name, gateways, .. } in active.iter().filter(|network| !self.active.contains(network)) {
             for (family, gateway) in gateways {
                 let next_hop = gateway.map(tracing::field::display);
-                tracing::info!(interface = name, %family, next_hop, event = "return_path_active", "replies to requests from this interface leave through it");
+                tracing::info!(
+                    interface = name,
+                    %family,
+                    next_hop,
+                    event = "return_path_active",
+                    "replies to requests from this interface leave through it"
+                );
             }
         }
         self.active = active;

@@ -66,7 +66,11 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>,
         match LinkWatch::new().await {
             Ok(started) => break started,
             Err(error) if log_throttle.should_log(now(), &error.to_string()) => {
-                tracing::warn!(reason = %error, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
+                tracing::warn!(
+                    reason = %error,
+                    event = "link_watch_failed",
+                    "failed to list network interfaces; retrying every second"
+                );
             }
             Err(_) => {}
         }
@@ -86,7 +90,8 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>,
 }
 
 /// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every
-/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next hops.
+/// Service address to one interface, which is left out so that a new Service does not make each peer reselect its next
+/// hops.
 fn host_addresses(links: &Links) -> HostAddresses {
     let eligible = links.values().filter(|link| !link.is_for_ipvs());
     eligible.map(|link| (link.name.clone(), link.addresses())).collect()
@@ -94,7 +99,8 @@ fn host_addresses(links: &Links) -> HostAddresses {
 
 /// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
 ///
-/// With the default lease that is true of every hold time, so it is a warning only if routes never expire (hold time 0).
+/// With the default lease that is true of every hold time, so it is a warning only if routes never expire
+/// (hold time 0).
 pub(crate) fn warn_of_long_holds(
     status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     lease: LeaseConfig,

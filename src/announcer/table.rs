@@ -54,6 +54,13 @@ enum Scope {
     All,
 }
 
+/// The VIPs in a [`Scope`].
+struct Survey {
+    vips: BTreeSet<Vip>,
+    /// Those that have a route.
+    present: BTreeSet<Vip>,
+}
+
 /// The task that adds and removes routes.
 #[derive(Debug)]
 pub(crate) struct RouteInstaller {
@@ -168,8 +175,9 @@ impl RouteInstaller {
         loop {
             let wanted = Set::clone(&self.wanted.get_and_update());
             self.managed.extend(wanted.changed_keys(&self.routes.get().wanted));
-            let mut scope =
-                if now() < verify_at && self.routes.get().failure.is_none() { Scope::Changed } else { Scope::All };
+
+            let is_verified = now() < verify_at && self.routes.get().failure.is_none();
+            let mut scope = if is_verified { Scope::Changed } else { Scope::All };
             let mut failure = self.attempt(&wanted, scope).await;
             // Another program may have changed the table since it was listed.
             if failure.is_some() && scope == Scope::Changed {
@@ -221,22 +229,22 @@ impl RouteInstaller {
     }
 
     /// The VIPs in this scope, and those of them that have a route.
-    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<(BTreeSet<Vip>, BTreeSet<Vip>), net::Error> {
+    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
         let last = self.routes.get();
         if scope == Scope::All {
             let present = self.installed().await?;
             let vips = present.iter().chain(wanted).chain(last.installed.keys()).copied().collect();
-            return Ok((vips, present));
+            return Ok(Survey { vips, present });
         }
 
         let vips: BTreeSet<Vip> = wanted.changed_keys(&last.wanted).chain(&self.strays).copied().collect();
         let has_route = |vip: &Vip| last.installed.contains_key(vip) || self.strays.contains(vip);
         let present = vips.iter().copied().filter(has_route).collect();
-        Ok((vips, present))
+        Ok(Survey { vips, present })
     }
 
     async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
-        let (vips, present) = self.survey(wanted, scope).await?;
+        let Survey { vips, present } = self.survey(wanted, scope).await?;
         let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
             vips.iter().partition(|vip| wanted.contains(*vip));
         let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
@@ -249,7 +257,8 @@ impl RouteInstaller {
         let outcome = self.table.add(&self.host, &added).await;
         // After an error, only the kernel knows which routes were added.
         if outcome.is_err() {
-            installed = &self.installed().await? & &installed;
+            let in_kernel = self.installed().await?;
+            installed.retain(|vip| in_kernel.contains(vip));
         }
         added.retain(|address| installed.contains(&Vip::new(*address)));
 

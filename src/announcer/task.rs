@@ -37,8 +37,8 @@ pub(crate) struct Announcer<B, M, R> {
 }
 
 impl<B: Binder, M: Backend, R: Stream<Item = Option<IpAddr>> + Unpin> Announcer<B, M, R> {
-    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `detects_conflicts`, a VIP that
-    /// the cluster has never owned is not bound while another host answers for it.
+    /// Creates the announcer. `leftover` holds the VIPs that a previous run left bound. With `detects_conflicts`, a VIP
+    /// that the cluster has never owned is not bound while another host answers for it.
     pub(crate) fn new(
         binder: B,
         leftover: BTreeSet<Vip>,

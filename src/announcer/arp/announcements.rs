@@ -3,6 +3,7 @@
 //! A call visits only the VIPs that it concerns. Only a change of the link concerns all.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds;
 use std::time::Duration;
 
 use super::cadence::{Cadence, Queue, Reason, Turn};
@@ -15,8 +16,8 @@ use crate::host::net::lan::ObservedClaim;
 /// How long an address stays bound after the successor announces it, for packets in flight. It is shorter than the
 /// successor's first repeat, which corrects any replies sent meanwhile.
 const HANDOVER_GRACE: Duration = Duration::from_millis(30);
-/// How long an owner in holdover may be off the LAN and still keep its addresses. Linux can report a restored carrier up
-/// to 1 s late. The owner then announces them again, and yields if a successor defends them.
+/// How long an owner in holdover may be off the LAN and still keep its addresses. Linux can report a restored carrier
+/// up to 1 s late. The owner then announces them again, and yields if a successor defends them.
 const MAX_FLAP: Duration = Duration::from_secs(2);
 /// While more Services than this wait for their first announcement, each gets a single packet.
 const MAX_BACKLOG: usize = 64;
@@ -139,7 +140,7 @@ impl Announcements {
     }
 
     /// The announced VIPs, in order.
-    pub(super) fn vips(&self, range: impl std::ops::RangeBounds<Vip>) -> impl DoubleEndedIterator<Item = Vip> {
+    pub(super) fn vips(&self, range: impl RangeBounds<Vip>) -> impl DoubleEndedIterator<Item = Vip> {
         self.announced.range(range).map(|(vip, _)| *vip)
     }
 
@@ -227,15 +228,18 @@ impl Announcements {
         let announced = self.announced.get_mut(&vip)?;
         // The previous leader's address has not expired yet, or the successor has bound it.
         let is_expected = now < announced.since + self.lease || announced.tenure.yields();
-        if announced.conflict.as_mut().is_some_and(|known| known.absorb(observed, is_expected, now)) {
+        if let Some(known) = &mut announced.conflict
+            && known.absorb(observed, is_expected, now)
+        {
             return None;
         }
 
         let conflict = Conflict::new(observed, &name_host(), is_expected, now);
         // An earlier conflict still has its timer, which then moves on to this one's end.
-        if announced.conflict.replace(conflict.clone()).is_none() {
+        if announced.conflict.is_none() {
             self.timers.insert((conflict.end(), vip));
         }
+        announced.conflict = Some(conflict.clone());
         self.report(vip);
         Some(conflict)
     }
@@ -254,7 +258,8 @@ impl Announcements {
         None
     }
 
-    /// Whether a turn also probes for passive duplicates. The first do not, because the previous leader may still answer.
+    /// Whether a turn also probes for passive duplicates. The first do not, because the previous leader may still
+    /// answer.
     pub(super) fn includes_probe(&self, turn: Turn) -> bool {
         turn.reason == Reason::Periodic && self.announced.get(&turn.vip).is_some_and(|one| !one.is_contested)
     }
@@ -314,8 +319,9 @@ impl Announcements {
             return false;
         }
         if let LinkState::Down { flap_until, .. } = &mut self.link
-            && flap_until.take_if(|until| *until <= now).is_some()
+            && flap_until.is_some_and(|until| until <= now)
         {
+            *flap_until = None;
             self.edit_all(|_| ());
         }
 
@@ -326,9 +332,16 @@ impl Announcements {
             if self.taken_over.get(&vip).is_some_and(|until| *until <= now) {
                 self.taken_over.remove(&vip);
             }
-            if let Some(announced) = self.announced.get_mut(&vip) {
-                announced.conflict.take_if(|conflict| conflict.end() <= now);
-                self.timers.extend(announced.conflict.as_ref().map(|conflict| (conflict.end(), vip)));
+            if let Some(announced) = self.announced.get_mut(&vip)
+                && let Some(conflict) = &announced.conflict
+            {
+                // Later claims may have extended the conflict.
+                let end = conflict.end();
+                if end <= now {
+                    announced.conflict = None;
+                } else {
+                    self.timers.insert((end, vip));
+                }
             }
             self.report(vip);
         }

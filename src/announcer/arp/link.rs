@@ -14,7 +14,8 @@ use crate::host::net::{Lan, Links, Mac, without_carrier};
 
 /// When a socket that failed is opened again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// With more IPv4 VIPs than this, the socket filter tests their range, so that a change does not compile a long program.
+/// With more IPv4 VIPs than this, the socket filter tests their range, so that a change does not compile a long
+/// program.
 const MAX_LISTED_SENDERS: usize = 128;
 
 /// The senders whose ARP packets are received.
@@ -119,7 +120,11 @@ impl LinkAnnouncer {
             SenderFilter::Between(first, last) => lan.listen_between(*first, *last),
         };
         if let Err(error) = result {
-            tracing::warn!(reason = %error, event = "conflict_detection_failed", "failed to enable address conflict detection");
+            tracing::warn!(
+                reason = %error,
+                event = "conflict_detection_failed",
+                "failed to enable address conflict detection"
+            );
         }
         self.filter = Some(filter);
     }

@@ -1,5 +1,5 @@
-//! Answers ARP and NDP on one interface for the VIPs for which the kernel does not. Unlike the kernel, it stops when the
-//! process is killed or frozen.
+//! Answers ARP and NDP on one interface for the VIPs for which the kernel does not. Unlike the kernel, it stops when
+//! the process is killed or frozen.
 
 use std::collections::BTreeSet;
 use std::io;

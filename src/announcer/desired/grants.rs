@@ -1,6 +1,7 @@
 //! Finds the VIPs that a change or the end of a grant affects.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Role, RoleGrant, Vip};
@@ -40,7 +41,7 @@ impl Terms {
         match &mut grant {
             // An advertisement only refers to its grant's deadline, so any fixed value can stand for it.
             RoleGrant::Own { until, .. } | RoleGrant::Uniform(Grant::Advertise { until: Until::At(until), .. }) => {
-                *until = Instant::from_boot(std::time::Duration::ZERO);
+                *until = Instant::from_boot(Duration::ZERO);
             }
             RoleGrant::Uniform(Grant::Advertise { .. } | Grant::Bind { .. } | Grant::Withdraw(_)) => {}
         }
@@ -138,7 +139,8 @@ impl GrantIndex {
         }
 
         let terms = Terms::new(grant, is_active);
-        let is_renewal = group.terms.replace(terms) == Some(terms);
+        let is_renewal = group.terms == Some(terms);
+        group.terms = Some(terms);
         affected.extend(if is_renewal { &group.contended } else { &group.vips });
 
         match sample {

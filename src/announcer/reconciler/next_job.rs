@@ -172,8 +172,8 @@ impl Reconciler {
         self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.can_bind(now, vip))
     }
 
-    /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a known
-    /// address conflict take turns.
+    /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a
+    /// known address conflict take turns.
     fn batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
         let turn = self.next_conflict(now, step);
         self.reprobed = turn.or(self.reprobed);
