@@ -1,8 +1,8 @@
 //! The DHCP client for control-plane VIPs and Service addresses.
 //!
-//! Every node acts as the same client, identified by a MAC address derived from the VIP's name. All nodes therefore share
-//! one lease, and a failover does not involve the DHCP server. Messages use packet sockets, so the host's own DHCP client
-//! is not affected.
+//! Every node acts as the same client, identified by a MAC address derived from the VIP's name. All nodes therefore
+//! share one lease, and a failover does not involve the DHCP server. Messages use packet sockets, so the host's own
+//! DHCP client is not affected.
 
 mod machine;
 mod transport;
@@ -15,7 +15,7 @@ use ring::digest::{SHA256, digest};
 use self::machine::{Action, Failure, Machine, Probe, RETRY_INTERVAL};
 use self::transport::Transport;
 use crate::base::clock::{now, sleep_until};
-use crate::host::net::Mac;
+use crate::host::net::{self, Mac};
 use crate::protocols::dns;
 use crate::wire::dhcp::Client;
 use crate::wire::dhcp::message::Reply;
@@ -28,7 +28,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Error {
     /// The interface lookup failed.
     #[error("failed to {0}")]
-    Net(#[from] crate::host::net::Error),
+    Net(#[from] net::Error),
     /// A socket operation failed on this interface.
     #[error("DHCP socket error on {0}: {1}; check that the interface is up and that vipcast has CAP_NET_RAW")]
     Link(String, std::io::Error),
@@ -85,28 +85,22 @@ impl DhcpClient {
     /// address that the VIP already has or should get.
     #[must_use]
     pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
-        let mut mac = [0; 6];
-        let hash = digest(&SHA256, name.as_bytes());
-        for (octet, hashed) in mac.iter_mut().zip(hash.as_ref()) {
-            *octet = *hashed;
-        }
-
-        // Unicast and locally administered.
-        mac[0] = mac[0] & 0xfc | 2;
         let label = host.split('.').next().unwrap_or_default().chars();
         let label = label.filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
 
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
         let machine = Machine::new(is_v6, known, rand::random(), now());
-        let client = Client { name: label, mac: Mac(mac) };
+        let client = Client { name: label, mac: derive_mac(name) };
         Self { interface, client, is_v6, machine, next_attempt_in: RETRY_INTERVAL, dns_name: None }
     }
 
     /// Overrides the MAC address, for example to match a reservation on the server.
     #[must_use]
     pub fn with_mac(mut self, mac: Option<[u8; 6]>) -> Self {
-        self.client.mac = mac.map_or(self.client.mac, Mac);
+        if let Some(mac) = mac {
+            self.client.mac = Mac(mac);
+        }
         self
     }
 
@@ -124,8 +118,8 @@ impl DhcpClient {
         self.attempt(&|_| Probe::InUse).await
     }
 
-    /// Like [`Self::ensure_lease`], for a VIP whose address is recorded where all nodes can read it. An address that is in use
-    /// but is not the `recorded` one is a conflict, without consulting the server.
+    /// Like [`Self::ensure_lease`], for a VIP whose address is recorded where all nodes can read it. An address that is
+    /// in use but is not the `recorded` one is a conflict, without consulting the server.
     pub(crate) async fn ensure_recorded_lease(
         &mut self,
         recorded: impl Fn() -> Option<IpAddr> + Sync,
@@ -155,7 +149,12 @@ impl DhcpClient {
                 let result = self.drive(&transport, classify).await?;
                 let interface = transport.interface();
                 if let Err(Failure::Declined(address)) = &result {
-                    tracing::warn!(%address, interface, event = "dhcp_declined", "address conflict detected; declined the DHCP lease");
+                    tracing::warn!(
+                        %address,
+                        interface,
+                        event = "dhcp_declined",
+                        "address conflict detected; declined the DHCP lease"
+                    );
                 }
                 result.map_err(|failure| Error::from_failure(failure, interface))
             }
@@ -203,9 +202,25 @@ impl DhcpClient {
     }
 }
 
+/// A unicast, locally administered MAC address from the hash of `name`.
+fn derive_mac(name: &str) -> Mac {
+    const MULTICAST: u8 = 0x01;
+    const LOCALLY_ADMINISTERED: u8 = 0x02;
+
+    let mut mac = [0; 6];
+    let hash = digest(&SHA256, name.as_bytes());
+    for (octet, hashed) in mac.iter_mut().zip(hash.as_ref()) {
+        *octet = *hashed;
+    }
+    mac[0] &= !MULTICAST;
+    mac[0] |= LOCALLY_ADMINISTERED;
+    Mac(mac)
+}
+
 async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
     let Some(name) = name else { return false };
-    matches!(tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await, Ok(Ok(found)) if found.contains(&address))
+    let Ok(Ok(found)) = tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await else { return false };
+    found.contains(&address)
 }
 
 /// Decides what it means that an offered address is in use.

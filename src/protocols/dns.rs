@@ -35,9 +35,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The first retry delay for a watched name that does not resolve; it doubles up to [`WATCH_INTERVAL`].
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 
-/// Shared by the whole process, as `resolv.conf` is. It holds no settings,
-/// and only saves queries. A handle would have to pass through every client that takes a host name, including the released
-/// constructors, which have no parameter for it.
+/// Shared by the whole process, as `resolv.conf` is. It holds no settings, and only saves queries. A handle would have
+/// to pass through every client that takes a host name, including the released constructors, which have no parameter
+/// for it.
 static CACHE: Cache = Cache::new();
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.
@@ -101,7 +101,9 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
         return Ok(cached);
     }
 
-    let answer = NameServers::parse(&read(RESOLV_CONF).await?)?.query(name).await?;
+    let resolv_conf = read(RESOLV_CONF).await?;
+    let servers = NameServers::parse(&resolv_conf)?;
+    let answer = servers.query(name).await?;
     CACHE.insert(name, &answer, now());
     Ok(answer.addresses)
 }

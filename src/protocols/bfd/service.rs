@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -137,10 +138,11 @@ impl Service {
         let (scheduled, outcome) = sync_channel(1);
         thread::Builder::new().name("bfd".into()).spawn(move || {
             // Best effort: sessions also work with the default timer slack.
-            let _ = rustix::thread::set_current_timer_slack(
-                u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(std::num::NonZeroU64::new),
-            );
-            let _ = scheduled.send(scheduling::set_realtime_priority());
+            let slack = u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(NonZeroU64::new);
+            let _ = rustix::thread::set_current_timer_slack(slack);
+
+            let result = scheduling::set_realtime_priority();
+            let _ = scheduled.send(result);
             thread.run();
         })?;
 
@@ -159,13 +161,18 @@ impl Service {
     /// Creates a session, which starts once its path is set.
     pub(crate) fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
         let (status, receiver) = publish::channel(SessionStatus::new(now));
-        let number = self.0.0.update(|table| {
+        let number = self.shared().update(|table| {
             table.next += 1;
             let desired = DesiredSession { settings, path: None, is_stopping: false, status };
             table.sessions.insert(table.next, desired);
             table.next
         });
         SessionHandle { service: self.clone(), number, status: receiver }
+    }
+
+    fn shared(&self) -> &Shared {
+        let Owner(shared) = &*self.0;
+        shared
     }
 }
 
@@ -212,7 +219,7 @@ impl SessionHandle {
     }
 
     fn change(&self, change: impl FnOnce(&mut DesiredSession)) {
-        self.service.0.0.update(|table| {
+        self.service.shared().update(|table| {
             if let Some(desired) = table.sessions.get_mut(&self.number) {
                 change(desired);
             }

@@ -1,8 +1,8 @@
 //! One BFD session in asynchronous mode (RFC 5880 §6.8), without echo and authentication. Pure: `now` and inputs go
 //! in, the next deadline and actions come out.
 //!
-//! The contract matches [`crate::protocols::bgp::fsm`]: after every call, drain the actions and execute them in order, and call
-//! [`Session::handle_timeout`] at the deadline. Early or repeated calls have no effect.
+//! The contract matches [`crate::protocols::bgp::fsm`]: after every call, drain the actions and execute them in order,
+//! and call [`Session::handle_timeout`] at the deadline. Early or repeated calls have no effect.
 //!
 //! The session always takes the Active role (§6.1). It never requests Demand mode (§6.6), but the remote system may.
 

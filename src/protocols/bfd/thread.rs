@@ -106,7 +106,8 @@ impl Thread {
 
         let sessions = &self.sessions;
         self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
-        !(self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed))
+        let should_exit = self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed);
+        !should_exit
     }
 
     fn reconcile_session(&mut self, now: Instant, number: u64, desired: DesiredSession) {
@@ -192,8 +193,8 @@ impl Thread {
     /// any nonzero Your Discriminator are then checked against it.
     fn handle_datagram(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
-        let here = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
-        let Some(running) = self.sessions.values_mut().find(here) else { return };
+        let is_match = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
+        let Some(running) = self.sessions.values_mut().find(is_match) else { return };
 
         // RFC 5881 §5: a packet from farther away than the peer is discarded.
         let min_ttl = running.path.reach.min_ttl();
@@ -234,6 +235,7 @@ impl Thread {
         let wait = deadlines.min().map_or(IDLE_WAIT, |deadline| deadline.saturating_since(now).min(IDLE_WAIT));
         let timeout =
             Timespec { tv_sec: i64::try_from(wait.as_secs()).unwrap_or(0), tv_nsec: i64::from(wait.subsec_nanos()) };
+
         let wakeup = PollFd::new(&self.shared.wakeup, PollFlags::IN);
         let listeners = self.listeners.values().map(|listener| PollFd::new(listener.socket(), PollFlags::IN));
         let mut fds: Vec<PollFd<'_>> = std::iter::once(wakeup).chain(listeners).collect();
@@ -354,7 +356,9 @@ fn refuse(status: &publish::Sender<SessionStatus>, path: &Path) {
 
 fn record_change(status: &mut SessionStatus, now: Instant, change: &Change) {
     status.since = now;
-    status.ups += u64::from(change.to == State::Up);
+    if change.to == State::Up {
+        status.ups += 1;
+    }
     if change.is_failure() {
         status.failures += 1;
         status.last_failure = Some(change.cause);

@@ -1,4 +1,5 @@
-//! Merges the peers that API objects declare with those of the flags. A declaration that cannot be used affects no other.
+//! Merges the peers that API objects declare with those of the flags. A declaration that cannot be used affects no
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,8 +12,8 @@ use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use crate::base::peer::{DeclaredPeer, PeerName, PeerNames, PeerProblems};
 
 /// Why a declared peer may not get Graceful Restart.
-const NO_RESTART: &str = "Graceful Restart is not offered, because the router would keep the route of the control-plane \
-                          VIP after this node has given it up; disable enableGracefulRestart";
+const NO_RESTART: &str = "Graceful Restart is not offered, because the router would keep the route of the \
+                          control-plane VIP after this node has given it up; disable enableGracefulRestart";
 
 /// Why a declared peer gets no session.
 #[derive(Debug, thiserror::Error)]
@@ -102,8 +103,11 @@ impl Sessions {
         let mut next = Self::new(flags);
         for peer in declared {
             let Err(reason) = next.add(peer, may_restart) else { continue };
-            let previous = self.accepted.get(&peer.name);
-            if previous.is_some_and(|previous| next.add(previous, may_restart).is_ok()) {
+            let keeps_previous = match self.accepted.get(&peer.name) {
+                Some(previous) => next.add(previous, may_restart).is_ok(),
+                None => false,
+            };
+            if keeps_previous {
                 next.problems.insert(peer.name.clone(), format!("{reason}; keeping the previous settings"));
             } else {
                 next.rejected.insert(peer.settings.key(), reason.to_string());
@@ -144,10 +148,13 @@ impl Sessions {
                 self.config.check_bfd(&settings)?;
                 self.config.peers.push(settings);
                 self.options.insert(key, options);
-                (peer.graceful_restart && !may_restart).then(|| NO_RESTART.to_owned())
+                if peer.graceful_restart && !may_restart { Some(NO_RESTART.to_owned()) } else { None }
             }
         };
-        self.problems.extend(problem.map(|problem| (peer.name.clone(), problem)));
+
+        if let Some(problem) = problem {
+            self.problems.insert(peer.name.clone(), problem);
+        }
         self.accepted.insert(peer.name.clone(), peer.clone());
         Ok(())
     }
@@ -166,7 +173,7 @@ impl Sessions {
             return Err(Rejection::OtherVrf(key));
         }
 
-        // A description is no difference that matters.
+        // A different description does not justify a warning.
         let settings = PeerSettings { description: session.description.clone(), ..settings.clone() };
         let change = effect(&shared.speaker(&self.config), session, &options.speaker(&self.config), &settings);
         let differs =

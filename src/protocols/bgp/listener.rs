@@ -224,7 +224,11 @@ impl Listener {
             Err(_) => {
                 self.close(&new).await;
                 if let Err(error) = self.set_keys(&previous, &keyed_addresses(after)) {
-                    tracing::error!(reason = %error, event = "bgp_listener_keys_failed", "failed to restore the previous TCP-MD5 keys on the BGP listener");
+                    tracing::error!(
+                        reason = %error,
+                        event = "bgp_listener_keys_failed",
+                        "failed to restore the previous TCP-MD5 keys on the BGP listener"
+                    );
                 }
                 self.reopen(&overlapping, &previous);
             }
@@ -285,7 +289,12 @@ impl Listener {
                     lock(&self.sockets).insert(*at, socket);
                 }
                 Err(error) => {
-                    tracing::error!(address = %at, reason = %error, event = "bgp_listen_failed", "failed to reopen the BGP listener")
+                    tracing::error!(
+                        address = %at,
+                        reason = %error,
+                        event = "bgp_listen_failed",
+                        "failed to reopen the BGP listener"
+                    );
                 }
             }
         }
@@ -444,7 +453,13 @@ async fn accept(listener: TcpListener, queues: publish::Receiver<PeerQueues>) {
                 let result = dispatch(stream, remote, &queues.get());
                 if let Err(why) = result {
                     rejected += 1;
-                    tracing::debug!(address = %remote, reason = why, total = rejected, event = "bgp_connection_rejected", "rejected an incoming BGP connection");
+                    tracing::debug!(
+                        address = %remote,
+                        reason = why,
+                        total = rejected,
+                        event = "bgp_connection_rejected",
+                        "rejected an incoming BGP connection"
+                    );
                 }
             }
             Err(error) if is_connection_error(&error) => {}
@@ -452,7 +467,11 @@ async fn accept(listener: TcpListener, queues: publish::Receiver<PeerQueues>) {
                 // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
                 if !failing {
                     failing = true;
-                    tracing::warn!(reason = %error, event = "bgp_accept_failed", "failed to accept a BGP connection; retrying");
+                    tracing::warn!(
+                        reason = %error,
+                        event = "bgp_accept_failed",
+                        "failed to accept a BGP connection; retrying"
+                    );
                 }
                 sleep_until(now() + ACCEPT_BACKOFF).await;
             }

@@ -239,7 +239,9 @@ impl Peer {
             Ok(()) = self.context.addresses.changed() => return self.update_next_hops(),
             () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.on_bfd_change(clock::now()),
-            answer = PasswordProbe::answer(&mut self.password_probe) => return self.on_probe_result(clock::now(), answer),
+            answer = PasswordProbe::answer(&mut self.password_probe) => {
+                return self.on_probe_result(clock::now(), answer);
+            }
             attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
             stream = arrival(&mut self.context.incoming), if admits => return self.admit(clock::now(), stream),
             event = self.links.outgoing.event() => (Side::Outgoing, event),
@@ -441,7 +443,12 @@ impl Peer {
         if let Link::Live(live) = &self.links[side]
             && live.closing.is_some()
         {
-            tracing::debug!(peer = %self.settings.key(), reason = why, event = "bgp_close_interrupted", "connection lost while closing");
+            tracing::debug!(
+                peer = %self.settings.key(),
+                reason = why,
+                event = "bgp_close_interrupted",
+                "connection lost while closing"
+            );
             return self.closed(now, side);
         }
         self.fsm.handle(now, side, Input::Down(why.to_owned()));

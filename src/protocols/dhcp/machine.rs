@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A refusal leads back to Selecting. Verifying, Settling, Confirming and Checking are not in the RFCs: they are needed
-//! because several nodes run this machine with one client identity. Also unlike in the RFCs, an expired address stays in
-//! use while no server responds, so that a DHCP outage does not take the control plane down.
+//! because several nodes run this machine with one client identity. Also unlike in the RFCs, an expired address stays
+//! in use while no server responds, so that a DHCP outage does not take the control plane down.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -284,7 +284,7 @@ impl Machine {
 
     /// Handles a reply with the current transaction ID.
     pub(super) fn handle_reply(&mut self, Reply { server, kind }: Reply, now: Instant) {
-        let (address, expected) = match &self.state {
+        let (address, chosen_server) = match &self.state {
             ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
             ClientState::Declining(_) | ClientState::Releasing(_) => return self.finish_notification(now),
             ClientState::Selecting(_) => (None, None),
@@ -304,7 +304,7 @@ impl Machine {
             return self.handle_ack(server, *grant, now);
         }
 
-        if !server.is_empty() && expected.is_some_and(|expected| *expected != server) {
+        if !server.is_empty() && chosen_server.is_some_and(|chosen| *chosen != server) {
             return;
         }
 
@@ -317,11 +317,13 @@ impl Machine {
                 self.restart(replacement, now);
             }
             // RFC 8415 §18.2.10.1: a Request restores the binding. After a Rebind, another server may still have it.
-            (ReplyKind::NoBinding(_), Some(address)) if expected.is_some() => {
+            (ReplyKind::NoBinding(_), Some(address)) if chosen_server.is_some() => {
                 self.restart(Some(Offer { server, address }), now);
             }
             (ReplyKind::Nak(text) | ReplyKind::NoBinding(text), _) => {
-                if self.exchange.refusal.replace(text).is_none() {
+                let is_first_refusal = self.exchange.refusal.is_none();
+                self.exchange.refusal = Some(text);
+                if is_first_refusal {
                     self.deadline = self.deadline.min(now + self.collect_time());
                     self.read_back(now);
                 }
@@ -333,7 +335,12 @@ impl Machine {
     fn handle_offer(&mut self, offer: Offer, preference: u8, now: Instant) {
         match self.state.clone() {
             ClientState::Selecting(best) => {
-                self.state = ClientState::Selecting(best.into_iter().chain([(Reverse(preference), offer)]).min());
+                let candidate = (Reverse(preference), offer);
+                let best = match best {
+                    Some(best) => best.min(candidate),
+                    None => candidate,
+                };
+                self.state = ClientState::Selecting(Some(best));
                 // RFC 8415 §18.2.1: the highest preference ends the wait.
                 self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
             }
@@ -350,8 +357,10 @@ impl Machine {
     fn handle_ack(&mut self, server: Server, grant: Grant, now: Instant) {
         // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
         let at = |timer| (self.exchange.started + timer).max(now + MIN_T1);
-        let t1 = grant.t1.min(if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 });
+        let max_t1 = if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
+        let t1 = grant.t1.min(max_t1);
         let lease = Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) };
+
         match self.state.clone() {
             ClientState::Verifying(offer, _) => self.begin(ClientState::Requesting { offer, conflict: false }, now),
             ClientState::Requesting { offer, conflict: true } => self.begin(ClientState::Declining(offer), now),
@@ -375,8 +384,10 @@ impl Machine {
     /// Starts over with an address that the server named, or with discovery.
     fn restart(&mut self, offer: Option<Offer>, now: Instant) {
         self.restarts += 1;
+        if self.restarts > MAX_RESTARTS {
+            return self.fail(Failure::Unstable, now);
+        }
         match offer {
-            _ if self.restarts > MAX_RESTARTS => self.fail(Failure::Unstable, now),
             Some(offer) => self.consider(offer, now),
             None => self.begin(ClientState::Selecting(None), now),
         }
@@ -456,8 +467,8 @@ impl Machine {
         self.report(Ok(lease.address), lease.t1, ClientState::Bound(lease));
     }
 
-    /// Backs off exponentially, but not beyond `limit`. RFC 2131 §4.4.5 suggests half of the remaining time, which could
-    /// leave the VIP unprotected for hours on a server that comes back without its leases.
+    /// Backs off exponentially, but not beyond `limit`. RFC 2131 §4.4.5 suggests half of the remaining time, which
+    /// could leave the VIP unprotected for hours on a server that comes back without its leases.
     fn pause_renewal(&mut self, limit: Instant, lease: Lease, now: Instant) {
         let pause = now.saturating_since(lease.t1).clamp(RETRY_INTERVAL, MAX_RENEWAL_PAUSE);
         self.report(Err(Failure::Timeout), limit.min(now + pause), ClientState::Bound(lease));

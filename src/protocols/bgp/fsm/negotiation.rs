@@ -64,7 +64,11 @@ impl Config {
 
     fn check(&self, open: &Open) -> Result<(), Notification> {
         // RFC 4271 §6.2, RFC 6793: the AS number must be the configured one, AS 0 and a bare AS_TRANS never are.
-        if self.peer_as.map_or(open.asn == self.local_as, |asn| open.asn != asn) {
+        let is_expected_as = match self.peer_as {
+            Some(asn) => open.asn == asn,
+            None => open.asn != self.local_as,
+        };
+        if !is_expected_as {
             return Err(Notification::plain(error::BAD_PEER_AS));
         }
 

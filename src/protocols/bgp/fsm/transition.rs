@@ -51,13 +51,13 @@ impl Fsm {
             },
             SessionState::Established { negotiated, timers, since } => match fsm.tick(now, &negotiated, timers) {
                 Tick::Running(timers) => SessionState::Established { negotiated, timers, since },
-                Tick::HoldExpired => fsm.reset_backoff_if_stable(now, since).close_with_error(
-                    now,
-                    StateName::Established,
-                    Notification::hold_timer_expired(),
-                ),
+                Tick::HoldExpired => {
+                    fsm.reset_backoff_if_stable(now, since);
+                    fsm.close_with_error(now, StateName::Established, Notification::hold_timer_expired())
+                }
                 Tick::SendHoldExpired => {
-                    fsm.reset_backoff_if_stable(now, since).on_send_hold_expired(now, StateName::Established)
+                    fsm.reset_backoff_if_stable(now, since);
+                    fsm.on_send_hold_expired(now, StateName::Established)
                 }
             },
         });
@@ -185,12 +185,19 @@ impl Fsm {
         const FROM: StateName = StateName::Established;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
-            Input::Reset(reset) => self.reset_backoff_if_stable(now, up.since).reset(now, FROM, reset),
+            Input::Reset(reset) => {
+                self.reset_backoff_if_stable(now, up.since);
+                self.reset(now, FROM, reset)
+            }
             // §8.2.2, event 23, with CollisionDetectEstablishedState.
             Input::Yield => self.close_collision(now, FROM),
-            Input::Down(why) => self.reset_backoff_if_stable(now, up.since).on_connection_lost(now, FROM, why),
+            Input::Down(why) => {
+                self.reset_backoff_if_stable(now, up.since);
+                self.on_connection_lost(now, FROM, why)
+            }
             Input::Malformed(notification) => {
-                self.reset_backoff_if_stable(now, up.since).close_with_error(now, FROM, notification)
+                self.reset_backoff_if_stable(now, up.since);
+                self.close_with_error(now, FROM, notification)
             }
             Input::Received(Message::Keepalive | Message::Update(_)) => up.restart_hold_timer(now),
             Input::Received(Message::RouteRefresh(family)) => {
@@ -201,11 +208,13 @@ impl Fsm {
                 up.restart_hold_timer(now)
             }
             Input::Received(Message::Notification(notification)) => {
-                self.reset_backoff_if_stable(now, up.since).on_notification(now, FROM, notification)
+                self.reset_backoff_if_stable(now, up.since);
+                self.on_notification(now, FROM, notification)
             }
-            Input::Received(message @ Message::Open(_)) => self
-                .reset_backoff_if_stable(now, up.since)
-                .close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message)),
+            Input::Received(message @ Message::Open(_)) => {
+                self.reset_backoff_if_stable(now, up.since);
+                self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message))
+            }
             Input::Blocked => {
                 up.timers.send = up.timers.send.or(Some(now + up.negotiated.send_hold()));
                 up.into()
@@ -325,11 +334,10 @@ impl Fsm {
     }
 
     /// Resets the backoff if the session was stable (RFC 4271 §8.1.1, DampPeerOscillations).
-    fn reset_backoff_if_stable(&mut self, now: Instant, since: Instant) -> &mut Self {
+    fn reset_backoff_if_stable(&mut self, now: Instant, since: Instant) {
         if now - since >= STABLE_AFTER {
             self.reset_backoff();
         }
-        self
     }
 
     /// Resets the backoff after a stable session on either connection.

@@ -18,13 +18,12 @@ use crate::wire::bgp::{Notification, error};
 
 /// Waits for the next incoming connection. Never completes if the peer has no open queue.
 pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) -> TcpStream {
-    match incoming {
-        Some(queue) => match queue.recv().await {
-            Some(stream) => stream,
-            None => std::future::pending().await,
-        },
-        None => std::future::pending().await,
+    if let Some(queue) = incoming
+        && let Some(stream) = queue.recv().await
+    {
+        return stream;
     }
+    std::future::pending().await
 }
 
 impl Peer {
@@ -50,7 +49,8 @@ impl Peer {
 
     pub(super) fn admit(&mut self, now: Instant, stream: TcpStream) {
         // Use the newest open connection: the peer has abandoned older ones, and any may have closed while queued.
-        let Some(stream) = self.waiting().chain([stream]).find(is_open) else { return };
+        let queued = self.take_queued();
+        let Some(stream) = queued.chain([stream]).find(is_open) else { return };
         match self.fsm.admission() {
             Admission::Take => self.take_connection(now, stream),
             Admission::Replace => {
@@ -108,7 +108,7 @@ impl Peer {
     }
 
     /// Drains the queued connections, newest first.
-    fn waiting(&mut self) -> impl Iterator<Item = TcpStream> + use<> {
+    fn take_queued(&mut self) -> impl Iterator<Item = TcpStream> + use<> {
         let mut streams = Vec::new();
         if let Some(queue) = &mut self.context.incoming {
             streams.extend(std::iter::from_fn(|| queue.try_recv().ok()));
@@ -118,13 +118,20 @@ impl Peer {
 
     /// Drops the queued connections, which use the previous password.
     pub(super) fn drop_queued(&mut self) {
-        drop(self.waiting());
+        drop(self.take_queued());
     }
 
     fn reject(&self, stream: &TcpStream, why: &Notification, reason: &str) {
         let peer = self.settings.key();
         let description = self.settings.description();
-        tracing::info!(%peer, description, reason, told = %why, event = "bgp_peer_rejected", "rejected an incoming connection from the peer");
+        tracing::info!(
+            %peer,
+            description,
+            reason,
+            told = %why,
+            event = "bgp_peer_rejected",
+            "rejected an incoming connection from the peer"
+        );
         refuse(stream, why);
     }
 }
@@ -132,5 +139,7 @@ impl Peer {
 /// Whether the peer has not closed the connection, regardless of unread data.
 fn is_open(stream: &TcpStream) -> bool {
     let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
-    !poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ended| ended > 0)
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    let is_closed = poll(&mut fds, Some(&no_wait)).is_ok_and(|ready| ready > 0);
+    !is_closed
 }

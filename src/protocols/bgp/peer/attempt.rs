@@ -56,10 +56,13 @@ impl Peer {
 
     pub(super) fn begin_attempt(&mut self, now: Instant) {
         self.target.password = self.keys.in_use().cloned();
-        let unsigned = self.target.password.as_ref().map(|_| {
+        let unsigned = if self.target.password.is_some() {
             let target = Target { password: None, ..self.target.clone() };
-            Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip())
-        });
+            Some(Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip()))
+        } else {
+            None
+        };
+
         let netstat = netstat();
         self.dropped = gtsm::dropped(&netstat);
         let before = Counters::parse(&netstat);
@@ -72,11 +75,14 @@ impl Peer {
             return None;
         }
         let Attempt { began, before, unsigned } = self.attempt.as_mut()?;
-        let counters = before.zip(Counters::parse(&netstat())).map(|(before, after)| after.since(before));
+        let counters = match (*before, Counters::parse(&netstat())) {
+            (Some(before), Some(after)) => after.since(before),
+            _ => Counters::default(),
+        };
         let has_password = self.target.password.is_some();
         Some(Diagnosis {
             has_password,
-            counters: counters.unwrap_or_default(),
+            counters,
             unsigned: unsigned.as_mut().and_then(Probe::answer),
             others: self.context.report.unresponsive_since(*began, has_password),
         })
@@ -148,7 +154,12 @@ impl Peer {
         if let (Some(listener), PeerHost::Address(address)) = (&self.context.listener, &self.settings.host) {
             // This affects only new connections.
             if let Err(error) = listener.set(*address, password) {
-                tracing::error!(peer = %self.settings.key(), reason = %error, event = "password_install_failed", "failed to set the new TCP-MD5 key on the BGP listener");
+                tracing::error!(
+                    peer = %self.settings.key(),
+                    reason = %error,
+                    event = "password_install_failed",
+                    "failed to set the new TCP-MD5 key on the BGP listener"
+                );
             }
         }
 
@@ -188,7 +199,12 @@ impl Peer {
         let peer = self.settings.key();
         let description = self.settings.description();
         if answer == ProbeResult::Accepted {
-            tracing::info!(%peer, description, event = "password_accepted", "the peer accepts the new password; resetting the session to use it");
+            tracing::info!(
+                %peer,
+                description,
+                event = "password_accepted",
+                "the peer accepts the new password; resetting the session to use it"
+            );
             return self.reconnect(now);
         }
 

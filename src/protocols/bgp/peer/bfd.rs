@@ -187,13 +187,19 @@ impl Peer {
         let why = self.blocked_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
-            bfd.refresh_at = why.as_ref().map(|_| now + PATH_REFRESH_INTERVAL);
+            bfd.refresh_at = if why.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
             if let Some(reason) = &why
                 && bfd.logged_reason != why
             {
                 let peer = self.settings.key();
                 let description = self.settings.description();
-                tracing::warn!(%peer, description, reason, event = "bfd_blocks_session", "rejecting incoming connections until BFD is up");
+                tracing::warn!(
+                    %peer,
+                    description,
+                    reason,
+                    event = "bfd_blocks_session",
+                    "rejecting incoming connections until BFD is up"
+                );
                 self.context.report.update(|status| status.last_error = Some(reason.clone()));
             }
             bfd.logged_reason.clone_from(&why);
@@ -242,7 +248,15 @@ impl Peer {
             tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
         } else if state != before.view.state {
             let reason = status.last_cause.map(|cause| cause.to_string());
-            tracing::info!(%peer, description, from = %before.view.state, to = %state, reason, event = "bfd_state", "BFD state changed");
+            tracing::info!(
+                %peer,
+                description,
+                from = %before.view.state,
+                to = %state,
+                reason,
+                event = "bfd_state",
+                "BFD state changed"
+            );
         }
 
         let timers_changed = interval != before.view.interval || detection_time != before.view.detection_time;
@@ -250,7 +264,14 @@ impl Peer {
             let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
             let interval = milliseconds(interval);
             let detection = milliseconds(detection_time);
-            tracing::info!(%peer, description, interval, detection, event = "bfd_timers", "BFD timers negotiated (milliseconds)");
+            tracing::info!(
+                %peer,
+                description,
+                interval,
+                detection,
+                event = "bfd_timers",
+                "BFD timers negotiated (milliseconds)"
+            );
         }
 
         if let Some(error) = &status.error
@@ -262,7 +283,13 @@ impl Peer {
         if let Some(why) = &status.ignored
             && status.ignored != before.ignored
         {
-            tracing::warn!(%peer, description, reason = why, event = "bfd_packet_ignored", "discarding invalid BFD packets from the peer's address");
+            tracing::warn!(
+                %peer,
+                description,
+                reason = why,
+                event = "bfd_packet_ignored",
+                "discarding invalid BFD packets from the peer's address"
+            );
         }
     }
 
@@ -280,14 +307,20 @@ impl Peer {
 /// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
 /// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
 fn hop_mode(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
-    let least = |first: u8, hops: u8| HopMode::Multihop(first.saturating_sub(hops.saturating_sub(1)).max(1));
     match hops {
-        Hops::Multihop => least(DEFAULT_TTL, TTL_MULTIHOP),
+        Hops::Multihop => multihop(DEFAULT_TTL, TTL_MULTIHOP),
         Hops::Security(0 | 1) => HopMode::Single,
-        Hops::Security(hops) => least(u8::MAX, hops),
-        Hops::Default if ibgp && !is_on_link() => least(DEFAULT_TTL, IBGP_HOPS),
+        Hops::Security(hops) => multihop(u8::MAX, hops),
+        Hops::Default if ibgp && !is_on_link() => multihop(DEFAULT_TTL, IBGP_HOPS),
         Hops::Default => HopMode::Single,
     }
+}
+
+/// The mode for a peer that sends with `initial_ttl` and is at most `hops` hops away.
+fn multihop(initial_ttl: u8, hops: u8) -> HopMode {
+    let routers = hops.saturating_sub(1);
+    let min_ttl = initial_ttl.saturating_sub(routers).max(1);
+    HopMode::Multihop(min_ttl)
 }
 
 /// Whether the address is on a directly connected network.

@@ -148,7 +148,13 @@ impl Peer {
         if self.conflict.blocked.as_ref().is_none_or(|before| before.reason != *reason) {
             let peer = self.settings.key();
             let description = self.settings.description();
-            tracing::warn!(%peer, description, reason, event = "bgp_speaker_conflict", "keeping the session down for another BGP speaker");
+            tracing::warn!(
+                %peer,
+                description,
+                reason,
+                event = "bgp_speaker_conflict",
+                "keeping the session down for another BGP speaker"
+            );
             self.context.report.update(|status| status.last_error = Some(reason.clone()));
         }
 
@@ -163,8 +169,12 @@ impl Peer {
 
     /// Connects as soon as the other speaker has gone, without waiting for the backoff.
     pub(super) fn recheck_conflict(&mut self, now: Instant) {
-        let due = self.conflict.blocked.as_ref().filter(|blocked| now >= blocked.recheck_at);
-        let Some(ends) = due.map(|blocked| blocked.ends) else { return };
+        let Some(blocked) = &self.conflict.blocked else { return };
+        if now < blocked.recheck_at {
+            return;
+        }
+
+        let ends = blocked.ends;
         let is_clear = self.check_conflict(now, ends).is_none();
         if is_clear && matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) }) {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
@@ -200,7 +210,8 @@ impl Peer {
 
     fn start_watch(&mut self) {
         self.conflict.watch = JoinSet::new();
-        if let Some(ends) = self.links[self.fsm.furthest()].local().map(|local| self.ends_from(local)) {
+        if let Some(local) = self.links[self.fsm.furthest()].local() {
+            let ends = self.ends_from(local);
             self.conflict.watch.spawn(watch_attempts(ends));
         }
     }
@@ -239,7 +250,8 @@ impl Peer {
                 description,
                 reason = %error,
                 event = "bgp_speaker_search_failed",
-                "failed to list TCP sockets, so other BGP speakers on this node go undetected; the kernel needs CONFIG_INET_DIAG"
+                "failed to list TCP sockets, so other BGP speakers on this node go undetected; \
+                 the kernel needs CONFIG_INET_DIAG"
             );
         }
     }

@@ -137,10 +137,11 @@ impl Connection {
     pub(super) fn message(&mut self, state: StateName, session: &Session) -> Option<Input> {
         let kind = self.inbox.next_type();
         let message = match self.inbox.next_frame() {
-            Ok(frame) => {
-                let frame = frame?;
-                kind.and_then(|kind| state.refusal(kind)).map_or_else(|| decode(frame, session), Err)
-            }
+            Ok(None) => return None,
+            Ok(Some(frame)) => match kind.and_then(|kind| state.refusal(kind)) {
+                Some(refusal) => Err(refusal),
+                None => decode(frame, session),
+            },
             Err(notification) => Err(notification),
         };
 

@@ -174,6 +174,12 @@ impl Peer {
             Outcome::AttributeDiscard(what) => ("attribute discard", what),
             Outcome::TreatAsWithdraw(what) => ("treat as withdraw", what),
         };
-        tracing::debug!(peer = %self.settings.key(), outcome, reason = %what, event = "bgp_update_malformed", "received a malformed UPDATE");
+        tracing::debug!(
+            peer = %self.settings.key(),
+            outcome,
+            reason = %what,
+            event = "bgp_update_malformed",
+            "received a malformed UPDATE"
+        );
     }
 }

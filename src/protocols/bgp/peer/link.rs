@@ -91,7 +91,10 @@ impl Link {
     /// The connection, unless it is being closed.
     pub(super) fn open(&mut self) -> Option<&mut Live> {
         let Self::Live(live) = self else { return None };
-        Some(&mut **live).filter(|live| live.closing.is_none())
+        if live.closing.is_some() {
+            return None;
+        }
+        Some(live.as_mut())
     }
 
     /// The local address of the connection.
@@ -170,8 +173,12 @@ impl Live {
         if self.delivery.poll_at.is_some_and(|at| now < at) {
             return false;
         }
-        let is_delivered = self.connection.acknowledged().is_ok_and(|acknowledged| adj.delivered(acknowledged));
-        self.delivery.poll_at = adj.awaits_delivery().then(|| now + self.delivery.wait);
+
+        let is_delivered = match self.connection.acknowledged() {
+            Ok(acknowledged) => adj.delivered(acknowledged),
+            Err(_) => false,
+        };
+        self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.wait) } else { None };
         self.delivery.wait = (self.delivery.wait * 2).min(LONGEST_POLL);
         if is_delivered {
             self.arm();

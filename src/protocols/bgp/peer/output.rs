@@ -113,7 +113,14 @@ impl Peer {
             }
             let peer = self.settings.key();
             let description = self.settings.description();
-            tracing::warn!(%peer, description, %prefix, reason = %why, event = "route_not_advertised", "route not advertised");
+            tracing::warn!(
+                %peer,
+                description,
+                %prefix,
+                reason = %why,
+                event = "route_not_advertised",
+                "route not advertised"
+            );
         }
         report_routes(&self.context.report, &self.links);
     }
@@ -176,7 +183,8 @@ impl Peer {
 
     pub(super) fn closed(&mut self, now: Instant, side: Side) {
         self.drop_link(side);
-        if side == Side::Outgoing && std::mem::take(&mut self.dial_pending) {
+        if side == Side::Outgoing && self.dial_pending {
+            self.dial_pending = false;
             self.dial(now);
         }
     }
@@ -192,7 +200,16 @@ fn log(settings: &PeerSettings, next: &PendingUpdate) {
         }
         Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
             let communities = (!communities.is_empty()).then(|| tracing::field::display(communities));
-            tracing::info!(%peer, description, %prefix, %next_hop, med, communities, event = "route_advertised", "route advertised");
+            tracing::info!(
+                %peer,
+                description,
+                %prefix,
+                %next_hop,
+                med,
+                communities,
+                event = "route_advertised",
+                "route advertised"
+            );
         }
         Update::Withdraw(prefix) => {
             tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
@@ -227,5 +244,11 @@ pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
 fn log_truncation(settings: &PeerSettings, count: usize) {
     let peer = settings.key();
     let description = settings.description();
-    tracing::info!(%peer, description, count, event = "route_log_truncated", "further route changes are not logged individually");
+    tracing::info!(
+        %peer,
+        description,
+        count,
+        event = "route_log_truncated",
+        "further route changes are not logged individually"
+    );
 }

@@ -76,7 +76,13 @@ impl Restart {
         if self.is_unsupported && !was_unsupported {
             let peer = settings.key();
             let description = settings.description();
-            tracing::warn!(%peer, description, event = "graceful_restart_unsupported", "the peer does not support Graceful Restart and will drop the routes when vipcast restarts; enable helper mode on the router");
+            tracing::warn!(
+                %peer,
+                description,
+                event = "graceful_restart_unsupported",
+                "the peer does not support Graceful Restart and will drop the routes when vipcast restarts; \
+                 enable helper mode on the router"
+            );
         }
     }
 
@@ -101,7 +107,14 @@ impl Restart {
                 let peer = settings.key();
                 let description = settings.description();
                 let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
-                tracing::warn!(%peer, description, %prefix, reason, event = "route_not_advertised", "route not advertised");
+                tracing::warn!(
+                    %peer,
+                    description,
+                    %prefix,
+                    reason,
+                    event = "route_not_advertised",
+                    "route not advertised"
+                );
             }
         }
 

@@ -87,7 +87,10 @@ impl Stopping {
     }
 
     fn with(now: Instant, cease: Notification, timeout: Duration, graceful: Option<Duration>) -> Self {
-        let stage = graceful.map_or_else(|| Stage::withdrawing(now, timeout), |time| Stage::Draining(now + time));
+        let stage = match graceful {
+            Some(time) => Stage::Draining(now + time),
+            None => Stage::withdrawing(now, timeout),
+        };
         Self { cease, timeout, stage }
     }
 
@@ -236,7 +239,8 @@ impl Peer {
 
     /// Starts withdrawing routes once the graceful shutdown period has elapsed.
     pub(super) fn end_drain(&mut self, now: Instant) {
-        if self.stopping.as_mut().is_some_and(|stopping| stopping.end_drain(now)) {
+        let Some(stopping) = &mut self.stopping else { return };
+        if stopping.end_drain(now) {
             self.routes_changed = true;
         }
     }
@@ -248,18 +252,21 @@ impl Peer {
         let restarts = stopping.is_restarting();
         let is_settled = if restarts { Link::is_synchronized } else { Link::is_clear };
         let delivered = self.links.iter().all(is_settled) && !self.routes_changed;
-        if delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established {
-            let cease = stopping.cease(now);
-            let deadline = stopping.deadline(now);
-            for side in Side::ALL {
-                self.links[side].close_by(deadline);
-            }
-            if restarts {
-                // Without a connection, the stop that follows sends nothing.
-                self.fsm.handle_both(now, &Input::Down("closed for a graceful restart".to_owned()));
-            }
-            self.fsm.handle_both(now, &Input::Stop(cease));
+        let is_due = delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established;
+        if !is_due {
+            return;
         }
+
+        let cease = stopping.cease(now);
+        let deadline = stopping.deadline(now);
+        for side in Side::ALL {
+            self.links[side].close_by(deadline);
+        }
+        if restarts {
+            // Without a connection, the stop that follows sends nothing.
+            self.fsm.handle_both(now, &Input::Down("closed for a graceful restart".to_owned()));
+        }
+        self.fsm.handle_both(now, &Input::Stop(cease));
     }
 }
 

@@ -41,12 +41,41 @@ impl Peer {
 
         // Losing collision resolution is not a failure.
         let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
-        if !self.repeated_failure.should_log(to, failed.then_some(text.as_str())) {
-            tracing::debug!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+        let failure = failed.then_some(text.as_str());
+        let should_log = self.repeated_failure.should_log(to, failure);
+        if !should_log {
+            tracing::debug!(
+                %peer,
+                description,
+                connection,
+                %from,
+                %to,
+                reason = %text,
+                event = "session_state",
+                "session state changed"
+            );
         } else if failed {
-            tracing::warn!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+            tracing::warn!(
+                %peer,
+                description,
+                connection,
+                %from,
+                %to,
+                reason = %text,
+                event = "session_state",
+                "session state changed"
+            );
         } else {
-            tracing::info!(%peer, description, connection, %from, %to, reason = %text, event = "session_state", "session state changed");
+            tracing::info!(
+                %peer,
+                description,
+                connection,
+                %from,
+                %to,
+                reason = %text,
+                event = "session_state",
+                "session state changed"
+            );
         }
         self.report_state(now, from, to, text, failed);
     }
@@ -71,7 +100,9 @@ impl Peer {
             status.state = state;
             status.local = local;
             status.negotiated = negotiated;
-            status.established_count += u64::from(to == StateName::Established);
+            if to == StateName::Established {
+                status.established_count += 1;
+            }
             if from == StateName::Established && state != StateName::Established {
                 status.last_down = Some(StatusMessage { at: now, text: text.clone() });
             }

@@ -166,6 +166,10 @@ impl Supervisor {
         let mut passwords = self.passwords.subscribe();
         passwords.mark_changed();
 
+        let incoming = match incoming {
+            None if settings.accepts_incoming() => Some(self.listener.register(settings)),
+            existing => existing,
+        };
         let context = PeerContext {
             routes: self.routes.clone(),
             passwords,
@@ -176,7 +180,7 @@ impl Supervisor {
             report: StatusWriter::new(self.statuses.clone(), key.clone()),
             watchdog: self.watchdog.clone(),
             bfd: self.bfd.clone(),
-            incoming: incoming.or_else(|| settings.accepts_incoming().then(|| self.listener.register(settings))),
+            incoming,
             listener: settings.accepts_incoming().then(|| self.listener.keys()),
             graceful_restart: self.restart_for(&options),
         };
@@ -207,7 +211,11 @@ impl Supervisor {
         let settings = member.initial_settings.clone();
         let denied = if settings.accepts_incoming() { self.listener.denied() } else { None };
         if let Some(why) = denied {
-            tracing::error!(peer = %settings.key(), event = "bgp_passive_failed", "incoming connections are unavailable for this peer: {why}");
+            tracing::error!(
+                peer = %settings.key(),
+                event = "bgp_passive_failed",
+                "incoming connections are unavailable for this peer: {why}"
+            );
         }
 
         self.statuses.update(|statuses| {
@@ -265,7 +273,12 @@ impl Supervisor {
 
     /// Marks a peer as failed. It stays down until the configuration changes.
     fn fail(&self, key: &PeerKey, error: &str) {
-        tracing::error!(peer = %key, reason = error, event = "peer_task_failed", "peer task failed; the session stays down until the configuration changes");
+        tracing::error!(
+            peer = %key,
+            reason = error,
+            event = "peer_task_failed",
+            "peer task failed; the session stays down until the configuration changes"
+        );
         self.statuses.update(|statuses| {
             if let Some(status) = statuses.get_mut(key) {
                 status.last_error = Some(format!("peer task failed: {error}"));
