@@ -52,5 +52,10 @@ fn log_bind_failure(address: SocketAddr, purpose: &str, kind: ErrorKind, reason:
         ErrorKind::AddrNotAvailable => "configure an address that is assigned to this node",
         _ => "free the port or configure a different one",
     };
-    tracing::error!(%address, reason, event = "listen_failed", "failed to listen for {purpose}; {remedy}; retrying every second");
+    tracing::error!(
+        %address,
+        reason,
+        event = "listen_failed",
+        "failed to listen for {purpose}; {remedy}; retrying every second"
+    );
 }

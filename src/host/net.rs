@@ -1,7 +1,7 @@
 //! Host networking: addresses, links and routes over netlink, ARP and NDP sockets, and nftables rules.
 //!
-//! vipcast removes only addresses and routes that carry its mark, and configured VIPs that a crash or kube-vip left on the
-//! configured interface.
+//! vipcast removes only addresses and routes that carry its mark, and configured VIPs that a crash or kube-vip left on
+//! the configured interface.
 
 mod address;
 mod address_cache;

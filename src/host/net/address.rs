@@ -378,7 +378,11 @@ impl Addresses {
         }
         // Policy routing can hide the local route from this lookup although clients reach the address.
         if !self.wait_local_route(address, end).await {
-            tracing::warn!(vip = %address, event = "address_not_local", "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS");
+            tracing::warn!(
+                vip = %address,
+                event = "address_not_local",
+                "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS"
+            );
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use super::interface::{link_lookup, links};
 use super::mark::address_of;
-use super::netlink::Socket;
+use super::netlink::{Socket, blocking};
 use super::owner::Owner;
 use super::{Error, dump};
 use crate::base::clock::now;
@@ -58,8 +58,8 @@ impl Anchor {
         }
     }
 
-    /// Sends `requests`, which create or replace routes, and then makes the anchor expire by `until`. Returns one result
-    /// per request.
+    /// Sends `requests`, which create or replace routes, and then makes the anchor expire by `until`. Returns one
+    /// result per request.
     ///
     /// A route would be permanent if it were added after the anchor expired. The kernel processes a whole datagram even
     /// if the sender is killed or frozen, so the anchor is the last request of the same datagram.
@@ -69,12 +69,13 @@ impl Anchor {
         mut requests: Vec<RouteNetlinkMessage>,
         until: Until,
     ) -> io::Result<Vec<io::Result<()>>> {
-        let mut first = None;
+        // Only the first datagram carries the routes. A repetition carries just the anchor.
+        let mut first_results = None;
         loop {
             let before = now();
             let Some(lifetime) = lifetime(until, before) else {
                 // A delayed request may have extended the lifetime beyond the lease.
-                if first.is_some() {
+                if first_results.is_some() {
                     self.delete()?;
                 }
                 return Err(io::ErrorKind::TimedOut.into());
@@ -83,15 +84,16 @@ impl Anchor {
             requests.push(self.request(lifetime));
             let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
             if let Some(Err(error)) = results.pop() {
-                return self.delete().and(Err(error));
+                self.delete()?;
+                return Err(error);
             }
 
-            let results = first.take().unwrap_or(results);
+            let results = first_results.take().unwrap_or(results);
             // The lifetime starts when the kernel processes the request, so a delayed request is repeated.
             if now() < before + LATE {
                 return Ok(results);
             }
-            first = Some(results);
+            first_results = Some(results);
         }
     }
 
@@ -111,7 +113,9 @@ impl Anchor {
 
 /// The number of the process that created the interface with this name.
 fn owner_of(name: &str) -> Option<u32> {
-    u32::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok().filter(|owner| Anchor::name(*owner) == name)
+    let digits = name.strip_prefix(PREFIX)?;
+    let owner = u32::from_str_radix(digits, 16).ok()?;
+    (Anchor::name(owner) == name).then_some(owner)
 }
 
 /// Removes the interfaces that dead processes left, each after its anchor has expired.
@@ -121,7 +125,11 @@ pub(crate) async fn remove_abandoned() {
             Ok(0) => return,
             Ok(_) => tokio::time::sleep(CLEANUP_INTERVAL).await,
             Err(error) => {
-                tracing::warn!(reason = %error, event = "interface_cleanup_failed", "failed to remove the unused interface of a previous run");
+                tracing::warn!(
+                    reason = %error,
+                    event = "interface_cleanup_failed",
+                    "failed to remove the unused interface of a previous run"
+                );
                 return;
             }
         }
@@ -144,7 +152,7 @@ async fn remove_expired() -> Result<usize, Error> {
         if anchors.iter().any(|message| message.header.index == index) {
             remaining += 1;
         } else {
-            super::netlink::blocking("remove interface", index, move || Anchor { index }.delete()).await?;
+            blocking("remove interface", index, move || Anchor { index }.delete()).await?;
         }
     }
     Ok(remaining)

@@ -9,9 +9,12 @@ use tokio::io::unix::AsyncFd;
 use super::lan::{ACCEPT, ARP, DROP, IF_EQUAL, LOAD_BYTE, arp_socket, link_address, received};
 use crate::wire::arp::{self, Mac, Operation, Packet};
 
-/// Accepts requests, by the low octet of the opcode.
+/// The offset of the opcode's low octet in an ARP packet.
+const OPCODE_OFFSET: u32 = 7;
+const OPCODE_REQUEST: u32 = 1;
+/// A BPF program that accepts only requests.
 const REQUESTS: [SockFilter; 4] =
-    [SockFilter::new(LOAD_BYTE, 0, 0, 7), SockFilter::new(IF_EQUAL, 0, 1, 1), ACCEPT, DROP];
+    [SockFilter::new(LOAD_BYTE, 0, 0, OPCODE_OFFSET), SockFilter::new(IF_EQUAL, 0, 1, OPCODE_REQUEST), ACCEPT, DROP];
 
 /// Answers ARP requests on one link.
 #[derive(Debug)]
@@ -47,9 +50,14 @@ impl ArpResponder {
                 Err(error) => return error,
             };
             let replies = packets.iter().filter_map(|bytes| reply(Packet::decode(bytes)?, self.mac));
-            for reply in replies.filter(|reply| is_owned(reply.sender.1)) {
+            for reply in replies {
+                let (_, vip) = reply.sender;
+                if !is_owned(vip) {
+                    continue;
+                }
+                let (requester, _) = reply.target;
                 // The neighbor retransmits if the reply is lost.
-                let _ = self.socket.get_ref().send_to(&reply.encode(), &link_address(ARP, self.index, reply.target.0));
+                let _ = self.socket.get_ref().send_to(&reply.encode(), &link_address(ARP, self.index, requester));
             }
             // A flood of requests must not keep the caller from its other work.
             tokio::task::yield_now().await;
@@ -58,9 +66,14 @@ impl ArpResponder {
 }
 
 /// The reply to a request or probe. An announcement gets none.
-fn reply(Packet { operation, sender, target: (_, address) }: Packet, mac: Mac) -> Option<Packet> {
-    let is_question = operation == Operation::Request && sender.1 != address;
-    is_question.then_some(Packet { operation: Operation::Reply, sender: (mac, address), target: sender })
+fn reply(request: Packet, mac: Mac) -> Option<Packet> {
+    let (_, sender_address) = request.sender;
+    let (_, target_address) = request.target;
+    let is_announcement = sender_address == target_address;
+    if request.operation != Operation::Request || is_announcement {
+        return None;
+    }
+    Some(Packet { operation: Operation::Reply, sender: (mac, target_address), target: request.sender })
 }
 
 #[cfg(test)]

@@ -14,9 +14,13 @@ use crate::wire::udp::{Datagram, UDP};
 /// ETH_P_IP and ETH_P_IPV6.
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
-/// Classic BPF opcodes: load 16 bits at an absolute offset or after the IPv4 header, and load that header's length.
-const LOAD_HALF_AFTER: u16 = 0x48;
-const HEADER_LENGTH: u16 = 0xb1;
+/// Classic BPF opcodes: load the length of the IPv4 header, and load 16 bits at an offset after that header.
+const LOAD_HEADER_LENGTH: u16 = 0xb1;
+const LOAD_HALF_AFTER_HEADER: u16 = 0x48;
+const IPV4_PROTOCOL_OFFSET: u32 = 9;
+const IPV6_NEXT_HEADER_OFFSET: u32 = 6;
+const IPV6_HEADER_LENGTH: u32 = 40;
+const UDP_DESTINATION_PORT_OFFSET: u32 = 2;
 /// Longer packets are discarded.
 const MAX_PACKET_LENGTH: usize = 1500;
 
@@ -82,14 +86,25 @@ fn destination_mac(address: IpAddr) -> Mac {
 
 /// A BPF program that accepts only UDP packets to `port`.
 fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
-    let equals = |value: u16, else_skip| SockFilter::new(IF_EQUAL, 0, else_skip, value.into());
+    // Each failed comparison jumps to DROP.
     if is_v6 {
-        let port_at = SockFilter::new(LOAD_HALF, 0, 0, 42);
-        vec![SockFilter::new(LOAD_BYTE, 0, 0, 6), equals(UDP.into(), 3), port_at, equals(port, 1), ACCEPT, DROP]
+        vec![
+            SockFilter::new(LOAD_BYTE, 0, 0, IPV6_NEXT_HEADER_OFFSET),
+            SockFilter::new(IF_EQUAL, 0, 3, UDP.into()),
+            SockFilter::new(LOAD_HALF, 0, 0, IPV6_HEADER_LENGTH + UDP_DESTINATION_PORT_OFFSET),
+            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            ACCEPT,
+            DROP,
+        ]
     } else {
-        // The IPv4 header's length is in its first octet.
-        let header = SockFilter::new(HEADER_LENGTH, 0, 0, 0);
-        let port_at = SockFilter::new(LOAD_HALF_AFTER, 0, 0, 2);
-        vec![SockFilter::new(LOAD_BYTE, 0, 0, 9), equals(UDP.into(), 4), header, port_at, equals(port, 1), ACCEPT, DROP]
+        vec![
+            SockFilter::new(LOAD_BYTE, 0, 0, IPV4_PROTOCOL_OFFSET),
+            SockFilter::new(IF_EQUAL, 0, 4, UDP.into()),
+            SockFilter::new(LOAD_HEADER_LENGTH, 0, 0, 0),
+            SockFilter::new(LOAD_HALF_AFTER_HEADER, 0, 0, UDP_DESTINATION_PORT_OFFSET),
+            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            ACCEPT,
+            DROP,
+        ]
     }
 }

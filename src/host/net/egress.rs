@@ -84,9 +84,14 @@ impl Egress {
         }
 
         // If another process has the tunnel, only the local pods can be served.
-        let local = (plan.tunnel_port.is_some() && self.forwarding.is_none()).then(|| plan.without_tunnel());
-        let plan = local.as_ref().unwrap_or(plan);
-        match self.translate(plan).map_err(nftables).and_then(|()| self.flush(plan)) {
+        let lacks_tunnel = plan.tunnel_port.is_some() && self.forwarding.is_none();
+        let plan = if lacks_tunnel { &plan.without_tunnel() } else { plan };
+        if let Err(error) = self.translate(plan) {
+            applied.errors.push(nftables(error));
+            return applied;
+        }
+
+        match self.flush(plan) {
             Ok(count) => applied.flushed = count,
             Err(error) => applied.errors.push(error),
         }
@@ -126,7 +131,8 @@ impl Egress {
 
     /// Removes the tunnel and the guard of an earlier process, unless a running process uses them.
     pub(crate) fn remove_leftovers() -> Result<(), StepError> {
-        Forwarding::claim().map_or(Ok(()), Forwarding::remove)
+        let Ok(forwarding) = Forwarding::claim() else { return Ok(()) };
+        forwarding.remove()
     }
 
     /// Removes kube-vip's egress tables, which outlive it.
@@ -137,11 +143,20 @@ impl Egress {
 
     /// The guard comes first, because it keeps the tunnel closed until the table admits packets.
     fn forward(&mut self, plan: &Plan) -> Result<(), StepError> {
-        let Some(port) = plan.tunnel_port else { return self.forwarding.take().map_or(Ok(()), Forwarding::remove) };
-        let forwarding = self.forwarding.take().map_or_else(Forwarding::claim, Ok).map_err(StepError::of(
-            format!("reserve the interface {NAME}, which only one vipcast on a node can use"),
-            "Unix sockets",
-        ))?;
+        let Some(port) = plan.tunnel_port else {
+            if let Some(forwarding) = self.forwarding.take() {
+                forwarding.remove()?;
+            }
+            return Ok(());
+        };
+
+        let forwarding = match self.forwarding.take() {
+            Some(forwarding) => forwarding,
+            None => {
+                let what = format!("reserve the interface {NAME}, which only one vipcast on a node can use");
+                Forwarding::claim().map_err(StepError::of(what, "Unix sockets"))?
+            }
+        };
         let forwarding = self.forwarding.insert(forwarding);
         Firewall::guard_egress(plan, self.mask).map_err(nftables)?;
         forwarding.tunnel.synchronize(plan, port, self.mask)
@@ -179,7 +194,8 @@ impl Egress {
 
 impl Forwarding {
     fn claim() -> io::Result<Self> {
-        Ok(Self { _claim: UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(NAME)?)?, tunnel: Tunnel::default() })
+        let name = SocketAddr::from_abstract_name(NAME)?;
+        Ok(Self { _claim: UnixDatagram::bind_addr(&name)?, tunnel: Tunnel::default() })
     }
 
     fn remove(mut self) -> Result<(), StepError> {
@@ -195,7 +211,8 @@ impl Forwarding {
 impl Drop for Egress {
     /// Leaves the guard for the next process.
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.forwarding.as_mut().map(|forwarding| forwarding.tunnel.remove()) {
+        let Some(forwarding) = &mut self.forwarding else { return };
+        if let Err(error) = forwarding.tunnel.remove() {
             tracing::warn!(event = "egress_cleanup_failed", "failed to {error}");
         }
     }

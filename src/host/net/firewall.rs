@@ -1,7 +1,7 @@
 //! nftables tables for the Service port filter, the load balancer's redirect, the return path and egress.
 //!
-//! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process exits
-//! and `nft flush ruleset` leaves it alone. Only the egress guard has no owner.
+//! Each table is owned by a netlink socket (`NFT_TABLE_F_OWNER`, Linux 5.12), so the kernel removes it when the process
+//! exits and `nft flush ruleset` leaves it alone. Only the egress guard has no owner.
 
 mod batch;
 mod egress;
@@ -56,8 +56,8 @@ impl Firewall {
         Ok(Self { socket, name: format!("vipcast-{:08x}", rand::random::<u32>()), exists: false })
     }
 
-    /// Runs `work` on the `known` table, or on a new one, and returns the table with the result. A commit can be slow, so it
-    /// runs on a blocking thread.
+    /// Runs `work` on the `known` table, or on a new one, and returns the table with the result. A commit can be slow,
+    /// so it runs on a blocking thread.
     pub async fn change(
         known: Option<Self>,
         work: impl FnOnce(&mut Self) -> io::Result<()> + Send + 'static,
@@ -85,7 +85,8 @@ impl Firewall {
         self.replace(|batch| rules::port_filter(batch, allowed, accepts_replies))
     }
 
-    /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own connections.
+    /// Redirects TCP connections for port `from` of `addresses` to the local port `to`, including the node's own
+    /// connections.
     ///
     /// # Errors
     /// If the kernel rejects the update. The previous rules then stay in force.
@@ -95,7 +96,8 @@ impl Firewall {
 
     /// Makes the host firewall filter redirected connections by their original port `from` instead of `to`.
     ///
-    /// Use a separate table and do not update it: a packet in flight during a replacement could miss the second of the two rules.
+    /// Use a separate table and do not update it: a packet in flight during a replacement could miss the second of the
+    /// two rules.
     pub(crate) fn filter_by_original_port(&mut self, from: u16, to: u16) -> io::Result<()> {
         self.replace(|batch| rules::original_port(batch, from, to))
     }
@@ -117,17 +119,22 @@ impl Firewall {
         self.drain_replies()
     }
 
-    /// Returns the first error. The kernel processes a batch during `send`, and replies only to messages that it rejects.
+    /// Returns the first error. The kernel processes a batch during `send`, and replies only to messages that it
+    /// rejects.
     fn drain_replies(&self) -> io::Result<()> {
         let mut buffer = vec![0; REPLY_BUFFER];
         let mut result = Ok(());
         loop {
             match recv(&self.socket, &mut buffer[..], RecvFlags::DONTWAIT).map_err(io::Error::from) {
-                Ok((length, _)) => result = result.and(parse_reply(buffer.get(..length).unwrap_or_default())),
+                Ok((length, _)) => {
+                    let reply = buffer.get(..length).unwrap_or_default();
+                    result = result.and(parse_reply(reply));
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return result,
                 // Some replies were dropped. The queued ones must not be mistaken for replies to the next batch.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {
-                    return result.and(self.drain_replies()).and(Err(error));
+                    let remaining = self.drain_replies();
+                    return result.and(remaining).and(Err(error));
                 }
                 Err(error) => return result.and(Err(error)),
             }

@@ -58,7 +58,14 @@ pub fn router_id(identity: Identity) -> Option<Ipv4Addr> {
 
 /// FNV-1a, 32 bits. Zero, which RFC 6286 forbids, becomes one.
 fn hashed(address: Ipv6Addr) -> Ipv4Addr {
-    let hash = address.octets().iter().fold(0x811c_9dc5_u32, |h, b| (h ^ u32::from(*b)).wrapping_mul(0x0100_0193));
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+
+    let mut hash = OFFSET_BASIS;
+    for octet in address.octets() {
+        hash ^= u32::from(octet);
+        hash = hash.wrapping_mul(PRIME);
+    }
     Ipv4Addr::from(hash.max(1))
 }
 

@@ -175,8 +175,10 @@ impl Lan {
     /// # Errors
     /// If the link is gone. The sockets must then be reopened.
     pub(crate) async fn receive_claims(&self) -> io::Result<Vec<ObservedClaim>> {
-        let claims = tokio::select! {
-            packets = received(&self.arp, READ_LENGTH) => packets?.iter().filter_map(|packet| arp_claim(packet)).collect::<Vec<_>>(),
+        let claims: Vec<ObservedClaim> = tokio::select! {
+            packets = received(&self.arp, READ_LENGTH) => {
+                packets?.iter().filter_map(|packet| arp_claim(packet)).collect()
+            }
             messages = self.received_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
         };
         Ok(claims.into_iter().filter(|claim| claim.mac != self.mac).collect())
@@ -195,10 +197,13 @@ impl Lan {
 pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
     let table = std::fs::read_to_string("/proc/self/net/arp").unwrap_or_default();
     let mac = mac.to_string();
+    // The columns begin with the IP address, the hardware type, the flags and the MAC address.
     let entries = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
     let mut addresses = entries.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
-    let own = addresses.find(|address| *address != vip);
-    own.map_or_else(|| mac.clone(), |own| format!("{mac} ({own})"))
+    match addresses.find(|address| *address != vip) {
+        Some(own) => format!("{mac} ({own})"),
+        None => mac.clone(),
+    }
 }
 
 fn arp_claim(bytes: &[u8]) -> Option<ObservedClaim> {

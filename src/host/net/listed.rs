@@ -25,7 +25,8 @@ pub(super) struct AddressEntry {
     /// This process bound it, or a vipcast that has exited.
     pub(super) is_ours: bool,
     pub(super) is_never_source: bool,
-    /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated VIP.
+    /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated
+    /// VIP.
     pub(super) is_left_on_loopback: bool,
     /// It is a local route with this owner, and on no interface.
     pub(super) route_of: Option<u32>,

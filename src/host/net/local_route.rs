@@ -33,18 +33,24 @@ impl LocalRoute {
         filter.header.address_family = family;
         filter.header.table = libc::RT_TABLE_LOCAL;
         filter.header.protocol = RouteProtocol::from(PROTOCOL);
-        dump::routes(filter, if family == AddressFamily::Inet { 32 } else { 128 }, |route| Self::read(&route)).await
+        let prefix_length = if family == AddressFamily::Inet { 32 } else { 128 };
+        dump::routes(filter, prefix_length, |route| Self::read(&route)).await
     }
 
     /// Returns `None` for another program's route.
     pub(super) fn read(route: &RouteMessage) -> Option<Self> {
-        let metric = |a: &RouteAttribute| if let RouteAttribute::Priority(metric) = a { Some(*metric) } else { None };
         let header = &route.header;
         let is_local = header.table == libc::RT_TABLE_LOCAL && header.kind == RouteType::Local;
         if !is_local || u8::from(header.protocol) != PROTOCOL {
             return None;
         }
-        Some(Self { address: destination(route)?, owner: route.attributes.iter().find_map(metric)? })
+
+        let address = destination(route)?;
+        let owner = route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Priority(metric) => Some(*metric),
+            _ => None,
+        })?;
+        Some(Self { address, owner })
     }
 
     /// The message that identifies the route, as needed to delete it.

@@ -76,8 +76,8 @@ pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
     message.attributes.iter().any(is_ours).then(|| metric(message).unwrap_or_default())
 }
 
-/// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP from
-/// being a source address. The kernel removes the address after `lifetime` seconds.
+/// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP
+/// from being a source address. The kernel removes the address after `lifetime` seconds.
 pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     message.attributes.push(AddressAttribute::Protocol(AddressProtocol::from(PROTOCOL)));
     message.attributes.push(AddressAttribute::RoutePriority(owner.number()));

@@ -35,9 +35,14 @@ impl NextHop {
         let mut route = None;
         let mut socket = Socket::open(NETLINK_ROUTE).ok()?;
         socket.request(request, 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
+        let route = route?;
+        if route.header.kind != RouteType::Unicast {
+            return None;
+        }
+
         let mut link = None;
         let mut address = destination;
-        for attribute in route.filter(|route| route.header.kind == RouteType::Unicast)?.attributes {
+        for attribute in route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => link = Some(index),
                 RouteAttribute::Gateway(RouteAddress::Inet(v4)) => address = v4.into(),
@@ -75,8 +80,11 @@ impl NextHop {
     /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
     fn solicit(self, socket: &mut Socket, is_urgent: bool) -> io::Result<bool> {
         let (state, flags) = self.entry(socket)?;
+        if flags.contains(NeighbourFlags::ExtLearned) {
+            return Ok(false);
+        }
+
         match state {
-            _ if flags.contains(NeighbourFlags::ExtLearned) => return Ok(false),
             NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
                 self.update(socket, NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
             }
@@ -114,14 +122,22 @@ pub(crate) fn probe(
     is_urgent: bool,
 ) -> io::Result<BTreeMap<NextHop, bool>> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
-    let solicited =
-        neighbors.into_iter().filter(|neighbor| neighbor.solicit(&mut socket, is_urgent).unwrap_or_default());
-    let mut answers: BTreeMap<NextHop, bool> = solicited.map(|neighbor| (neighbor, false)).collect();
+    let mut answers: BTreeMap<NextHop, bool> = BTreeMap::new();
+    for neighbor in neighbors {
+        let is_probed = neighbor.solicit(&mut socket, is_urgent).unwrap_or(false);
+        if is_probed {
+            answers.insert(neighbor, false);
+        }
+    }
+
     let deadline = now() + timeout;
     while now() < deadline && answers.values().any(|has_answered| !has_answered) {
         std::thread::sleep(POLL_INTERVAL);
         for (neighbor, has_answered) in &mut answers {
-            *has_answered |= neighbor.entry(&mut socket)?.0 == NeighbourState::Reachable;
+            let (state, _) = neighbor.entry(&mut socket)?;
+            if state == NeighbourState::Reachable {
+                *has_answered = true;
+            }
         }
     }
     Ok(answers)

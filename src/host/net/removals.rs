@@ -30,17 +30,36 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
     ];
     SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter::accepting(&wanted))?;
     drive(connection);
-    Ok(messages.filter_map(|(message, _)| future::ready(removal(message.payload))))
+
+    Ok(messages.filter_map(|(message, _)| {
+        let item = removal(message.payload).map(Removal::address);
+        future::ready(item)
+    }))
 }
 
-/// The item that a notification yields, if any.
-fn removal(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Option<IpAddr>> {
-    const VERIFY_ALL: Option<Option<IpAddr>> = Some(None);
+/// The effect of a notification on the bound VIPs.
+enum Removal {
+    /// This address or its local route was removed.
+    Address(IpAddr),
+    /// Any VIP may be affected.
+    VerifyAll,
+}
 
+impl Removal {
+    const fn address(self) -> Option<IpAddr> {
+        match self {
+            Self::Address(address) => Some(address),
+            Self::VerifyAll => None,
+        }
+    }
+}
+
+/// Returns `None` if the notification affects no VIP.
+fn removal(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Removal> {
     let message = match payload {
         NetlinkPayload::InnerMessage(message) => message,
         // Notifications were lost.
-        NetlinkPayload::Overrun(_) => return VERIFY_ALL,
+        NetlinkPayload::Overrun(_) => return Some(Removal::VerifyAll),
         _ => return None,
     };
     match message {
@@ -48,14 +67,16 @@ fn removal(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Option<IpAddr
         RouteNetlinkMessage::NewAddress(message) | RouteNetlinkMessage::DelAddress(message)
             if message.header.family == AddressFamily::Inet && is_node_address(&message) =>
         {
-            VERIFY_ALL
+            Some(Removal::VerifyAll)
         }
         RouteNetlinkMessage::DelAddress(message) => {
             let address = address_of(&message)?;
             // An anchor takes its routes with it.
-            if address == ANCHOR { VERIFY_ALL } else { Some(Some(address)) }
+            if address == ANCHOR { Some(Removal::VerifyAll) } else { Some(Removal::Address(address)) }
         }
-        RouteNetlinkMessage::DelRoute(message) => LocalRoute::read(&message).map(|route| Some(route.address)),
+        RouteNetlinkMessage::DelRoute(message) => {
+            LocalRoute::read(&message).map(|route| Removal::Address(route.address))
+        }
         _ => None,
     }
 }

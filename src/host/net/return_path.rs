@@ -103,7 +103,11 @@ impl ReturnPath {
         self.claims.retain(|index, _| networks.iter().any(|network| network.index == *index));
         let mut slots = Vec::new();
         for network in networks {
-            match self.claims.remove(&network.index).map_or_else(|| Claim::first_free(self.mask), Ok) {
+            let claim = match self.claims.remove(&network.index) {
+                Some(claim) => Ok(claim),
+                None => Claim::first_free(self.mask),
+            };
+            match claim {
                 Ok(claim) => {
                     slots.push((claim.slot(), network.clone()));
                     self.claims.insert(network.index, claim);
@@ -121,7 +125,8 @@ impl ReturnPath {
         errors
     }
 
-    /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the attempt.
+    /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the
+    /// attempt.
     fn route(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
         let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
         let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };

@@ -35,11 +35,9 @@ impl Table {
         for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
-            found.extend(
-                dump::routes(self.filter(family), length, select)
-                    .await
-                    .map_err(|error| host.failures().record(error))?,
-            );
+            let result = dump::routes(self.filter(family), length, select).await;
+            let addresses = result.map_err(|error| host.failures().record(error))?;
+            found.extend(addresses);
         }
         Ok(found)
     }
@@ -53,10 +51,13 @@ impl Table {
     }
 
     fn is_ours(&self, route: &RouteMessage) -> bool {
-        let table =
-            route.attributes.iter().find_map(|a| if let RouteAttribute::Table(id) = a { Some(*id) } else { None });
-        table.unwrap_or_else(|| route.header.table.into()) == self.id
-            && u8::from(route.header.protocol) == self.protocol
+        // The header has room only for table IDs up to 255, so the attribute takes precedence.
+        let attribute = route.attributes.iter().find_map(|attribute| match attribute {
+            RouteAttribute::Table(id) => Some(*id),
+            _ => None,
+        });
+        let table = attribute.unwrap_or_else(|| route.header.table.into());
+        table == self.id && u8::from(route.header.protocol) == self.protocol
     }
 
     /// Adds routes, continuing after errors.

@@ -4,8 +4,8 @@
 //! on the default route's interface, or on `lo` if that interface has none. They prefer IPv4 and ignore scope and flags
 //! (`ChooseHostInterface` in k8s.io/apimachinery).
 //!
-//! - The kernel lists IPv4 addresses by scope, narrowest first, then oldest first. Source address selection uses the same
-//!   order. A VIP therefore takes the scope of the node's address and is added after it.
+//! - The kernel lists IPv4 addresses by scope, narrowest first, then oldest first. Source address selection uses the
+//!   same order. A VIP therefore takes the scope of the node's address and is added after it.
 //! - The kernel always lists the newest global IPv6 address first. If Kubernetes would choose it, the VIP goes on `lo`.
 
 use std::collections::BTreeMap;

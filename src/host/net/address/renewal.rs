@@ -36,8 +36,10 @@ impl Addresses {
     }
 
     async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let requests = bindings.iter().map(|binding| Some((self.message(binding)?, binding.until)));
-        if let Some(requests) = requests.collect::<Option<Vec<_>>>() {
+        // If one address needs a full bind, all get one.
+        let requests: Option<Vec<_>> =
+            bindings.iter().map(|binding| Some((self.message(binding)?, binding.until))).collect();
+        if let Some(requests) = requests {
             let owner = self.owner.clone();
             let renewed = tokio::task::spawn_blocking(move || renew(requests, &owner)).await;
             if matches!(renewed, Ok(Ok(()))) {

@@ -19,6 +19,7 @@ use crate::host::net::listed::{AddressEntry, AddressList};
 use crate::host::net::local_route::LocalRoute;
 use crate::host::net::netlink::{Socket, blocking};
 
+/// For each address, whether it was added.
 type Outcomes = BTreeMap<IpAddr, Result<bool, Error>>;
 
 /// This process's anchor and routes.
@@ -50,11 +51,15 @@ impl Addresses {
         let vrf_ports = self.vrf_ports(bindings).await?;
         let (separate, shared): (Vec<Binding>, Vec<Binding>) =
             bindings.iter().cloned().partition(|binding| vrf_ports.contains(self.interface_of(binding)));
+
         let mut outcomes = self.route(anchor, &shared, until).await?;
         if !separate.is_empty() {
-            outcomes.extend(separate.iter().map(|binding| binding.address).zip(self.bind(&separate).await?));
+            let results = self.bind(&separate).await?;
+            let addresses = separate.iter().map(|binding| binding.address);
+            outcomes.extend(addresses.zip(results));
         }
         self.release_anchor().await;
+
         let in_order = bindings.iter().map(|binding| outcomes.remove(&binding.address).unwrap_or(Ok(false)));
         Ok(in_order.collect())
     }
@@ -68,7 +73,9 @@ impl Addresses {
     pub(super) async fn renew_anchor(&self, until: Until) -> Result<bool, Error> {
         let AnchorInterface::Present(anchor) = locked(&self.shared).interface else { return Ok(false) };
         let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, Vec::new(), until);
-        self.blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await.map(|_| false)
+        self.blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await?;
+        // A renewal adds no address.
+        Ok(false)
     }
 
     /// Removes the anchor interface if no route needs it.
@@ -137,9 +144,10 @@ impl Addresses {
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
     async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
         let listed = self.listed_for_binding(bindings).await?;
+        let admitted = self.admit(bindings, &listed).await?;
         let mut outcomes = Outcomes::new();
         let mut interfaces = BTreeMap::new();
-        for (binding, index) in bindings.iter().zip(self.admit(bindings, &listed).await?) {
+        for (binding, index) in bindings.iter().zip(admitted) {
             match index {
                 Ok(index) => {
                     interfaces.insert(binding.address, index);
@@ -158,12 +166,14 @@ impl Addresses {
         let owner = self.owner.number();
         let routes = due.map(|&address| LocalRoute { address, owner }).collect();
         let add = move || add_routes(anchor, routes, until);
-        for (address, error) in self.blocking("add local routes on", Anchor::name(owner), add).await? {
+        let failed = self.blocking("add local routes on", Anchor::name(owner), add).await?;
+        for (address, error) in failed {
             interfaces.remove(&address);
             if !has_own_route(&listed, &address) {
                 locked(&self.shared).routed.remove(&address);
             }
-            outcomes.insert(address, Err(self.failures.record(refused("bind", address, &error))));
+            let error = self.failures.record(refused("bind", address, &error));
+            outcomes.insert(address, Err(error));
         }
 
         self.relocated.update_if(|relocated| {
@@ -184,7 +194,11 @@ impl Addresses {
             locked(&self.bound).remove(&address);
             return Ok(true);
         };
-        let interfaces = self.placement(address).map(|placed| placed.index).into_iter().chain([index]).collect();
+
+        let mut interfaces = BTreeSet::from([index]);
+        if let Some(placement) = self.placement(address) {
+            interfaces.insert(placement.index);
+        }
         for entry in entries.iter().filter(|entry| !entry.is_own_route() && entry.is_removable(&interfaces)) {
             self.remove(address, entry).await?;
         }
@@ -211,8 +225,12 @@ fn add_routes(anchor: Anchor, routes: Vec<LocalRoute>, until: Until) -> io::Resu
     }
     for routes in routes.chunks(MAX_IN_FLIGHT) {
         let requests = routes.iter().map(|route| RouteNetlinkMessage::NewRoute(route.message(anchor))).collect();
-        let results = routes.iter().zip(anchor.extend(&mut socket, requests, until)?);
-        errors.extend(results.filter_map(|(route, result)| Some((route.address, result.err()?))));
+        let results = anchor.extend(&mut socket, requests, until)?;
+        for (route, result) in routes.iter().zip(results) {
+            if let Err(error) = result {
+                errors.push((route.address, error));
+            }
+        }
     }
     Ok(errors)
 }

@@ -19,8 +19,8 @@ use crate::host::net::local_route::LocalRoute;
 
 /// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
 const FENCE_GRACE: Duration = Duration::from_secs(3);
-/// How long after its end a fence still explains an unbinding. That waits for the withdrawal, which a dead path delivers
-/// only when it recovers and so ends the fence.
+/// How long after its end a fence still explains an unbinding. That waits for the withdrawal, which a dead path
+/// delivers only when it recovers and so ends the fence.
 const FENCE_LAG: Duration = Duration::from_secs(1);
 
 impl Addresses {

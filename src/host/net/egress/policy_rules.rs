@@ -40,8 +40,13 @@ impl Rule {
 
     /// `None` for any other rule.
     fn read(version: IpVersion, message: &RuleMessage) -> Option<Self> {
+        let has_priority = message.attributes.contains(&RuleAttribute::Priority(PRIORITY));
+        let has_protocol = message.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()));
+        if !has_priority || !has_protocol {
+            return None;
+        }
+
         let mut rule = Self { version, source: None, mark: Fwmark::of_rule(message)?, table: 0 };
-        let has = |attribute| message.attributes.contains(&attribute);
         for attribute in &message.attributes {
             match attribute {
                 RuleAttribute::Source(source) => rule.source = Some(*source),
@@ -49,7 +54,7 @@ impl Rule {
                 _ => {}
             }
         }
-        (has(RuleAttribute::Priority(PRIORITY)) && has(RuleAttribute::Protocol(PROTOCOL.into()))).then_some(rule)
+        Some(rule)
     }
 
     fn message(self) -> RuleMessage {

@@ -119,9 +119,7 @@ impl Tunnel {
             let any =
                 if policy.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(any, 0)) {
-                let is_free = |table: &u32| !self.tables.values().any(|used| used == table);
-                let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
-                let table = *self.tables.entry(policy.address).or_insert(free);
+                let table = self.assign_table(policy.address);
                 routes.insert(RouteKey { table, destination: default }, hop);
                 rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
             }
@@ -131,6 +129,13 @@ impl Tunnel {
             rules.extend(policy.remote_pods.keys().map(|pod| policy_rules::Rule::to_pods(*pod, mask)));
         }
         (routes, rules)
+    }
+
+    /// Returns the routing table of a forwarded address. A new address gets the lowest free one.
+    fn assign_table(&mut self, address: IpAddr) -> u32 {
+        let is_free = |table: &u32| !self.tables.values().any(|used| used == table);
+        let free = (REPLY_TABLE + 1..u32::MAX).find(is_free).unwrap_or(u32::MAX);
+        *self.tables.entry(address).or_insert(free)
     }
 
     /// Returns the index. An interface from an earlier process is replaced, because its port and routes are unknown.
@@ -164,7 +169,8 @@ impl Tunnel {
         link.header.flags = LinkFlags::Up;
         link.header.change_mask = LinkFlags::Up;
         link.attributes.push(LinkAttribute::Mtu(mtu.into()));
-        socket.request(SetLink(link), 0, |_| ()).map(|()| index)
+        socket.request(SetLink(link), 0, |_| ())?;
+        Ok(index)
     }
 }
 
@@ -174,7 +180,11 @@ fn open() -> Result<Socket, StepError> {
 
 fn delete(socket: &mut Socket) -> io::Result<()> {
     // A lookup needs no capability, so a process that never uses the tunnel reports no error.
-    removed(find(socket, link_lookup(NAME)).and_then(|_| socket.request(DelLink(link_lookup(NAME)), 0, |_| ())))
+    let result = match find(socket, link_lookup(NAME)) {
+        Ok(_) => socket.request(DelLink(link_lookup(NAME)), 0, |_| ()),
+        Err(error) => Err(error),
+    };
+    removed(result)
 }
 
 fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
@@ -185,16 +195,33 @@ fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {
 
 /// The largest inner packet that fits the interface towards a node; `None` if the node is unreachable.
 fn path_mtu(socket: &mut Socket, hop: Hop) -> Option<u16> {
-    let mut route = None;
+    const IPV4_HEADER: u16 = 20;
+    const IPV6_HEADER: u16 = 40;
+    const UDP_HEADER: u16 = 8;
+    const VXLAN_HEADER: u16 = 8;
+
     let mut lookup = LinkMessage::default();
-    socket.request(GetRoute(route_to(hop.to.into())), 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
-    let interface = |attribute| if let RouteAttribute::Oif(index) = attribute { Some(index) } else { None };
-    lookup.header.index = route?.attributes.into_iter().find_map(interface)?;
-    let mtu = |attribute| if let LinkAttribute::Mtu(mtu) = attribute { Some(mtu) } else { None };
-    let mtu = find(socket, lookup).ok()?.attributes.into_iter().find_map(mtu)?;
-    // The outer IP header, UDP and VXLAN.
-    let overhead = if hop.to.is_ipv4() { 20 } else { 40 } + 8 + 8;
+    lookup.header.index = interface_towards(socket, hop.to)?;
+    let link = find(socket, lookup).ok()?;
+    let mtu = link.attributes.into_iter().find_map(|attribute| match attribute {
+        LinkAttribute::Mtu(mtu) => Some(mtu),
+        _ => None,
+    })?;
+
+    let ip_header = if hop.to.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER };
+    let overhead = ip_header + UDP_HEADER + VXLAN_HEADER;
     u16::try_from(mtu).unwrap_or(u16::MAX).checked_sub(overhead)
+}
+
+/// The index of the interface through which `node` is routed.
+fn interface_towards(socket: &mut Socket, node: IpAddr) -> Option<u32> {
+    let request = GetRoute(route_to(node.into()));
+    let mut route = None;
+    socket.request(request, 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
+    route?.attributes.into_iter().find_map(|attribute| match attribute {
+        RouteAttribute::Oif(index) => Some(index),
+        _ => None,
+    })
 }
 
 fn route_to(destination: IpNetwork) -> RouteMessage {

@@ -129,23 +129,27 @@ impl Batch {
         elements: &[Vec<u8>],
         lifetime: Option<Duration>,
     ) {
-        let timeout = lifetime.map(|lifetime| SetAttribute::Timeout(lifetime.as_secs() * 1000));
-        let options = timeout.into_iter().flat_map(|timeout| [SetAttribute::Flags(SetFlags::Timeout), timeout]);
+        let options = match lifetime {
+            Some(lifetime) => vec![SetAttribute::Flags(SetFlags::Timeout), timeout(lifetime)],
+            None => Vec::new(),
+        };
         self.add_set_with(name, key, options, elements.iter().map(|key| vec![element_key(key)]));
     }
 
     /// Adds an empty set that rules fill. An element expires `lifetime` after its last update.
     pub(super) fn add_dynamic_set(&mut self, name: &str, key: KeyType, lifetime: Duration) {
         let flags = SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval);
-        self.add_set_with(name, key, [flags, SetAttribute::Timeout(lifetime.as_secs() * 1000)], std::iter::empty());
+        self.add_set_with(name, key, [flags, timeout(lifetime)], std::iter::empty());
     }
 
     /// Each interval has its first key and the key after its last, if there is one.
     pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[(Vec<u8>, Option<Vec<u8>>)]) {
-        let end = |key: &Vec<u8>| vec![element_key(key), SetElementAttribute::Flags(SetElementFlags::IntervalEnd)];
-        let elements =
-            intervals.iter().flat_map(|(first, after)| [Some(vec![element_key(first)]), after.as_ref().map(end)]);
-        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements.flatten());
+        let elements = intervals.iter().flat_map(|(first, after)| {
+            let start = vec![element_key(first)];
+            let end = after.as_deref().map(interval_end);
+            std::iter::once(start).chain(end)
+        });
+        self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements);
     }
 
     fn add_set_with(
@@ -212,6 +216,15 @@ pub(super) fn element_lookup(table: &str, set: &str, key: &[u8]) -> NetfilterMes
     ];
     let header = NetfilterHeader::new(NetfilterProtoFamily::Inet, NFNETLINK_V0, 0);
     NetfilterMessage::new(header, NfTablesMessage::GetSetElement(SetElementMessage { attributes }))
+}
+
+/// The lifetime of a set's elements, which the kernel takes in milliseconds.
+fn timeout(lifetime: Duration) -> SetAttribute {
+    SetAttribute::Timeout(lifetime.as_secs() * 1000)
+}
+
+fn interval_end(key: &[u8]) -> Vec<SetElementAttribute> {
+    vec![element_key(key), SetElementAttribute::Flags(SetElementFlags::IntervalEnd)]
 }
 
 fn element_key(key: &[u8]) -> SetElementAttribute {

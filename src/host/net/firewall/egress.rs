@@ -99,6 +99,7 @@ impl Firewall {
     /// tunnel without having been admitted. It has no owner, so its pods expire instead.
     pub(in crate::host::net) fn guard_egress(plan: &Plan, mask: MarkMask) -> io::Result<()> {
         let mut batch = Batch::begin(NAME);
+        // Adding the table first lets the deletion succeed whether or not it exists.
         batch.add_persistent_table();
         batch.delete_table();
         batch.add_persistent_table();
@@ -200,20 +201,30 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
     batch.add_chain(INPUT, ChainType::Filter, LocalIn, libc::NF_IP_PRI_FILTER);
     batch.add_chain(FORWARD, ChainType::Filter, Forward, libc::NF_IP_PRI_MANGLE);
 
-    for (family, set, headers) in [(Family::V4, "nodes4", 40), (Family::V6, "nodes6", 60)] {
+    for family in [Family::V4, Family::V6] {
+        let set = &shared_set("nodes", family);
         add_addresses(batch, set, family, nodes.iter(), None);
         let is_tunnel = to_tunnel_port(family, port);
 
-        // Masquerading would give a pod's packet the address of a node. Its own node can drop only those to other nodes'
-        // addresses, so the tunnel must not be reachable at any other address, such as a VIP.
+        // Masquerading would give a pod's packet the address of a node. Its own node can drop only those to other
+        // nodes' addresses, so the tunnel must not be reachable at any other address, such as a VIP.
         for field in [Field::Source(family), Field::Destination(family)] {
             batch.add_rule(INPUT, [is_tunnel.clone(), not_in_set(field, set), verdict(libc::NF_DROP)]);
         }
 
         batch.add_rule(FORWARD, [is_tunnel, in_set(&[Field::Destination(family)], set), verdict(libc::NF_DROP)]);
-        batch.add_rule(FORWARD, [into_tunnel(), family.matches(), clamp_mss(mtu.saturating_sub(headers))]);
+        batch.add_rule(FORWARD, [into_tunnel(), family.matches(), clamp_mss(max_segment_size(family, mtu))]);
         batch.add_rule(POSTROUTING, [into_tunnel(), family.matches(), snat_to_itself(family)]);
     }
+}
+
+/// The MTU less the IP and TCP headers.
+fn max_segment_size(family: Family, mtu: u16) -> u16 {
+    let headers = match family {
+        Family::V4 => 40,
+        Family::V6 => 60,
+    };
+    mtu.saturating_sub(headers)
 }
 
 /// Remembers the sources of the tunnel packets that no chain has dropped.

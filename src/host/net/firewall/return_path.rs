@@ -13,7 +13,7 @@ use super::batch::{Batch, ChainType, KeyType};
 use super::expr::{
     Family, Field, IP_CT_DIR_ORIGINAL, NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, REGISTER, and_xor, be32, compare,
 };
-use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR, octets};
+use super::rules::octets;
 use crate::host::net::fwmark::{Fwmark, MarkMask};
 use crate::host::net::return_path::{IpVersion, Network, Slot};
 
@@ -48,10 +48,10 @@ impl Firewall {
             batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
             batch.add_chain(OUTPUT, ChainType::Route, LocalOut, AFTER_MANGLE);
             batch.add_chain(POSTROUTING, ChainType::Filter, PostRouting, AFTER_MANGLE);
-            for (version, datatype, length) in [(IpVersion::V4, TYPE_IPADDR, 4), (IpVersion::V6, TYPE_IP6ADDR, 16)] {
+            for (version, family) in [(IpVersion::V4, Family::V4), (IpVersion::V6, Family::V6)] {
                 let of_version = vips.iter().copied().filter(|vip| IpVersion::of(*vip) == version);
                 let elements: Vec<_> = of_version.map(octets).collect();
-                batch.add_set(set_name(version), KeyType { datatype, length }, &elements);
+                batch.add_set(set_name(version), KeyType::address(family), &elements);
             }
             for (slot, network) in networks {
                 adopt_legacy_connections(batch, mask, *slot, network);
@@ -79,6 +79,7 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
     let hairpin = mask.hairpin(slot.number());
     let arrived = vec![meta(MetaKey::Iif), compare(Operator::Equal, network.index)];
 
+    // Mark a request and its connection if the route back to the client uses another interface.
     for version in network.gateways.keys() {
         let rule = [
             arrived.clone(),
@@ -90,9 +91,12 @@ fn add_network(batch: &mut Batch, mask: MarkMask, slot: Slot, network: &Network)
         ];
         batch.add_rule(PREROUTING, rule);
     }
+
+    // A request that leaves through the interface on which it arrived is a hairpin.
     let leaves_again = vec![outgoing_interface(NFTA_FIB_F_DADDR), compare(Operator::Equal, network.index)];
     batch.add_rule(PREROUTING, [arrived.clone(), Packet.is(mark), leaves_again, Packet.set(hairpin)]);
 
+    // Replies get the mark of their connection.
     let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
     for chain in [PREROUTING, OUTPUT] {
         batch.add_rule(chain, [Connection.is(mark), is_reply.clone(), Packet.set(mark)]);
@@ -116,10 +120,12 @@ fn is_for_vip(version: IpVersion) -> Vec<Expressions> {
         IpVersion::V4 => (Family::V4, libc::NFT_CT_DST_IP),
         IpVersion::V6 => (Family::V6, libc::NFT_CT_DST_IP6),
     };
-    let mut expressions = Field::Family.is(&[family.nfproto()]);
-    expressions.push(conntrack(key, NFTA_CT_DREG, Some(DefaultNla::new(NFTA_CT_DIRECTION, vec![IP_CT_DIR_ORIGINAL]))));
-    expressions
-        .push(Expressions::Lookup(vec![Lookup::Set(set_name(version).to_owned()), Lookup::SourceRegister(REGISTER)]));
+    let direction = DefaultNla::new(NFTA_CT_DIRECTION, vec![IP_CT_DIR_ORIGINAL]);
+    let lookup = vec![Lookup::Set(set_name(version).to_owned()), Lookup::SourceRegister(REGISTER)];
+
+    let mut expressions = family.matches();
+    expressions.push(conntrack(key, NFTA_CT_DREG, Some(direction)));
+    expressions.push(Expressions::Lookup(lookup));
     expressions
 }
 

@@ -13,8 +13,12 @@ use super::expr::{Family, Field, IP_CT_DIR_ORIGINAL, dnat_to_port, in_set, set_t
 const BEFORE_KUBE_PROXY: i32 = libc::NF_IP_PRI_MANGLE;
 /// Runs before the `raw`, `mangle` and `filter` priorities.
 const BEFORE_HOST_FIREWALL: i32 = libc::NF_IP_PRI_RAW - 10;
-/// Runs after the `filter` and `security` priorities, but before IPVS and source NAT, which must see the translated port.
+/// Runs after the `filter` and `security` priorities, but before IPVS and source NAT, which must see the translated
+/// port.
 const AFTER_HOST_FIREWALL: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
+
+/// The chain of the port filter.
+const SERVICES: &str = "services";
 
 const IPPROTO_ICMP: u8 = 1;
 pub(super) const IPPROTO_TCP: u8 = 6;
@@ -30,33 +34,47 @@ pub(super) const TYPE_BITS: u32 = 6;
 /// Accepts the allowed ports, then drops everything else for their addresses except ICMP and, optionally, replies.
 /// Recognizing replies turns on connection tracking for the whole host.
 pub(super) fn port_filter(batch: &mut Batch, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
-    const CHAIN: &str = "services";
-    batch.add_chain(CHAIN, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY);
-    for (family, port_set, address_set, address_type, icmp) in [
-        (Family::V4, "ports4", "addresses4", TYPE_IPADDR, IPPROTO_ICMP),
-        (Family::V6, "ports6", "addresses6", TYPE_IP6ADDR, IPPROTO_ICMPV6),
-    ] {
-        let entries = allowed.iter().filter(|entry| Family::of(entry.address) == family);
-        let is_family = || Field::Family.is(&[family.nfproto()]);
-        let address = Field::Destination(family);
-
-        let fields = [address, Field::Protocol, Field::DestinationPort];
-        let datatype = (((address_type << TYPE_BITS) | TYPE_INET_PROTOCOL) << TYPE_BITS) | TYPE_INET_SERVICE;
-        let key = KeyType { datatype, length: fields.into_iter().map(Field::padded_length).sum() };
-        batch.add_set(port_set, key, &entries.clone().map(port_key).collect::<Vec<_>>());
-        batch.add_rule(CHAIN, [is_family(), in_set(&fields, port_set), verdict(libc::NF_ACCEPT)]);
-
-        let mut addresses: Vec<_> = entries.map(|entry| octets(entry.address)).collect();
-        addresses.dedup();
-        batch.add_set(address_set, KeyType { datatype: address_type, length: address.padded_length() }, &addresses);
-        let not_icmp = Field::Protocol.is_not(&[icmp]);
-        if accepts_replies {
-            // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
-            let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
-            batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), is_reply, verdict(libc::NF_ACCEPT)]);
-        }
-        batch.add_rule(CHAIN, [is_family(), in_set(&[address], address_set), not_icmp, verdict(libc::NF_DROP)]);
+    batch.add_chain(SERVICES, ChainType::Filter, PreRouting, BEFORE_KUBE_PROXY);
+    for family in [Family::V4, Family::V6] {
+        accept_allowed_ports(batch, family, allowed);
+        drop_other_traffic(batch, family, allowed, accepts_replies);
     }
+}
+
+fn accept_allowed_ports(batch: &mut Batch, family: Family, allowed: &BTreeSet<Allowed>) {
+    let set = match family {
+        Family::V4 => "ports4",
+        Family::V6 => "ports6",
+    };
+    let fields = [Field::Destination(family), Field::Protocol, Field::DestinationPort];
+    let address_type = KeyType::address(family).datatype;
+    let datatype = (((address_type << TYPE_BITS) | TYPE_INET_PROTOCOL) << TYPE_BITS) | TYPE_INET_SERVICE;
+    let key = KeyType { datatype, length: fields.into_iter().map(Field::padded_length).sum() };
+
+    let entries = allowed.iter().filter(|entry| Family::of(entry.address) == family);
+    let elements: Vec<_> = entries.map(port_key).collect();
+    batch.add_set(set, key, &elements);
+    batch.add_rule(SERVICES, [family.matches(), in_set(&fields, set), verdict(libc::NF_ACCEPT)]);
+}
+
+fn drop_other_traffic(batch: &mut Batch, family: Family, allowed: &BTreeSet<Allowed>, accepts_replies: bool) {
+    let (set, icmp) = match family {
+        Family::V4 => ("addresses4", IPPROTO_ICMP),
+        Family::V6 => ("addresses6", IPPROTO_ICMPV6),
+    };
+    let entries = allowed.iter().filter(|entry| Family::of(entry.address) == family);
+    let mut addresses: Vec<_> = entries.map(|entry| octets(entry.address)).collect();
+    addresses.dedup();
+    batch.add_set(set, KeyType::address(family), &addresses);
+
+    let is_for_service = in_set(&[Field::Destination(family)], set);
+    if accepts_replies {
+        // A packet without a conntrack entry has no direction, so the drop rule cannot test for it.
+        let is_reply = Field::Direction.is_not(&[IP_CT_DIR_ORIGINAL]);
+        batch.add_rule(SERVICES, [family.matches(), is_for_service.clone(), is_reply, verdict(libc::NF_ACCEPT)]);
+    }
+    let not_icmp = Field::Protocol.is_not(&[icmp]);
+    batch.add_rule(SERVICES, [family.matches(), is_for_service, not_icmp, verdict(libc::NF_DROP)]);
 }
 
 /// Translates TCP port `from` of `addresses` to port `to`, for remote and local clients.
@@ -66,7 +84,7 @@ pub(super) fn redirect(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, from: u1
         for &address in addresses {
             let family = Family::of(address);
             let rule = [
-                Field::Family.is(&[family.nfproto()]),
+                family.matches(),
                 Field::Destination(family).is(&octets(address)),
                 Field::Protocol.is(&[IPPROTO_TCP]),
                 Field::DestinationPort.is(&from.to_be_bytes()),
@@ -79,9 +97,10 @@ pub(super) fn redirect(batch: &mut Batch, addresses: &BTreeSet<IpAddr>, from: u1
 
 /// Gives redirected packets their original port while they traverse the host firewall's input chains.
 ///
-/// DNAT runs before the input hook, so the firewall would otherwise see the ephemeral port `to`, for which no administrator can
-/// write a rule. These rules accept nothing: the firewall's policy for port `from` decides. TPROXY would avoid the translation,
-/// but it does not work for packets that arrive on a bridge with `br_netfilter`, which is common on Kubernetes nodes.
+/// DNAT runs before the input hook, so the firewall would otherwise see the ephemeral port `to`, for which no
+/// administrator can write a rule. These rules accept nothing: the firewall's policy for port `from` decides. TPROXY
+/// would avoid the translation, but it does not work for packets that arrive on a bridge with `br_netfilter`, which is
+/// common on Kubernetes nodes.
 pub(super) fn original_port(batch: &mut Batch, from: u16, to: u16) {
     for (chain, priority, current, new) in
         [("before-firewall", BEFORE_HOST_FIREWALL, to, from), ("after-firewall", AFTER_HOST_FIREWALL, from, to)]

@@ -9,34 +9,56 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType, RouteVia,
 };
 
-use super::defaults::next_hops;
+use super::defaults::{DefaultRoute, next_hops};
 use super::{Error, IpVersion, Kernel, Network, PROTOCOL, Slot};
+
+/// The default route that a network's table should have.
+struct DesiredRoute<'a> {
+    slot: Slot,
+    network: &'a Network,
+    gateway: Option<IpAddr>,
+}
+
+impl DesiredRoute<'_> {
+    fn matches(&self, slot: Slot, hop: &DefaultRoute) -> bool {
+        self.slot == slot && self.network.index == hop.index && self.gateway == hop.gateway
+    }
+}
 
 pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
     for version in IpVersion::ALL {
-        let mut missing: Vec<_> = networks
-            .iter()
-            .filter_map(|(slot, network)| Some((*slot, network, *network.gateways.get(&version)?)))
-            .collect();
-
-        for (slot, route) in list(kernel, version)? {
-            let hop = next_hops(version, &route).first().map(|hop| (slot, hop.index, hop.gateway));
-            let count = missing.len();
-            missing.retain(|(slot, network, gateway)| Some((*slot, network.index, *gateway)) != hop);
-            if missing.len() == count {
-                let mut any = in_table(version, slot);
-                any.header.scope = RouteScope::NoWhere;
-                let what = format!("remove the {version} route from table {}", slot.table());
-                kernel.remove_unless_foreign(slot, what, DelRoute(any));
+        let mut missing = Vec::new();
+        for (slot, network) in networks {
+            if let Some(&gateway) = network.gateways.get(&version) {
+                missing.push(DesiredRoute { slot: *slot, network, gateway });
             }
         }
 
-        for (slot, network, gateway) in missing {
+        for (slot, route) in list(kernel, version)? {
+            let hops = next_hops(version, &route);
+            if let Some(hop) = hops.first()
+                && missing.iter().any(|desired| desired.matches(slot, hop))
+            {
+                missing.retain(|desired| !desired.matches(slot, hop));
+            } else {
+                remove(kernel, version, slot);
+            }
+        }
+
+        for DesiredRoute { slot, network, gateway } in missing {
             let what = format!("add the {version} default route through {} to table {}", network.name, slot.table());
             kernel.change(what, NewRoute(default(version, slot, network.index, gateway)), NLM_F_CREATE | NLM_F_EXCL);
         }
     }
     Ok(())
+}
+
+fn remove(kernel: &mut Kernel<'_>, version: IpVersion, slot: Slot) {
+    let mut route = in_table(version, slot);
+    // Match any scope.
+    route.header.scope = RouteScope::NoWhere;
+    let what = format!("remove the {version} route from table {}", slot.table());
+    kernel.remove_unless_foreign(slot, what, DelRoute(route));
 }
 
 /// The routes of all vipcast processes.

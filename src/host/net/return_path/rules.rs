@@ -29,7 +29,10 @@ impl Key {
                 _ => {}
             }
         }
-        is_ours.then_some(Self { priority: priority?, interface, mark: Fwmark::of_rule(rule) })
+        if !is_ours {
+            return None;
+        }
+        Some(Self { priority: priority?, interface, mark: Fwmark::of_rule(rule) })
     }
 
     /// A message that selects this rule for removal.
@@ -100,6 +103,7 @@ fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(K
     let main = Table(RouteHeader::RT_TABLE_MAIN.into());
     [
         rule(end, None, None, RuleAction::Nop, Vec::new()),
+        // The lookup that forwards a request skips the next two rules.
         rule(first, Some(interface), Some(mask.network(number)), RuleAction::Goto, vec![Goto(end)]),
         // On a hairpin both lookups have the same `iif`, but the backend has a more specific route than the default.
         rule(first + 1, None, Some(mask.hairpin(number)), RuleAction::ToTable, vec![main, SuppressPrefixLen(0)]),
