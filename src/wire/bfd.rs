@@ -8,6 +8,9 @@ use super::reader::Reader;
 /// The length of a packet without authentication, in octets.
 pub const LEN: usize = 24;
 
+/// [`LEN`] as the value of the Length field.
+const LEN_WITHOUT_AUTHENTICATION: u8 = LEN as u8;
+
 /// The length of the shortest packet with an authentication section.
 const LEN_WITH_AUTHENTICATION: u8 = 26;
 
@@ -193,10 +196,11 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let state = State::from_bits(flags >> 6);
     let authenticated = has_flag(AUTHENTICATION_PRESENT);
 
-    if first >> 5 != VERSION {
-        return Err(Discard::Version(first >> 5));
+    let version = first >> 5;
+    if version != VERSION {
+        return Err(Discard::Version(version));
     }
-    let shortest = if authenticated { LEN_WITH_AUTHENTICATION } else { 24 };
+    let shortest = if authenticated { LEN_WITH_AUTHENTICATION } else { LEN_WITHOUT_AUTHENTICATION };
     if length < shortest || usize::from(length) > bytes.len() {
         return Err(Discard::Length { length, octets: bytes.len() });
     }
@@ -250,9 +254,10 @@ impl Packet {
             self.required_min_echo_rx,
         ];
 
-        let header = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, 24];
+        let header = [VERSION << 5 | self.diagnostic.code(), flags, self.multiplier, LEN_WITHOUT_AUTHENTICATION];
+        let body = words.into_iter().flat_map(u32::to_be_bytes);
         let mut bytes = [0; LEN];
-        for (to, from) in bytes.iter_mut().zip(header.into_iter().chain(words.into_iter().flat_map(u32::to_be_bytes))) {
+        for (to, from) in bytes.iter_mut().zip(header.into_iter().chain(body)) {
             *to = from;
         }
         bytes

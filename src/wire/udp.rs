@@ -8,6 +8,13 @@ use super::reader::Reader;
 pub const UDP: u8 = 17;
 /// The IPv4 TTL and the IPv6 hop limit.
 const HOP_LIMIT: u8 = 64;
+const UDP_HEADER_LENGTH: usize = 8;
+/// The length of an IPv4 header without options.
+const IPV4_HEADER_LENGTH: u16 = 20;
+/// Version 4, a header of five 32-bit words, and TOS 0.
+const IPV4_FIRST_WORD: u16 = 0x4500;
+/// Version 6 and traffic class 0.
+const IPV6_FIRST_WORD: u16 = 0x6000;
 /// The IPv4 DF flag.
 const DONT_FRAGMENT: u16 = 0x4000;
 /// The IPv4 MF flag and fragment offset.
@@ -28,7 +35,7 @@ impl<'a> Datagram<'a> {
     /// Encodes the packet, starting with the IP header.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let length = u16::try_from(8 + self.payload.len()).unwrap_or(u16::MAX);
+        let length = u16::try_from(UDP_HEADER_LENGTH + self.payload.len()).unwrap_or(u16::MAX);
         let addresses = [octets(self.from.ip()), octets(self.to.ip())].concat();
 
         // The pseudo-headers of IPv4 and IPv6 sum to the same value as this layout.
@@ -66,19 +73,23 @@ impl<'a> Datagram<'a> {
         };
         let from = SocketAddr::new(from, reader.u16()?);
         let to = SocketAddr::new(to, reader.u16()?);
-        let length = usize::from(reader.u16()?).checked_sub(8)?;
-        reader.take(2)?;
+        let length = usize::from(reader.u16()?).checked_sub(UDP_HEADER_LENGTH)?;
+        let _checksum = reader.u16()?;
         Some(Self { from, to, payload: reader.take(length)? })
     }
 }
 
 fn ipv4_header(udp_length: u16, addresses: &[u8], checksum: u16) -> Vec<u8> {
-    let words = [0x4500, 20 + udp_length, 0, DONT_FRAGMENT, u16::from_be_bytes([HOP_LIMIT, UDP]), checksum];
+    let total_length = IPV4_HEADER_LENGTH + udp_length;
+    let identification = 0;
+    let ttl_and_protocol = u16::from_be_bytes([HOP_LIMIT, UDP]);
+    let words = [IPV4_FIRST_WORD, total_length, identification, DONT_FRAGMENT, ttl_and_protocol, checksum];
     [&words.map(u16::to_be_bytes).concat(), addresses].concat()
 }
 
 fn ipv6_header(udp_length: u16, addresses: &[u8]) -> Vec<u8> {
-    let words = [0x6000, 0, udp_length, u16::from_be_bytes([UDP, HOP_LIMIT])];
+    let flow_label = 0;
+    let words = [IPV6_FIRST_WORD, flow_label, udp_length, u16::from_be_bytes([UDP, HOP_LIMIT])];
     [&words.map(u16::to_be_bytes).concat(), addresses].concat()
 }
 

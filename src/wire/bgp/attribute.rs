@@ -32,6 +32,11 @@ const EXTENDED_LENGTH: u8 = 0x10;
 const WELL_KNOWN: u8 = TRANSITIVE;
 const OPTIONAL_TRANSITIVE: u8 = OPTIONAL | TRANSITIVE;
 
+// Path segment types (RFC 4271 §4.3, RFC 5065 §3).
+const AS_SET: u8 = 1;
+const AS_SEQUENCE: u8 = 2;
+const AS_CONFED_SET: u8 = 4;
+
 /// The maximum number of ASNs sent in a path: two full segments, which fit in a message with either ASN encoding.
 pub(super) const MAX_AS_PATH: usize = 510;
 
@@ -164,14 +169,14 @@ impl<'a> Attribute<'a> {
         let list_of = |size| len != 0 && len.is_multiple_of(size);
         match self.code {
             ORIGIN => matches!(self.value, [0..=2]),
-            AS_PATH => path_is_well_formed(self.value, asn_len, 2) && (session.ibgp || len != 0),
+            AS_PATH => path_is_well_formed(self.value, asn_len, AS_SEQUENCE) && (session.ibgp || len != 0),
             NEXT_HOP => <[u8; 4]>::try_from(self.value).is_ok_and(|hop| !multiprotocol::is_martian(hop.into())),
             MULTI_EXIT_DISC | LOCAL_PREF | ORIGINATOR_ID | ONLY_TO_CUSTOMER => len == 4,
             ATOMIC_AGGREGATE => len == 0,
             AGGREGATOR => len == asn_len + 4 && !begins_with_as_zero(self.value, asn_len),
             AS4_AGGREGATOR => len == 8 && !begins_with_as_zero(self.value, 4),
             // RFC 6793 §6: confederation segments do not make this one malformed, and it may not be empty.
-            AS4_PATH => path_is_well_formed(self.value, 4, 4) && len != 0,
+            AS4_PATH => path_is_well_formed(self.value, 4, AS_CONFED_SET) && len != 0,
             COMMUNITIES | CLUSTER_LIST => list_of(4),
             EXTENDED_COMMUNITIES => list_of(8),
             LARGE_COMMUNITIES => list_of(12),
@@ -192,7 +197,7 @@ fn path_is_well_formed(value: &[u8], asn_len: usize, last_type: u8) -> bool {
         let Some([kind, count]) = reader.array() else { return false };
         let Some(asns) = reader.take(usize::from(count) * asn_len) else { return false };
 
-        let is_known = (1..=last_type).contains(&kind);
+        let is_known = (AS_SET..=last_type).contains(&kind);
         let has_as_zero = asns.chunks_exact(asn_len).any(|asn| begins_with_as_zero(asn, asn_len));
         if !is_known || count == 0 || has_as_zero {
             return false;
@@ -209,9 +214,8 @@ fn begins_with_as_zero(value: &[u8], asn_len: usize) -> bool {
 fn tlvs_fit(value: &[u8]) -> bool {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
-        if reader.u8().and_then(|_| reader.field16()).is_none() {
-            return false;
-        }
+        let Some(_kind) = reader.u8() else { return false };
+        let Some(_value) = reader.field16() else { return false };
     }
     true
 }
@@ -236,7 +240,6 @@ pub(super) fn push(out: &mut Vec<u8>, code: u8, value: &[u8]) {
 
 /// The value of a path of one AS_SEQUENCE, in segments of at most 255; ASNs beyond [`MAX_AS_PATH`] are left out.
 pub(super) fn encode_path(path: &[u32], asn: impl Fn(u32) -> Vec<u8>) -> Vec<u8> {
-    const AS_SEQUENCE: u8 = 2;
     let mut value = Vec::new();
     for segment in path.get(..MAX_AS_PATH).unwrap_or(path).chunks(usize::from(u8::MAX)) {
         value.extend([AS_SEQUENCE, header::len8(segment.len())]);

@@ -17,7 +17,9 @@ const IPV4_BY_IPV6: [u8; 6] = [0, 1, 0, 1, 0, 2];
 pub(super) fn decode_all(value: &[u8], into: &mut Vec<Capability>, limit: usize) -> Option<()> {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
-        let capability = decode(reader.u8()?, reader.field8()?)?;
+        let code = reader.u8()?;
+        let value = reader.field8()?;
+        let capability = decode(code, value)?;
         if into.len() < limit {
             into.push(capability);
         }
@@ -25,6 +27,7 @@ pub(super) fn decode_all(value: &[u8], into: &mut Vec<Capability>, limit: usize)
     Some(())
 }
 
+/// Returns `None` if the value has the wrong length. An unsupported capability becomes [`Capability::Other`].
 fn decode(code: u8, value: &[u8]) -> Option<Capability> {
     let known = match code {
         MULTIPROTOCOL => {
@@ -33,20 +36,20 @@ fn decode(code: u8, value: &[u8]) -> Option<Capability> {
         }
         ROUTE_REFRESH if value.is_empty() => Some(Capability::RouteRefresh),
         ROUTE_REFRESH => return None,
-        EXTENDED_NEXT_HOP => extended_next_hop(value)?,
+        EXTENDED_NEXT_HOP => {
+            let (triples, rest) = value.as_chunks();
+            if !rest.is_empty() {
+                return None;
+            }
+            triples.contains(&IPV4_BY_IPV6).then_some(Capability::ExtendedNextHop)
+        }
         FOUR_OCTET_AS => {
-            let &asn = value.first_chunk().filter(|asn| asn.len() == value.len())?;
+            let asn = <[u8; 4]>::try_from(value).ok()?;
             Some(Capability::FourOctetAs(u32::from_be_bytes(asn)))
         }
         _ => None,
     };
     Some(known.unwrap_or_else(|| Capability::Other { code, value: value.to_vec() }))
-}
-
-/// Returns `Some(None)` if the value is valid but does not list IPv4 unicast with an IPv6 next hop.
-fn extended_next_hop(value: &[u8]) -> Option<Option<Capability>> {
-    let (triples, rest) = value.as_chunks();
-    rest.is_empty().then(|| triples.contains(&IPV4_BY_IPV6).then_some(Capability::ExtendedNextHop))
 }
 
 /// Encodes a list of capabilities, truncating each value to 255 octets.

@@ -246,18 +246,21 @@ pub fn decode(frame: &[u8], session: &Session) -> Result<Message, Notification> 
             .map(Message::Notification)
             .ok_or_else(|| Notification::plain(error::BAD_MESSAGE_LENGTH)),
         MessageType::Keepalive => Ok(Message::Keepalive),
-        MessageType::RouteRefresh => Ok(Message::RouteRefresh(refreshed(body))),
+        MessageType::RouteRefresh => Ok(Message::RouteRefresh(decode_route_refresh(body))),
     }
 }
 
 /// Decodes a ROUTE-REFRESH (RFC 2918 §3). The third octet is reserved, as enhanced route refresh (RFC 7313) is never
 /// negotiated. A longer message carries outbound route filters (RFC 5291), which are not negotiated either.
-fn refreshed(body: &[u8]) -> Option<Family> {
+fn decode_route_refresh(body: &[u8]) -> Option<Family> {
     let mut reader = Reader::new(body);
     let afi = reader.u16()?;
     let _reserved = reader.u8()?;
     let safi = reader.u8()?;
-    reader.is_empty().then(|| Family::from_afi_safi(afi, safi))?
+    if !reader.is_empty() {
+        return None;
+    }
+    Family::from_afi_safi(afi, safi)
 }
 
 /// Encodes one message of at most [`MAX_LEN`] octets.

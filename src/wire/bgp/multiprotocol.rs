@@ -16,22 +16,32 @@ pub(super) struct Reach {
     pub(super) martian: bool,
 }
 
-/// Returns `Some(None)` for an unsupported family, which is not parsed. Returns `None` for an unrecoverable error
-/// (RFC 7606 §7.11): an invalid next hop length or malformed NLRI.
-pub(super) fn decode_reach(value: &[u8]) -> Option<Option<Reach>> {
+/// An unrecoverable error (RFC 7606 §7.11): a truncated field, an invalid next hop length or malformed NLRI.
+#[derive(Debug)]
+pub(super) struct Malformed;
+
+/// Decodes an MP_REACH_NLRI. Returns `None` for an unsupported family, which is not parsed.
+pub(super) fn decode_reach(value: &[u8]) -> Result<Option<Reach>, Malformed> {
     let mut reader = Reader::new(value);
-    let Some(family) = Family::from_afi_safi(reader.u16()?, reader.u8()?) else { return Some(None) };
-    let next_hop = next_hop(reader.field8()?, family)?;
-    let _reserved = reader.u8()?;
-    let count = prefix::count(reader.rest(), family)?;
-    Some(Some(Reach { count, martian: is_martian(next_hop) }))
+    let Some(family) = decode_family(&mut reader)? else { return Ok(None) };
+    let field = reader.field8().ok_or(Malformed)?;
+    let next_hop = next_hop(field, family).ok_or(Malformed)?;
+    let _reserved = reader.u8().ok_or(Malformed)?;
+    let count = prefix::count(reader.rest(), family).ok_or(Malformed)?;
+    Ok(Some(Reach { count, martian: is_martian(next_hop) }))
 }
 
-/// The prefixes of an MP_UNREACH_NLRI: `Some(None)` and `None` as in [`decode_reach`].
-pub(super) fn decode_unreach(value: &[u8]) -> Option<Option<usize>> {
+/// Counts the prefixes of an MP_UNREACH_NLRI. Those of an unsupported family are not counted.
+pub(super) fn decode_unreach(value: &[u8]) -> Result<usize, Malformed> {
     let mut reader = Reader::new(value);
-    let Some(family) = Family::from_afi_safi(reader.u16()?, reader.u8()?) else { return Some(None) };
-    Some(Some(prefix::count(reader.rest(), family)?))
+    let Some(family) = decode_family(&mut reader)? else { return Ok(0) };
+    prefix::count(reader.rest(), family).ok_or(Malformed)
+}
+
+fn decode_family(reader: &mut Reader<'_>) -> Result<Option<Family>, Malformed> {
+    let afi = reader.u16().ok_or(Malformed)?;
+    let safi = reader.u8().ok_or(Malformed)?;
+    Ok(Family::from_afi_safi(afi, safi))
 }
 
 /// Decodes a next hop. An IPv6 address may be followed by a link-local one (RFC 2545 §3). That form is accepted for

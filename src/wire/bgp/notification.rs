@@ -130,7 +130,10 @@ impl Notification {
             return None;
         }
         let (&len, text) = self.data.split_first()?;
-        (text.len() == usize::from(len)).then(|| str::from_utf8(text).ok())?
+        if text.len() != usize::from(len) {
+            return None;
+        }
+        str::from_utf8(text).ok()
     }
 }
 

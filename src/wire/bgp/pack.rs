@@ -10,13 +10,13 @@ use super::{Family, MessageType, Route, Session, Update, prefix, update};
 pub struct Packer<'a> {
     session: &'a Session,
     bytes: Vec<u8>,
-    open: Option<Open>,
+    partial: Option<PartialMessage>,
     messages: u64,
 }
 
 /// A message that can still accept prefixes.
 #[derive(Debug)]
-struct Open {
+struct PartialMessage {
     first: Update,
     /// The encoding of `first` on its own.
     alone: Vec<u8>,
@@ -30,24 +30,26 @@ impl<'a> Packer<'a> {
     /// Creates an empty packer for a session.
     #[must_use]
     pub const fn new(session: &'a Session) -> Self {
-        Self { session, bytes: Vec::new(), open: None, messages: 0 }
+        Self { session, bytes: Vec::new(), partial: None, messages: 0 }
     }
 
     /// Appends an update.
     pub fn push(&mut self, update: Update) {
-        if let (Some(prefix), Some(open)) = (prefix_of(&update), &mut self.open)
-            && open.takes(&update, prefix)
+        if let (Some(prefix), Some(partial)) = (prefix_of(&update), &mut self.partial)
+            && partial.can_append(&update, prefix)
         {
-            open.len += prefix::len(prefix);
-            return open.prefixes.push(prefix);
+            partial.len += prefix::len(prefix);
+            partial.prefixes.push(prefix);
+            return;
         }
+
         self.close();
         self.messages += 1;
         let alone = header::frame(MessageType::Update, &update::encode(&update, self.session));
         match prefix_of(&update) {
             Some(prefix) => {
                 let len = alone.len();
-                self.open = Some(Open { first: update, alone, prefixes: vec![prefix], len });
+                self.partial = Some(PartialMessage { first: update, alone, prefixes: vec![prefix], len });
             }
             None => self.bytes.extend(alone),
         }
@@ -62,7 +64,7 @@ impl<'a> Packer<'a> {
     /// The number of bytes so far.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.bytes.len() + self.open.as_ref().map_or(0, |open| open.len)
+        self.bytes.len() + self.partial.as_ref().map_or(0, |partial| partial.len)
     }
 
     /// Whether no update has been added.
@@ -79,7 +81,7 @@ impl<'a> Packer<'a> {
     }
 
     fn close(&mut self) {
-        let Some(Open { first, alone, prefixes, .. }) = self.open.take() else { return };
+        let Some(PartialMessage { first, alone, prefixes, .. }) = self.partial.take() else { return };
         if prefixes.len() == 1 {
             return self.bytes.extend(alone);
         }
@@ -87,12 +89,12 @@ impl<'a> Packer<'a> {
     }
 }
 
-impl Open {
-    fn takes(&self, update: &Update, prefix: IpNetwork) -> bool {
+impl PartialMessage {
+    fn can_append(&self, update: &Update, prefix: IpNetwork) -> bool {
         /// An attribute longer than 255 octets needs a second length octet (RFC 4271 §4.3).
         const EXTENDED: usize = 1;
         let is_alike = match (&self.first, update) {
-            (Update::Announce(first), Update::Announce(route)) => shares(first, route),
+            (Update::Announce(first), Update::Announce(route)) => has_same_attributes(first, route),
             (Update::Withdraw(first), Update::Withdraw(_)) => Family::of(*first) == Family::of(prefix),
             (Update::Announce(_) | Update::Withdraw(_) | Update::EndOfRib(_), _) => false,
         };
@@ -109,9 +111,12 @@ const fn prefix_of(update: &Update) -> Option<IpNetwork> {
 }
 
 /// Whether two routes have the same family and path attributes.
-fn shares(one: &Route, other: &Route) -> bool {
+fn has_same_attributes(one: &Route, other: &Route) -> bool {
     let Route { prefix, next_hop, as_path, med, local_pref, communities } = one;
     Family::of(*prefix) == Family::of(other.prefix)
-        && (next_hop, as_path, med) == (&other.next_hop, &other.as_path, &other.med)
-        && (local_pref, communities) == (&other.local_pref, &other.communities)
+        && *next_hop == other.next_hop
+        && *as_path == other.as_path
+        && *med == other.med
+        && *local_pref == other.local_pref
+        && *communities == other.communities
 }

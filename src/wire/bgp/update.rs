@@ -8,6 +8,9 @@ use super::{Communities, Community, Family, NextHop, Notification, Outcome, Rece
 use super::{header, multiprotocol, open, prefix};
 use crate::wire::reader::Reader;
 
+/// The octets of the Withdrawn Routes Length and Total Path Attribute Length fields.
+const LENGTH_FIELDS_LEN: usize = 4;
+
 /// # Errors
 /// Returns the errors for which RFC 7606 requires a session reset: inconsistent lengths, malformed NLRI, an
 /// unrecognized well-known attribute, or a duplicate or malformed multiprotocol attribute.
@@ -49,10 +52,12 @@ impl Scan {
                 self.withdraw("the attribute list is truncated".to_owned());
                 return Ok(());
             };
-            if self.mark_seen(attribute.code) {
+            if self.has_seen(attribute.code) {
                 self.duplicate(attribute.code)?;
                 continue;
             }
+            self.mark_seen(attribute.code);
+
             match attribute.check(session) {
                 Ok(()) => {}
                 Err(Flaw::Discard(text)) => self.discard(text),
@@ -64,9 +69,10 @@ impl Scan {
         Ok(())
     }
 
-    /// Marks an attribute as seen. Returns whether it is a duplicate.
-    fn mark_seen(&mut self, code: u8) -> bool {
-        self.seen.get_mut(usize::from(code)).is_some_and(|seen| std::mem::replace(seen, true))
+    fn mark_seen(&mut self, code: u8) {
+        if let Some(seen) = self.seen.get_mut(usize::from(code)) {
+            *seen = true;
+        }
     }
 
     fn has_seen(&self, code: u8) -> bool {
@@ -83,10 +89,10 @@ impl Scan {
     }
 
     fn multiprotocol(&mut self, attribute: &Attribute<'_>) -> Result<(), Notification> {
-        let unreadable = || attribute.quoted(error::OPTIONAL_ATTRIBUTE);
+        let unreadable = |_: multiprotocol::Malformed| attribute.quoted(error::OPTIONAL_ATTRIBUTE);
         match attribute.code {
             attribute::MP_REACH_NLRI => {
-                if let Some(reach) = multiprotocol::decode_reach(attribute.value).ok_or_else(unreadable)? {
+                if let Some(reach) = multiprotocol::decode_reach(attribute.value).map_err(unreadable)? {
                     self.has_supported_reach = true;
                     self.announced += reach.count;
                     if reach.martian {
@@ -95,8 +101,7 @@ impl Scan {
                 }
             }
             attribute::MP_UNREACH_NLRI => {
-                let count = multiprotocol::decode_unreach(attribute.value).ok_or_else(unreadable)?;
-                self.withdrawn += count.unwrap_or(0);
+                self.withdrawn += multiprotocol::decode_unreach(attribute.value).map_err(unreadable)?;
             }
             _ => {}
         }
@@ -163,18 +168,19 @@ pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Sess
 /// Attributes in the order of their codes (RFC 4271 §5), but MP_REACH_NLRI before them all (RFC 7606 §5.1).
 fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     let mut attributes = Vec::with_capacity(96);
-    let own_next_hop = match (route.prefix, route.next_hop) {
+    // Only an IPv4 route with an IPv4 next hop uses NEXT_HOP and the NLRI field. All others use MP_REACH_NLRI.
+    let ipv4_next_hop = match (route.prefix, route.next_hop) {
         (IpNetwork::V4(_), NextHop::V4(next_hop)) => Some(next_hop.octets()),
         (IpNetwork::V4(_), NextHop::V6 { .. }) | (IpNetwork::V6(_), NextHop::V4(_) | NextHop::V6 { .. }) => None,
     };
-    if own_next_hop.is_none() {
+    if ipv4_next_hop.is_none() {
         let value = multiprotocol::encode_reach(Family::of(route.prefix), prefixes, route.next_hop);
         attribute::push(&mut attributes, attribute::MP_REACH_NLRI, &value);
     }
 
     attribute::push(&mut attributes, attribute::ORIGIN, &[0]); // IGP
     attribute::push(&mut attributes, attribute::AS_PATH, &as_path(&route.as_path, session));
-    if let Some(next_hop) = own_next_hop {
+    if let Some(next_hop) = ipv4_next_hop {
         attribute::push(&mut attributes, attribute::NEXT_HOP, &next_hop);
     }
     if let Some(med) = route.med {
@@ -187,7 +193,8 @@ fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8>
     {
         attribute::push(&mut attributes, attribute::LOCAL_PREF, &local_pref.to_be_bytes());
     }
-    let nlri = own_next_hop.map(|_| encode_prefixes(prefixes)).unwrap_or_default();
+
+    let nlri = if ipv4_next_hop.is_some() { encode_prefixes(prefixes) } else { Vec::new() };
     push_last_attributes(&mut attributes, nlri.len(), route, session);
     body(&[], &attributes, &nlri)
 }
@@ -199,7 +206,7 @@ fn push_last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route
         attribute::push(&mut as4_path, attribute::AS4_PATH, &four_octet_path(&route.as_path));
     }
 
-    let taken = header::HEADER_LEN + 4 + attributes.len() + as4_path.len() + nlri_len;
+    let taken = header::HEADER_LEN + LENGTH_FIELDS_LEN + attributes.len() + as4_path.len() + nlri_len;
     let mut room = header::MAX_LEN.saturating_sub(taken);
     let [standard, extended, large] = community_values(&route.communities, session);
     push_list(attributes, &mut room, attribute::COMMUNITIES, &standard, 4);
@@ -266,7 +273,7 @@ fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
 }
 
 fn body(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
-    let mut body = Vec::with_capacity(4 + withdrawn.len() + attributes.len() + nlri.len());
+    let mut body = Vec::with_capacity(LENGTH_FIELDS_LEN + withdrawn.len() + attributes.len() + nlri.len());
     body.extend(header::len16(withdrawn.len()));
     body.extend(withdrawn);
     body.extend(header::len16(attributes.len()));

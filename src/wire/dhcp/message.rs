@@ -74,9 +74,10 @@ impl Grant {
     /// Times are in seconds. A timer that is zero or out of order gets the default of RFC 2131 §4.4.5.
     pub(crate) fn new(address: IpAddr, t1: u32, t2: u32, lifetime: u32) -> Self {
         let [t1, t2, lifetime] = [t1, t2, lifetime].map(|seconds| Duration::from_secs(seconds.into()));
-        let valid = |timer: Duration| (!timer.is_zero() && timer < lifetime).then_some(timer);
-        let t2 = valid(t2).unwrap_or(lifetime * 7 / 8);
-        Self { address, t1: valid(t1).unwrap_or(lifetime / 2).min(t2), t2, lifetime }
+        let is_valid = |timer: Duration| !timer.is_zero() && timer < lifetime;
+        let t1 = if is_valid(t1) { t1 } else { lifetime / 2 };
+        let t2 = if is_valid(t2) { t2 } else { lifetime * 7 / 8 };
+        Self { address, t1: t1.min(t2), t2, lifetime }
     }
 }
 
