@@ -34,7 +34,7 @@ impl Selection<'_> {
     /// Records the names that do not match, and warns about labels that differ only in case.
     pub(super) fn record_misses(&self, item: &Node, source: &Source, options: &mut FileOptions) {
         if !self.is_named(item) {
-            for name in item.get("nodes").map(names).unwrap_or_default() {
+            for name in item.get("nodes").map(Node::one_or_more).unwrap_or_default() {
                 let Some(text) = scalar(name) else { continue };
                 let place = source.place(name);
                 options.unmatched_names.push(UnmatchedName {
@@ -57,7 +57,7 @@ impl Selection<'_> {
     /// True for an override without `nodes`.
     fn is_named(&self, item: &Node) -> bool {
         let Some(list) = item.get("nodes") else { return true };
-        names(list).iter().filter_map(scalar).any(|name| name.to_lowercase() == self.node)
+        list.one_or_more().iter().filter_map(scalar).any(|name| name.to_lowercase() == self.node)
     }
 
     fn has_label(&self, entry: &Entry) -> bool {
@@ -71,11 +71,6 @@ impl Selection<'_> {
         let mut labels = self.labels?.iter().map(|(key, value)| format!("{key}={value}"));
         labels.find(|label| label.eq_ignore_ascii_case(&required))
     }
-}
-
-/// The items of `nodes`, which may be a single name.
-fn names(list: &Node) -> &[Node] {
-    if list.items().is_empty() { std::slice::from_ref(list) } else { list.items() }
 }
 
 fn required_labels(item: &Node) -> &[Entry] {

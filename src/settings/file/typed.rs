@@ -26,7 +26,7 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
         convert_vips(vips, file, &mut options);
     }
 
-    let balancers = root.get("loadBalancers").map(Node::items).unwrap_or_default();
+    let balancers = root.get("loadBalancers").map(Node::one_or_more).unwrap_or_default();
     for item in balancers {
         options.push(&LOAD_BALANCERS, text(item), file.place(item));
     }
@@ -121,8 +121,7 @@ fn convert_keys(value_type: &ValueType, node: &Node, file: &Source, options: &mu
 fn convert_vips(vips: &Node, file: &Source, options: &mut FileOptions) {
     options.set_if_absent(&CONTROL_PLANE, "true", file.place(vips));
 
-    let items = if vips.items().is_empty() { std::slice::from_ref(vips) } else { vips.items() };
-    for item in items {
+    for item in vips.one_or_more() {
         convert_vip(item, file, options);
     }
 }

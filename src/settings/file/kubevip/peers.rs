@@ -19,11 +19,15 @@ use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, bfd, password_r
 pub(super) fn single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
     section(value, &keys::SINGLE_PEER, file, options);
     let Some((address, node)) = scalar(value, "address") else { return };
-    let Some((port, _)) = scalar(value, "port") else { return };
+    let Some((port, port_node)) = scalar(value, "port") else { return };
 
     // A port in the address takes precedence.
     let Some((ip, BGP_PORT)) = parse_address(address) else { return };
-    let Some(port) = parse_port(port) else { return };
+    let Some(port) = parse_port(port) else {
+        // Released versions accept such a file, so it cannot be an error.
+        options.warn(&file.place(port_node), "is invalid (not shown), so port 179 is used; expected 1 to 65535");
+        return;
+    };
     let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
     options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
 }

@@ -210,3 +210,11 @@ fn metal_of_the_0_3_releases() {
     assert_eq!(output, ["true", "GGGG", "x"]);
     assert!(!format!("{raw:?}").contains("GGGG"));
 }
+
+#[test]
+fn an_invalid_port_of_the_single_peer_is_reported() {
+    let text = "enableBGP: true\naddress: 10.88.0.40\nbgpPeerConfig: {port: 70000, address: 10.0.0.2, as: 65004}\n";
+    let (_, warnings) = good("/f.yaml", text);
+    let expected = "/f.yaml:3:23 bgpPeerConfig.port: is invalid (not shown), so port 179 is used; expected 1 to 65535";
+    assert!(warnings.iter().any(|warning| warning == expected), "{warnings:?}");
+}

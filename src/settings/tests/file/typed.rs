@@ -218,3 +218,11 @@ fn every_key_has_a_description() {
     let page = schema();
     assert_eq!(page.matches("\"description\": \"\"").count(), 0, "a key has no description");
 }
+
+#[test]
+fn a_single_load_balancer_needs_no_list() {
+    let balancers = |value: &str| good("/f.yaml", &format!("{SMALL}loadBalancers: {value}\n")).0.balancers;
+    let single = balancers("'8443;backends=10.0.0.1:6443'");
+    assert_eq!(single.len(), 1);
+    assert_eq!(single, balancers("['8443;backends=10.0.0.1:6443']"));
+}
