@@ -18,6 +18,10 @@ const SESSION_GRACE: Ms = 1000;
 const STARTUP_GRACE: Ms = 10_000;
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Ms = 1000;
+/// How long a node may take to notice a failing API server: three checks, at one per second.
+const FALL_TIME: Ms = 3000;
+/// How long it takes to notice the recovery: two checks.
+const RISE_TIME: Ms = 2000;
 
 impl World {
     /// Schedules a new process's health checks and the first write of its candidate Lease.
@@ -84,8 +88,8 @@ impl World {
             return;
         }
 
-        let is_degraded = self.now < host.api.degraded_until && host.random.chance(host.api.lost * 2);
-        let reached = self.now >= host.api.cut_until && !is_degraded && !self.scenario.denies_candidate_leases;
+        let is_lost = self.now < host.api.degraded_until && host.random.chance(host.api.lost * 2);
+        let reached = self.now >= host.api.cut_until && !is_lost && !self.scenario.denies_candidate_leases;
         if reached {
             let candidate = Candidate { node: name(node), instance: instance(&name(node), &incarnation.to_string()) };
             let renewed = Some(host.clock.wall(self.now));
@@ -160,26 +164,34 @@ impl World {
         let mut up = host.sessions.iter().filter(|session| session.up.is_some()).peekable();
         let is_advertised = up.peek().is_some()
             && up.all(|session| session.sent.is_some_and(|(announcement, _)| announcement.term == term));
-        let is_out = is_advertised || host.lan.is_announcing();
-        if is_out && host.bound && host.announced_term != Some(term) {
+        let is_announced = is_advertised || host.lan.is_announcing();
+        if is_announced && host.bound && host.announced_term != Some(term) {
             host.announced_term = Some(term);
             let incarnation = host.incarnation;
             self.with(node, incarnation, |elector, at| elector.announced(at, term));
         }
     }
 
-    /// Drains the node, or makes its API server fail, for this long.
-    pub(crate) fn impair(&mut self, node: usize, duration: Ms, drained: bool) {
+    /// Drains the node for this long.
+    pub(crate) fn drain(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
         let incarnation = host.incarnation;
-        // With one check per second, three must fail and two must pass.
-        let notice = if drained { 0 } else { host.random.below(3000) };
-        let recover = if drained { 0 } else { 2000 };
-        let from = self.now + notice;
-        let until = self.now + duration.max(notice) + recover;
-        let end = if drained { &mut host.drained_until } else { &mut host.unhealthy_until };
-        *end = until.max(*end);
-        self.at(from, Event::CheckHealth { node, incarnation });
+        let until = self.now + duration;
+        host.drained_until = host.drained_until.max(until);
+
+        self.after(0, Event::CheckHealth { node, incarnation });
+        self.at(until, Event::CheckHealth { node, incarnation });
+    }
+
+    /// Makes the node's API server fail for this long.
+    pub(crate) fn fail_api_server(&mut self, node: usize, duration: Ms) {
+        let host = &mut self.nodes[node];
+        let incarnation = host.incarnation;
+        let detection_time = host.random.below(FALL_TIME);
+        let until = self.now + duration.max(detection_time) + RISE_TIME;
+        host.unhealthy_until = host.unhealthy_until.max(until);
+
+        self.after(detection_time, Event::CheckHealth { node, incarnation });
         self.at(until, Event::CheckHealth { node, incarnation });
     }
 

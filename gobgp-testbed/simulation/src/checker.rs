@@ -202,10 +202,14 @@ impl World {
     /// Notes that a leader has reported that a stale route may be as short as its own.
     pub(crate) fn note_fence_exhausted(&mut self, node: usize) {
         // The response to its write may be so late that it does not lead yet.
-        let newest = self.checker.newest.filter(|(newest, _)| *newest == node);
-        self.checker.exhausted_term = newest.map(|(_, term)| term).or(self.checker.exhausted_term);
-        let others = self.scenario.kube_vip || !self.checker.knows_terms() || self.scenario.step.is_none();
-        if !others && self.checker.terms <= usize::from(MARGIN) + 1 {
+        if let Some((newest, term)) = self.checker.newest
+            && newest == node
+        {
+            self.checker.exhausted_term = Some(term);
+        }
+
+        let has_full_margin = !self.scenario.kube_vip && self.checker.knows_terms() && self.scenario.step.is_some();
+        if has_full_margin && self.checker.terms <= usize::from(MARGIN) + 1 {
             let terms = self.checker.terms;
             self.violate(
                 Invariant::NewestRouteWins,
@@ -229,7 +233,11 @@ impl World {
         if self.now >= self.checker.settled {
             self.check_convergence();
         }
-        self.checker.violation.take().map_or(Ok(()), Err)
+
+        match self.checker.violation.take() {
+            Some(violation) => Err(violation),
+            None => Ok(()),
+        }
     }
 
     fn check_deadlines(&mut self) {
@@ -420,8 +428,11 @@ impl World {
             None => self.checker.served = true,
         }
 
-        let late = self.checker.acknowledged.is_some_and(|at| self.now > at + OVERLAP);
-        if let Some(node) = (0..NODES).find(|&node| late && self.has_handed_over(node) && self.nodes[node].leads()) {
+        let is_overlap_over = self.checker.acknowledged.is_some_and(|at| self.now > at + OVERLAP);
+        if !is_overlap_over {
+            return;
+        }
+        if let Some(node) = (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].leads()) {
             self.violate(Invariant::Lossless, format!("node-{node} still advertises after its successor took over"));
         }
     }

@@ -11,7 +11,7 @@ use vipcast::wire::bgp::{Family, NextHop, Update};
 use crate::clock::Ms;
 use crate::node::{Announcement, Leaving, Session};
 use crate::plan::{Fabric, NODES};
-use crate::router::{Route, Slot};
+use crate::router::{FIRST_ROUTER_SLOT, Route, Slot};
 use crate::speaker::VIP;
 use crate::world::{Event, NODES_AS, World};
 
@@ -64,6 +64,7 @@ fn as_advertised(node: usize, asn: u32, internal: bool, announcement: Announceme
 }
 
 impl World {
+    /// Whether the node has lost its power or its uplink.
     pub(crate) fn cut(&self, node: usize) -> bool {
         let host = &self.nodes[node];
         !host.powered || self.now < host.uplink_cut_until
@@ -172,9 +173,13 @@ impl World {
     }
 
     pub(crate) fn kube_vip_route(&mut self, router: usize, announced: bool) {
+        if !announced || !self.kube_vip.announces {
+            return self.take_route(router, NODES, None);
+        }
+
         let internal = self.routers[router].asn == NODES_AS;
         let hops = u32::from(!internal);
-        let route = (announced && self.kube_vip.announces).then_some(Route {
+        let route = Route {
             node: NODES,
             term: 0,
             standby: false,
@@ -184,8 +189,8 @@ impl World {
             neighbor_as: NODES_AS,
             passed: 0,
             internal,
-        });
-        self.take_route(router, NODES, route);
+        };
+        self.take_route(router, NODES, Some(route));
     }
 
     /// Applies an update or a withdrawal at a router, and selects the best path.
@@ -193,8 +198,12 @@ impl World {
         let now = self.now;
         let bit = 1 << router;
         let receiver = &mut self.routers[router];
-        receiver.receive(slot, route.filter(|route| route.passed & bit == 0), now);
-        if receiver.decide() {
+        // A route that has passed this router before is a loop.
+        let route = route.filter(|route| route.passed & bit == 0);
+        receiver.receive(slot, route, now);
+
+        let has_new_best = receiver.decide();
+        if has_new_best {
             let best = receiver.best.and_then(|slot| receiver.route(slot));
             self.note(|| match best {
                 Some(best) => format!("router {router}: best path is from node {} in term {}", best.node, best.term),
@@ -218,7 +227,7 @@ impl World {
 
     fn propagate_to(&mut self, from: usize, to: usize, delay: Ms) {
         let sender = &self.routers[from];
-        let learned_there = sender.best == Some(NODES + 1 + to);
+        let learned_there = sender.best == Some(FIRST_ROUTER_SLOT + to);
         let best = if learned_there { None } else { sender.best.and_then(|slot| sender.route(slot)) };
         let route = best.map(|best| Route {
             med: None,
@@ -244,10 +253,12 @@ impl World {
             let sends_keepalives = host.runs(self.now) && !self.cut(node) && host.sessions[router].up == Some(session);
             let hung = host.powered && self.now >= host.frozen_until && self.now < host.hung_until;
             let neighbor = &mut self.routers[router].neighbors[node];
-            if sends_keepalives != neighbor.silent {
+            let is_silent = !sends_keepalives;
+            if neighbor.silent == is_silent {
                 continue;
             }
-            neighbor.silent = !sends_keepalives;
+
+            neighbor.silent = is_silent;
             neighbor.watch += 1;
             let watch = neighbor.watch;
             if neighbor.silent {
@@ -265,7 +276,8 @@ impl World {
         self.nodes[node].random.between(hold - hold / KEEPALIVES, hold * 2)
     }
 
-    pub(crate) fn silent(&mut self, node: usize, router: usize, watch: u32) {
+    /// Drops the session of a node that has stayed silent since the timer was started.
+    pub(crate) fn expire_router_timer(&mut self, node: usize, router: usize, watch: u32) {
         let neighbor = &self.routers[router].neighbors[node];
         if let Some(session) = neighbor.session
             && neighbor.watch == watch
@@ -280,8 +292,8 @@ impl World {
 
     pub(crate) fn expire_node_hold_timer(&mut self, node: usize, router: usize, session: u32) {
         let host = &mut self.nodes[node];
-        let other = self.routers[router].neighbors[node].session != Some(session);
-        if host.sessions[router].up == Some(session) && (other || self.now < host.uplink_cut_until) {
+        let is_dropped = self.routers[router].neighbors[node].session != Some(session);
+        if host.sessions[router].up == Some(session) && (is_dropped || self.now < host.uplink_cut_until) {
             if !host.runs(self.now) {
                 let later = host.frozen_until.max(host.hung_until);
                 return self.at(later, Event::NodeHoldTimer { node, router, session });
@@ -309,8 +321,8 @@ impl World {
         }
         for other in 0..self.routers.len() {
             if self.scenario.fabric.joined(router, other) {
-                self.take_route(router, NODES + 1 + other, None);
-                self.take_route(other, NODES + 1 + router, None);
+                self.take_route(router, FIRST_ROUTER_SLOT + other, None);
+                self.take_route(other, FIRST_ROUTER_SLOT + router, None);
                 self.propagate_to(other, router, RESTART_TIME);
                 self.propagate_to(router, other, RESTART_TIME);
             }
@@ -331,7 +343,7 @@ impl World {
                     let host = &self.nodes[node];
                     return if host.bound && !self.cut(node) { Reached::Node(node) } else { Reached::Nowhere };
                 }
-                Some(next) => at = next - NODES - 1,
+                Some(next) => at = next - FIRST_ROUTER_SLOT,
                 None => return Reached::Nowhere,
             }
         }

@@ -30,9 +30,9 @@ impl World {
             FaultKind::Kill { restart_after } => self.kill(node, restart_after),
             FaultKind::PowerLoss { restart_after } => self.lose_power(node, restart_after),
             FaultKind::Leave { restart_after } => self.terminate(node, restart_after),
-            FaultKind::Unfit { duration } => self.impair(node, duration, false),
+            FaultKind::Unfit { duration } => self.fail_api_server(node, duration),
             FaultKind::FailedChecks { duration } => self.fail_checks(node, duration),
-            FaultKind::Drain { duration } => self.impair(node, duration, true),
+            FaultKind::Drain { duration } => self.drain(node, duration),
             FaultKind::Freeze { duration } => self.freeze(node, duration),
             FaultKind::Hang { duration } => self.hang(node, duration),
             FaultKind::StopClock { duration } => {

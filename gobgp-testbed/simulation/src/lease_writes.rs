@@ -49,7 +49,9 @@ impl World {
         if this != highest && term <= highest.number && self.checker.knows_terms() {
             self.violate(Invariant::TermsIncrease, format!("{this:?} follows {highest:?}"));
         }
-        self.checker.terms += usize::from(this != highest);
+        if this != highest {
+            self.checker.terms += 1;
+        }
         self.checker.highest = highest.max(this);
         self.checker.handed_over_by.retain(|handed_over_by| *handed_over_by != (from.node, from.incarnation));
 
@@ -70,9 +72,11 @@ impl World {
     /// Checks a change of the holding process or of its term.
     fn check_takeover(&mut self, from: Caller, before: Option<&Record>, object: &Record) {
         self.checker.acknowledged = None;
-        let Some(was) = before.and_then(|before| before.spec.holder()) else { return };
         let Some(before) = before else { return };
-        if object.spec.holder().is_none() || from.node == NODES && was == name(NODES) {
+        let Some(previous_holder) = before.spec.holder() else { return };
+        let is_release = object.spec.holder().is_none();
+        let is_kube_vip_renewal = from.node == NODES && previous_holder == name(NODES);
+        if is_release || is_kube_vip_renewal {
             return;
         }
 
@@ -80,14 +84,14 @@ impl World {
         if self.checker.is_forgotten && is_forgotten(before, object) {
             return;
         }
-        if was != name(from.node) {
-            self.moved();
+        if previous_holder != name(from.node) {
+            self.check_move_rate();
         }
         if self.is_handed_over(from, before) {
-            let handed_over_by =
-                (0..NODES).find(|&node| name(node) == was).map(|node| (node, self.nodes[node].incarnation));
-            self.checker.handed_over_by.extend(handed_over_by);
-            return self.note(|| format!("{was} has handed over"));
+            if let Some(node) = (0..NODES).find(|&node| name(node) == previous_holder) {
+                self.checker.handed_over_by.push((node, self.nodes[node].incarnation));
+            }
+            return self.note(|| format!("{previous_holder} has handed over"));
         }
 
         let resolution = if from.node == NODES { CLIENT_GO_RESOLUTION } else { 0 };
@@ -99,13 +103,13 @@ impl World {
             return;
         }
 
-        let resumes = from.node < NODES && was == name(from.node) && !before.is_resumed();
+        let resumes = from.node < NODES && previous_holder == name(from.node) && !before.is_resumed();
         let follows_object_fault =
             self.checker.object_fault.is_some_and(|fault| self.now <= fault + self.scenario.duration());
         if !waited_out && !resumes && !follows_object_fault && !self.is_after_object_fault() {
             let by = name(from.node);
             let description = format!(
-                "{by} takes the lease from {was}, which had renewed it {} ms ago",
+                "{by} takes the lease from {previous_holder}, which had renewed it {} ms ago",
                 self.now - self.checker.changed
             );
             self.violate(Invariant::LegitimateTakeover, description);
@@ -113,17 +117,19 @@ impl World {
     }
 
     /// Checks the rate at which the lease moves to another node.
-    fn moved(&mut self) {
+    fn check_move_rate(&mut self) {
         let [first, second, last] = self.checker.moved;
         // The dwell time applies after three moves within 45 s. Nodes observe them late and on drifting clocks.
         let since = self.now - last;
         let is_repeated = self.checker.moves >= 3 && last - first < 40_000;
         self.checker.moves += 1;
         self.checker.moved = [second, last, self.now];
-        let least = millis(DWELL) * (1000 - MAX_DRIFT_PER_MILLE) / 1000;
-        let flapping = self.scenario.faults == FaultProfile::Flapping;
-        let alone = self.plan.iter().all(|fault| fault.target == FaultTarget::Node(0));
-        if flapping && ((is_repeated && since < least) || (alone && self.checker.moves > 1)) {
+
+        let min_dwell = millis(DWELL) * (1000 - MAX_DRIFT_PER_MILLE) / 1000;
+        let is_too_soon = is_repeated && since < min_dwell;
+        let affects_one_node = self.plan.iter().all(|fault| fault.target == FaultTarget::Node(0));
+        let is_needless = affects_one_node && self.checker.moves > 1;
+        if self.scenario.faults == FaultProfile::Flapping && (is_too_soon || is_needless) {
             let moves = self.checker.moves;
             self.violate(
                 Invariant::MovesAreDamped,
@@ -138,9 +144,8 @@ impl World {
             return false;
         }
         let Some(offer) = before.annotations.get(OFFER) else { return false };
-        let of_its_holder = before.is_of_vipcast();
         let to = instance(&name(from.node), &from.incarnation.to_string());
         let renewed = before.spec.renew_time.map_or(0, |time| time.0);
-        of_its_holder && *offer == format!("{} {renewed} {to}", before.term().unwrap_or(0))
+        before.is_of_vipcast() && *offer == format!("{} {renewed} {to}", before.term().unwrap_or(0))
     }
 }

@@ -124,6 +124,7 @@ pub(crate) struct Ballots {
     authors: BTreeMap<(u64, String), Caller>,
 }
 
+/// A unique ID for one process of a node.
 fn process(node: usize, incarnation: u32) -> u64 {
     (u64::from(incarnation) << 8) | u64::try_from(node).unwrap_or(0)
 }
@@ -267,10 +268,15 @@ impl World {
         let until = host.clock.now(self.now) + Duration::from_millis(u64::try_from(limit).unwrap_or(0));
         host.member.last += 1;
         let number = host.member.last;
-        let request_number = 0;
-        let ballot = Ballot::default();
-        let proposer = None;
-        let proposal = Proposal { purpose, operation, until, request_number, ballot, proposer, is_write: false };
+        let proposal = Proposal {
+            purpose,
+            operation,
+            until,
+            request_number: 0,
+            ballot: Ballot::default(),
+            proposer: None,
+            is_write: false,
+        };
         host.member.proposals.insert(number, proposal);
         self.attempt(node, number, 0);
     }
@@ -348,7 +354,8 @@ impl World {
 
         let ballot = proposal.ballot;
         let is_write = proposal.is_write;
-        let Some(step) = proposal.proposer.as_mut().and_then(|proposer| proposer.hear(reply)) else { return };
+        let Some(proposer) = &mut proposal.proposer else { return };
+        let Some(step) = proposer.hear(reply) else { return };
         match step {
             Step::Ask(next) => self.broadcast_request(to.node, to.proposal, next),
             Step::Late(later) => {
@@ -365,37 +372,34 @@ impl World {
                 if is_write && let Some(value) = &value {
                     self.broadcast_value(to.node, ballot, value);
                 }
-                self.complete_proposal(to, Some(value));
+                self.complete_proposal(to, value);
             }
             Step::Differs => self.complete_proposal(to, None),
         }
     }
 
-    /// Ends a proposal. `None` means that the compare-and-swap found another value.
-    fn complete_proposal(
-        &mut self,
-        RequestId { node, incarnation, proposal, .. }: RequestId,
-        value: Option<Option<Numbered<Record>>>,
-    ) {
+    /// Ends a proposal. `value` is `None` if a read found nothing, or if a compare-and-swap found another value.
+    fn complete_proposal(&mut self, id: RequestId, value: Option<Numbered<Record>>) {
+        let RequestId { node, incarnation, proposal, .. } = id;
         let Some(Proposal { purpose, .. }) = self.nodes[node].member.proposals.remove(&proposal) else { return };
         match purpose {
             Purpose::Election(from, request) => {
-                let record = value.map(|value| value.map(presented));
+                let record = value.map(presented);
                 let response = match (request, record) {
-                    (Request::Get, record) => Response::Got(record.flatten()),
-                    (_, Some(Some(record))) => Response::Wrote(Ok(record)),
-                    (Request::Create(_), _) => Response::Wrote(Err(WriteError::AlreadyExists)),
-                    (Request::Update(_), _) => Response::Wrote(Err(WriteError::Conflict)),
+                    (Request::Get, record) => Response::Got(record),
+                    (_, Some(record)) => Response::Wrote(Ok(record)),
+                    (Request::Create(_), None) => Response::Wrote(Err(WriteError::AlreadyExists)),
+                    (Request::Update(_), None) => Response::Wrote(Err(WriteError::Conflict)),
                 };
                 self.deliver_response(from, response);
             }
             Purpose::List => {
-                let record = value.flatten().map(presented);
+                let record = value.map(presented);
                 let version = record.as_ref().map_or_else(|| Version("0".to_owned()), |record| record.version.clone());
                 self.see(node, incarnation, version, record);
             }
             Purpose::Finish(ballot, accepted) => {
-                if value.flatten().as_ref() == Some(&accepted) {
+                if value.as_ref() == Some(&accepted) {
                     self.broadcast_value(node, ballot, &accepted);
                 }
             }

@@ -32,8 +32,8 @@ pub(crate) struct Session {
     pub up: Option<u32>,
     /// The advertised route and its deadline.
     pub sent: Option<(Announcement, Option<Instant>)>,
-    /// The deadline of a route whose withdrawal is not acknowledged.
-    pub withdrawn: Option<Option<Instant>>,
+    /// The deadline of a route whose withdrawal is not acknowledged, if there is such a route and it has one.
+    pub withdrawn: Option<Instant>,
     /// Messages that are not acknowledged.
     pub unacknowledged: u32,
     /// When the last of them arrives. They arrive in order.
@@ -48,7 +48,9 @@ pub(crate) struct ApiLink {
     /// Whether requests still arrive meanwhile.
     pub requests_arrive: bool,
     pub degraded_until: Ms,
+    /// The percentage of messages that are lost while the link is degraded.
     pub lost: i64,
+    /// The percentage that are delayed.
     pub late: i64,
 }
 

@@ -86,7 +86,8 @@ impl Fabric {
 
     /// Whether these two routers have a session.
     pub(crate) fn joined(self, a: usize, b: usize) -> bool {
-        self == Self::LeafSpine && a != b && (a == 2 || b == 2)
+        const SPINE: usize = 2;
+        self == Self::LeafSpine && a != b && (a == SPINE || b == SPINE)
     }
 }
 
@@ -128,13 +129,14 @@ impl Scenario {
 
         let fabric = [Fabric::One, Fabric::Internal, Fabric::Pair, Fabric::LeafSpine][random.index(4)];
         let hold = [3000, 9000, 15_000][random.index(3)];
-        let bfd = random.chance(30).then(|| random.between(150, 900));
+        let bfd = if random.chance(30) { Some(random.between(150, 900)) } else { None };
         let kube_vip = random.chance(30) && faults.is_random();
 
         // A separate stream keeps the earlier values of each seed unchanged.
         let mut random = Random::new(seed, 4);
         let standby = random.chance(35);
-        let step = random.chance(if fabric == Fabric::LeafSpine { 60 } else { 20 }).then_some(DEFAULT_STEP);
+        let fence_percent = if fabric == Fabric::LeafSpine { 60 } else { 20 };
+        let step = if random.chance(fence_percent) { Some(DEFAULT_STEP) } else { None };
         let has_mixed_as = random.chance(20) && fabric != Fabric::Internal;
         let denies_candidate_leases = random.chance(10) && faults.is_random();
 
@@ -484,6 +486,7 @@ impl FaultKind {
 
 fn random_kind(random: &mut Random, scenario: &Scenario) -> FaultKind {
     let duration = random.below(MAX_FAULT_DURATION);
+    // A kind with two numbers is twice as likely. The numbers from 22 on snapshot, restore and delete the Lease.
     let kinds = if scenario.faults == FaultProfile::Object { 26 } else { 22 };
     match random.below(kinds) {
         0 | 1 => FaultKind::Kill { restart_after: random.between(100, 8000) },

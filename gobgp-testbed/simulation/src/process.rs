@@ -29,6 +29,7 @@ impl World {
         if host.incarnation != incarnation || host.elector.is_some() {
             return;
         }
+
         host.powered = true;
         host.incarnation += 1;
         let incarnation = host.incarnation;
@@ -41,12 +42,14 @@ impl World {
         host.health = NodeHealth::Unknown;
         host.seen_record = None;
         self.note(|| format!("node-{node} starts, incarnation {incarnation}"));
+
         if self.scenario.members {
             self.join(node);
         }
         self.with(node, incarnation, |elector, at| elector.handle_timeout(at));
         self.list(node);
         self.start_candidacy(node, incarnation);
+
         for router in 0..self.routers.len() {
             if self.scenario.fabric.wired(node, router) {
                 let delay = self.nodes[node].random.below(500);
@@ -80,7 +83,7 @@ impl World {
     fn hand_over(&mut self, node: usize, incarnation: u32) {
         self.nodes[node].leaving = Leaving::HandingOver;
         if self.defect == Some(Defect::EmptyHandover) {
-            return self.empty(node, incarnation);
+            return self.release_before_withdrawing(node, incarnation);
         }
         if self.defect == Some(Defect::NoHandover) {
             return self.leave(node, incarnation, Leave::Withdraw);
@@ -90,7 +93,7 @@ impl World {
     }
 
     /// The defect that releases the lease at once, and keeps the routes until the entitlement ends.
-    fn empty(&mut self, node: usize, incarnation: u32) {
+    fn release_before_withdrawing(&mut self, node: usize, incarnation: u32) {
         let host = &mut self.nodes[node];
         if let Some(elector) = &host.elector
             && let Leadership::Held { until, term, .. } = elector.leadership(host.clock.now(self.now))
@@ -194,12 +197,18 @@ impl World {
     fn schedule(&mut self, node: usize, incarnation: u32) {
         let host = &mut self.nodes[node];
         let next = host.elector.as_ref().and_then(Elector::next_deadline);
-        if next != host.due.map(|(due, _)| due) {
-            host.due = next.map(|next| (next, host.clock.when(next, self.now)));
-            if let Some((_, at)) = host.due {
-                self.at(at, Event::Due { node, incarnation });
-            }
+        let scheduled = host.due.map(|(deadline, _)| deadline);
+        if next == scheduled {
+            return;
         }
+        let Some(deadline) = next else {
+            host.due = None;
+            return;
+        };
+
+        let at = host.clock.when(deadline, self.now);
+        host.due = Some((deadline, at));
+        self.at(at, Event::Due { node, incarnation });
     }
 
     /// The leadership as the process sees it, including the effect of a defect.

@@ -1,5 +1,7 @@
 //! Requests, responses and watches between the API and the candidates, including kube-vip.
 
+use std::time::Duration;
+
 use vipcast::election::elector::{Attempt, Input, WriteError};
 use vipcast::election::record::{INSTANCE, OFFER, Record, Version};
 use vipcast::time::Instant;
@@ -16,14 +18,17 @@ use crate::world::{Caller, Event, World};
 pub fn as_if_offered(mut record: Record) -> Record {
     let Some(offer) = record.annotations.get(OFFER) else { return record };
     let to = offer.rsplit(' ').next().unwrap_or_default();
-    let stamp = record.term().zip(record.spec.renew_time).zip(record.spec.holder());
-    let Some(((term, renewed), holder)) = stamp else { return record };
+    let Some(term) = record.term() else { return record };
+    let Some(renewed) = record.spec.renew_time else { return record };
+    let Some(holder) = record.spec.holder() else { return record };
     let offer = format!("{term} {} {to}", renewed.0);
-    let foreign_instance = (!record.is_of_vipcast()).then(|| format!("{holder}/stale"));
-    record.annotations.insert(OFFER.to_owned(), offer);
-    if let Some(instance) = foreign_instance {
+
+    // An offer counts only in a record that vipcast wrote.
+    if !record.is_of_vipcast() {
+        let instance = format!("{holder}/stale");
         record.annotations.insert(INSTANCE.to_owned(), instance);
     }
+    record.annotations.insert(OFFER.to_owned(), offer);
     record
 }
 
@@ -70,7 +75,7 @@ impl World {
         let is_response_lost = cut || (is_degraded && random.chance(api.lost));
         let is_response_late = is_degraded && random.chance(api.late);
         let response_delay = random.below(if is_response_late { limit } else { 20 });
-        let response_delay = (!is_response_lost).then_some(response_delay);
+        let response_delay = if is_response_lost { None } else { Some(response_delay) };
         self.after(request_delay, Event::Arrive { from, request: Box::new(request), response_delay });
     }
 
@@ -184,6 +189,7 @@ impl World {
         }
     }
 
+    /// Sends kube-vip's periodic read of the Lease.
     pub(crate) fn poll(&mut self) {
         self.kube_vip.attempt += 1;
         let from = Caller {
@@ -191,7 +197,7 @@ impl World {
             incarnation: 0,
             attempt: self.kube_vip.attempt,
             sent: self.now,
-            sent_local: Instant::from_boot(std::time::Duration::ZERO),
+            sent_local: Instant::from_boot(Duration::ZERO),
         };
         self.send_request(from, Request::Get);
         self.after(self.scenario.retry_period(), Event::Poll);

@@ -1,9 +1,13 @@
 //! A simulated router with best-path selection (RFC 4271 §9.1.2.2).
 
 use crate::clock::Ms;
+use crate::plan::NODES;
 
 /// The source of a route: the index of a node, of which kube-vip is the last, or of a router after them.
 pub(crate) type Slot = usize;
+
+/// The slot of router 0, which follows those of the nodes and of kube-vip.
+pub(crate) const FIRST_ROUTER_SLOT: Slot = NODES + 1;
 
 /// A route to the VIP as a router holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

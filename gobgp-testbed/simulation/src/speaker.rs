@@ -1,5 +1,6 @@
 //! The simulated BGP speaker, which advertises the routes from `vip::desired` until their deadline.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use vipcast::election::access::Access;
@@ -14,12 +15,13 @@ use vipcast::vip::{
 use crate::Defect;
 use crate::clock::Ms;
 use crate::node::{Announcement, Leaving, Session};
+use crate::plan::NODES;
 use crate::world::{Event, World, name};
 
 /// How long after a deadline the watchdog resets a session that still has the route: `bgp::watchdog::GRACE`.
 pub(crate) const GRACE: Duration = Duration::from_millis(100);
 
-pub(crate) const VIP: Vip = Vip::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)));
+pub(crate) const VIP: Vip = Vip::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)));
 
 /// The route to advertise, with its deadline if it has one.
 pub(crate) type Target = Option<(Announcement, Option<Instant>)>;
@@ -52,21 +54,26 @@ impl World {
         let claims = vec![Claim::new(VIP, Nodes::Fit)];
         let grants = [(Nodes::Fit, grant)].into();
         let (set, next) = desired(&Facts { claims, mandates: grants, ..Facts::default() }, now);
-        let target = set.get(&VIP).and_then(|desired_vip| {
-            let DesiredVip::Announce(vip::Announcement { until, term, mut preference, .. }) = *desired_vip else {
-                return None;
-            };
-            let standby = term.is_none();
-            match self.defect {
-                Some(Defect::NoMedFence) => preference = Preference { med: None, local_pref: None, ..preference },
-                Some(Defect::NoPathFence) if !standby => preference.prepend = 0,
-                Some(Defect::ShortStandbyPath) if standby => preference.prepend = 0,
-                _ => {}
-            }
-            let deadline = if unchecked { None } else { until.end() };
-            Some((Announcement { term: term.unwrap_or(0), preference, standby }, deadline))
-        });
+        let target = set.get(&VIP).and_then(|desired_vip| self.route_for(desired_vip));
         (target, if unchecked { None } else { next })
+    }
+
+    /// The route for the desired state of the VIP, including the effect of a defect.
+    fn route_for(&self, desired_vip: &DesiredVip) -> Target {
+        let DesiredVip::Announce(vip::Announcement { until, term, mut preference, .. }) = *desired_vip else {
+            return None;
+        };
+        let standby = term.is_none();
+        let mut deadline = until.end();
+
+        match self.defect {
+            Some(Defect::NoMedFence) => preference = Preference { med: None, local_pref: None, ..preference },
+            Some(Defect::NoPathFence) if !standby => preference.prepend = 0,
+            Some(Defect::ShortStandbyPath) if standby => preference.prepend = 0,
+            Some(Defect::NoUntilCheck) => deadline = None,
+            _ => {}
+        }
+        Some((Announcement { term: term.unwrap_or(0), preference, standby }, deadline))
     }
 
     /// The node's grant, by the shipped rule.
@@ -86,16 +93,18 @@ impl World {
         }
 
         // A reconciliation that was rescheduled has its own event.
-        if self.nodes[node].next_reconcile_at.take_if(|at| self.now >= *at).is_none() {
+        let is_due = self.nodes[node].next_reconcile_at.is_some_and(|at| self.now >= at);
+        if !is_due {
             return;
         }
+        self.nodes[node].next_reconcile_at = None;
 
-        let (target, next) = self.target(node);
+        let (target, next_change) = self.target(node);
         let target = self.unless_yielded(node, target);
         self.nodes[node].bound = self.has_address(node);
         self.bind(node, target.is_some());
         let ready = if self.nodes[node].bound { target } else { None };
-        let last = self.update_arp(node, ready);
+        let next_renewal = self.update_arp(node, ready);
         for router in 0..self.routers.len() {
             self.update_session(node, router, ready);
         }
@@ -105,13 +114,13 @@ impl World {
         }
 
         let host = &self.nodes[node];
-        let ends = host.sessions.iter().filter_map(first_end);
-        if let Some(next) = next.into_iter().chain(last).chain(ends.clone()).min() {
+        let route_deadline = host.sessions.iter().filter_map(first_end).min();
+        if let Some(next) = [next_change, next_renewal, route_deadline].into_iter().flatten().min() {
             let at = host.clock.when(next, self.now);
             self.reconcile_at(node, at);
         }
-        if let Some(end) = self.nodes[node].sessions.iter().filter_map(first_end).min() {
-            self.guard(node, end);
+        if let Some(end) = route_deadline {
+            self.arm_watchdog(node, end);
         }
     }
 
@@ -126,12 +135,17 @@ impl World {
     }
 
     pub(crate) fn bound(&mut self, node: usize, incarnation: u32) {
-        if self.nodes[node].incarnation == incarnation && std::mem::take(&mut self.nodes[node].binding) {
-            if let (Some((_, until)), _) = self.target(node) {
-                self.bind_until(node, until);
-            }
-            self.reconcile_soon(node);
+        let host = &mut self.nodes[node];
+        if host.incarnation != incarnation || !host.binding {
+            return;
         }
+        host.binding = false;
+
+        let (target, _) = self.target(node);
+        if let Some((_, until)) = target {
+            self.bind_until(node, until);
+        }
+        self.reconcile_soon(node);
     }
 
     /// Unbinds the address once no router has a route.
@@ -166,7 +180,7 @@ impl World {
                 self.write(node, router, number, Some(wanted));
             }
             (Some((_, until)), _) => {
-                session.withdrawn = Some(*until);
+                session.withdrawn = *until;
                 session.sent = None;
                 self.write(node, router, number, None);
             }
@@ -212,7 +226,7 @@ impl World {
         }
     }
 
-    fn guard(&mut self, node: usize, end: Instant) {
+    fn arm_watchdog(&mut self, node: usize, end: Instant) {
         let host = &mut self.nodes[node];
         let at = host.clock.when(end + GRACE, self.now);
         if host.watchdog_at.is_none_or(|earlier| at < earlier || earlier < self.now) {
@@ -238,7 +252,7 @@ impl World {
             }
         }
         if let Some(end) = self.nodes[node].sessions.iter().filter_map(first_end).min() {
-            self.guard(node, end);
+            self.arm_watchdog(node, end);
         }
     }
 
@@ -249,9 +263,9 @@ impl World {
             return;
         }
         self.kube_vip.announces = leads;
-        self.note(|| format!("{} {}", name(crate::plan::NODES), if leads { "announces" } else { "withdraws" }));
+        self.note(|| format!("{} {}", name(NODES), if leads { "announces" } else { "withdraws" }));
         for router in 0..self.routers.len() {
-            if self.scenario.fabric.wired(crate::plan::NODES, router) {
+            if self.scenario.fabric.wired(NODES, router) {
                 self.after(3, Event::KubeVipRoute { router, announced: leads });
             }
         }
@@ -262,5 +276,5 @@ impl World {
 fn first_end(session: &Session) -> Option<Instant> {
     session.up?;
     let sent = session.sent.and_then(|(_, until)| until);
-    sent.into_iter().chain(session.withdrawn.flatten()).min()
+    sent.into_iter().chain(session.withdrawn).min()
 }

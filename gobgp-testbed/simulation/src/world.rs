@@ -16,7 +16,7 @@ use crate::members::{Ballots, MemberEvent};
 use crate::node::{Announcement, KubeVip, Node};
 use crate::plan::{self, Fault, NODES, Scenario};
 use crate::random::Random;
-use crate::router::{Implementation, Neighbor, Route, Router, Slot};
+use crate::router::{FIRST_ROUTER_SLOT, Implementation, Neighbor, Route, Router, Slot};
 
 /// How long a run continues after the cluster must have converged.
 const EXTRA_RUN_TIME: Ms = 3000;
@@ -312,6 +312,7 @@ impl World {
         }
 
         if self.scenario.kube_vip {
+            // In half of the runs, kube-vip starts at once.
             let first = self.kube_vip.random.below(2) * self.kube_vip.random.below(20_000);
             self.at(first, Event::Poll);
         }
@@ -378,10 +379,10 @@ impl World {
             Event::GarpReceived { node, incarnation } => self.receive_garp(node, incarnation),
             Event::RouterSeesClose { node, router, session } => self.handle_close_at_router(node, router, session),
             Event::NodeSeesClose { node, router, session } => self.handle_close_at_node(node, router, session),
-            Event::Silent { node, router, watch } => self.silent(node, router, watch),
+            Event::Silent { node, router, watch } => self.expire_router_timer(node, router, watch),
             Event::NodeHoldTimer { node, router, session } => self.expire_node_hold_timer(node, router, session),
             Event::UpdateLiveness { node } => self.update_liveness(node),
-            Event::Propagate { from, to, route } => self.take_route(to, NODES + 1 + from, route),
+            Event::Propagate { from, to, route } => self.take_route(to, FIRST_ROUTER_SLOT + from, route),
             Event::Poll => self.poll(),
             Event::KubeVip => self.update_kube_vip_routes(),
             Event::KubeVipRoute { router, announced } => self.kube_vip_route(router, announced),
@@ -457,7 +458,7 @@ pub(crate) fn name(node: usize) -> String {
 
 fn make_router(scenario: &Scenario, router: usize, random: &mut Random) -> Router {
     let implementation = Implementation { oldest_wins: random.chance(50), refuses_second: random.chance(50) };
-    let slots: Slot = NODES + 1 + scenario.fabric.routers();
+    let slots: Slot = FIRST_ROUTER_SLOT + scenario.fabric.routers();
     let asn = if scenario.fabric == plan::Fabric::Internal {
         NODES_AS
     } else {
