@@ -29,6 +29,7 @@ use super::monitoring::expect_metrics;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
+use crate::host::Host;
 use crate::lab::{NODE_AS, Net, node_address, node_address6};
 use crate::parts::api::{Api, LEASE, LEASES, NODES};
 use crate::parts::kubeproxy;
@@ -44,14 +45,14 @@ use crate::{clock, wait};
 pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-bgp",
-        description: "every node advertises a Service and follows its endpoints and annotations, without affecting sessions \
-             or other routes",
+        description: "every node advertises a Service and follows its endpoints and annotations, without affecting \
+             sessions or other routes",
         run: Run::Cluster(bgp::advertise),
     },
     Scenario {
         name: "80-services-local",
-        description: "externalTrafficPolicy Local: nodes with a ready endpoint advertise; a terminating endpoint is withdrawn \
-             unless it is the last",
+        description: "externalTrafficPolicy Local: nodes with a ready endpoint advertise; a terminating endpoint is \
+             withdrawn unless it is the last",
         run: Run::Cluster(bgp::local),
     },
     Scenario {
@@ -61,12 +62,14 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-chosen",
-        description: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease selection",
+        description: "Service selection by class, namespace, Endpoints and kube-vip.io/ignore; interface and lease \
+             selection",
         run: Run::Cluster(selection::selection),
     },
     Scenario {
         name: "80-services-permissions",
-        description: "a missing permission degrades only its feature and is reported with its rule; Endpoints replace EndpointSlices",
+        description: "a missing permission degrades only its feature and is reported with its rule; Endpoints replace \
+             EndpointSlices",
         run: Run::Cluster(permissions::degraded),
     },
     Scenario {
@@ -81,7 +84,8 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-lan",
-        description: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane lease",
+        description: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane \
+             lease",
         run: Run::Cluster(lan::lan),
     },
     Scenario {
@@ -91,19 +95,20 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-leaving",
-        description: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no dual \
-             ownership",
+        description: "--arp with both leases on one node and two LANs: handover loses no ping, and failover causes no \
+             dual ownership",
         run: Run::Cluster(lan::leaving),
     },
     Scenario {
         name: "80-services-crowd",
-        description: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen process, \
-             and are announced at a limited rate",
+        description: "--arp with 200 addresses: they become local routes and back without loss, expire with a frozen \
+             process, and are announced at a limited rate",
         run: Run::Cluster(many_addresses::many_addresses),
     },
     Scenario {
         name: "80-services-ports",
-        description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule behind",
+        description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule \
+             behind",
         run: Run::Cluster(lan::ports),
     },
     Scenario {
@@ -113,18 +118,20 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-leaving-local",
-        description: "--arp: a Service with policy Local loses no ping in a rollout, or when its only eligible node restarts",
+        description: "--arp: a Service with policy Local loses no ping in a rollout, or when its only eligible node \
+             restarts",
         run: Run::Cluster(placement::local),
     },
     Scenario {
         name: "80-services-networks",
-        description: "addresses go to nodes on their subnet and follow selectors; a Service can share the control-plane VIP; \
-             an inherited address is probed",
+        description: "addresses go to nodes on their subnet and follow selectors; a Service can share the \
+             control-plane VIP; an inherited address is probed",
         run: Run::Cluster(placement::networks),
     },
     Scenario {
         name: "80-services-health",
-        description: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the control-plane VIP",
+        description: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the \
+             control-plane VIP",
         run: Run::Cluster(placement::health),
     },
     Scenario {
@@ -144,20 +151,20 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-shards",
-        description: "300 addresses keep one owner each while an upgrade from 79f0222 shards the plan, its Leases are deleted, \
-             and a rollback joins it again",
+        description: "300 addresses keep one owner each while an upgrade from 79f0222 shards the plan, its Leases are \
+             deleted, and a rollback joins it again",
         run: Run::Cluster(shards::shards),
     },
     Scenario {
         name: "80-services-pool",
-        description: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's assignments \
-             and reports exhaustion",
+        description: "--servicesPool allocates unique addresses across failovers, keeps kube-vip-cloud-provider's \
+             assignments and reports exhaustion",
         run: Run::Cluster(pool::pool),
     },
     Scenario {
         name: "80-services-edits",
-        description: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) out-of-pool \
-             addresses are refused",
+        description: "pool addresses survive a replace and follow edits; conflicting, unusable and (in strict mode) \
+             out-of-pool addresses are refused",
         run: Run::Cluster(edits::edits),
     },
     Scenario {
@@ -172,8 +179,8 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-left",
-        description: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve them \
-             (ARP and BGP)",
+        description: "Service addresses left by kube-vip 0.8 are recognised and removed from nodes that do not serve \
+             them (ARP and BGP)",
         run: Run::Cluster(lifecycle::leftovers),
     },
     Scenario {
@@ -183,19 +190,20 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
     Scenario {
         name: "80-services-egress-owner",
-        description: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, also open \
-             flows and unready pods",
+        description: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, \
+             also open flows and unready pods",
         run: Run::Cluster(egress::on_the_owner),
     },
     Scenario {
         name: "80-services-egress-all-nodes",
-        description: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a crash, a \
-             power loss or without an owner",
+        description: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a \
+             crash, a power loss or without an owner",
         run: Run::Cluster(egress::from_all_nodes),
     },
     Scenario {
         name: "80-services-ipvs",
-        description: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also after a crash",
+        description: "with kube-proxy in IPVS mode (Debian kernel), a forwarded egress pod reaches ClusterIPs, also \
+             after a crash",
         run: Run::Cluster(egress::ipvs::reaches_cluster_ips),
     },
     Scenario {
@@ -235,9 +243,16 @@ fn prefix(address: &str) -> String {
 
 /// Configures a node that serves only Services, with the given routers as peers.
 pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<Spec> {
-    let spec = cluster.site.spec(number, routers).without("controlplane").without("address").switch("services");
-    let spec = spec.without("controlPlaneHealthCheckAddress").without("leaderElection=false");
-    Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
+    let spec = cluster
+        .site
+        .spec(number, routers)
+        .without("controlplane")
+        .without("address")
+        .switch("services")
+        .without("controlPlaneHealthCheckAddress")
+        .without("leaderElection=false")
+        .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
+    Ok(spec)
 }
 
 fn start(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec<Rc<Process>>> {
@@ -248,6 +263,12 @@ fn start(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec
     }
 
     Ok(vipcasts)
+}
+
+/// The output of `vipcast status --json` on a node.
+fn status_document(node: &Host) -> Result<Value> {
+    let output = Control::of(node).run(&["status", "--json"])?;
+    Ok(serde_json::from_str(&output.out)?)
 }
 
 /// Waits until a router has the address from exactly these nodes.

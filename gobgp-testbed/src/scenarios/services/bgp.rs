@@ -1,9 +1,12 @@
 //! Services that every node advertises by BGP.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::json::Lookup as _;
+use crate::lab::VIP;
 use crate::parts::prometheus::wait_alert;
-use crate::parts::service::{ready_on, terminating_on};
+use crate::parts::service::{SERVICES, ready_on, terminating_on};
 
 pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
@@ -89,12 +92,14 @@ fn change_address(web: &Service, router: &Router) -> Result<()> {
     wait_nodes(router, "10.90.0.3", &[1, 2, 3])?;
     wait_nodes(router, ONE, &[])?;
     web.wait_status(&["10.90.0.3"], TIMEOUT)?;
+
     web.set_address(None)?;
     wait_nodes(router, "10.90.0.3", &[])?;
     web.wait_status(&[], TIMEOUT)?;
     web.set_address(Some(ONE))?;
     wait_nodes(router, ONE, &[1, 2, 3])?;
     expect_ignored(web, router)?;
+
     web.patch(&json!({"spec": {"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}}))?;
     wait_nodes(router, ONE, &[])?;
     web.patch(&json!({"spec": {"type": "LoadBalancer"}}))?;
@@ -187,6 +192,8 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     let annotation = [(ADDRESSES, ONE)];
     let web = Service::create(&api, "web", &annotation, &json!({"externalTrafficPolicy": "Local"}))?;
+
+    // The endpoint on n2 is neither ready nor serving at first.
     web.set_endpoints("a", &[ready_on("n1"), ("n2", false, false)])?;
     wait_nodes(&gobgpd, ONE, &[1])?;
     web.set_endpoints("a", &[ready_on("n1"), ready_on("n2")])?;
@@ -205,7 +212,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     web.set_endpoints("a", &[ready_on("n3")])?;
     wait_nodes(&gobgpd, ONE, &[3])?;
 
-    let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
+    let status = status_document(cluster.site.node(1)?)?;
     let why = "externalTrafficPolicy is Local and the endpoints are on n3";
     let expected = json!([{"name": "default/web", "addresses": [ONE], "why_not": why, "refused": []}]);
     ensure!(status.get("services") == Some(&expected), "{status:#}");
@@ -221,7 +228,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "elsewhere"}, "status": status});
     api.create(NODES, &node)?;
 
-    let spec = spec(cluster, 1, &[&bird])?.switch("controlplane").flag("address", crate::lab::VIP);
+    let spec = spec(cluster, 1, &[&bird])?.switch("controlplane").flag("address", VIP);
     let spec = spec.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -235,7 +242,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
         conflict("own", node_address(1), "belongs to a node"),
         conflict("another", elsewhere, "belongs to a node"),
         conflict("router", Kind::Bird.address(), "belongs to a router"),
-        conflict("plane", crate::lab::VIP.into(), "is a control-plane VIP"),
+        conflict("plane", VIP.into(), "is a control-plane VIP"),
         RefusedAddress {
             service: "long",
             address: "x".repeat(200_000),
@@ -246,7 +253,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
         },
     ];
 
-    let status: Value = serde_json::from_str(&Control::of(cluster.site.node(1)?).run(&["status", "--json"])?.out)?;
+    let status = status_document(cluster.site.node(1)?)?;
     let reason = "leader election is disabled; see the node's status page";
     let page = format!("http://{elsewhere}:2112/");
     let others = json!([{"node": "elsewhere", "state": "unknown", "reason": reason, "page": page}]);
@@ -265,7 +272,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     vipcast.alive()?;
 
     for case in &cases {
-        api.delete(&format!("{}/{}", crate::parts::service::SERVICES, case.service))?;
+        api.delete(&format!("{SERVICES}/{}", case.service))?;
     }
 
     api.delete(&format!("{NODES}/elsewhere"))?;
@@ -287,7 +294,7 @@ fn conflict(service: &'static str, address: IpAddr, problem: &str) -> RefusedAdd
 /// Uses the API servers as backends, and as the Service's address the VIP that their certificates name.
 pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let address = crate::lab::VIP.to_string();
+    let address = VIP.to_string();
     let api = cluster.api(1)?;
     let ports = json!({"ports": [{"name": "http", "protocol": "TCP", "port": 6443, "targetPort": 6443}]});
     let web = Service::create(&api, "web", &[(ADDRESSES, &address)], &ports)?;
@@ -306,9 +313,9 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     web.set_backends("a", 6443, backend_address, &[ready_on("n2"), ready_on("n3")])?;
     let vipcasts = start(cluster, &[1, 2, 3], &[&bird])?;
     wait_nodes(&bird, &address, &[1, 2, 3])?;
-    let mut responders = std::collections::BTreeSet::new();
+    let mut responders = BTreeSet::new();
     wait::until("answers from n2 and n3", TIMEOUT * 2, || {
-        responders.insert(cluster.https(IpAddr::V4(crate::lab::VIP))?);
+        responders.insert(cluster.https(IpAddr::V4(VIP))?);
         ensure!(responders == [2, 3].into(), "so far from {responders:?}");
         Ok(())
     })?;
@@ -317,7 +324,7 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
     for (vipcast, number) in vipcasts.iter().zip(1..=2) {
         vipcast.term()?;
         wait_nodes(&bird, &address, &(number + 1..=3).collect::<Vec<_>>())?;
-        cluster.https(IpAddr::V4(crate::lab::VIP)).with_context(|| format!("after n{number} withdrew"))?;
+        cluster.https(IpAddr::V4(VIP)).with_context(|| format!("after n{number} withdrew"))?;
         vipcast.wait_exit(TIMEOUT)?;
     }
 
@@ -333,7 +340,7 @@ pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
     // gobgpd refuses a peer for 5 s after a lost session.
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let api = cluster.api(1)?;
-    let services = [ONE, TWO].map(|address| Service::at(&api, &format!("web-{}", &address[8..]), address));
+    let services = [Service::at(&api, "web-1", ONE), Service::at(&api, "web-2", TWO)];
     let services = services.into_iter().collect::<Result<Vec<_>>>()?;
     for service in &services {
         service.set_endpoints("a", &[ready_on("n1")])?;

@@ -69,13 +69,17 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let ip: IpAddr = address.parse()?;
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
 
+    // Replacing the Service drops its annotation, but it keeps the address.
     let original = manifest(&json!({"name": "web"}), 80);
     let (code, response) = api.request("PUT", &format!("{DEFAULT_NAMESPACE}/web"), Some(&original))?;
     ensure!(code == 200, "PUT web: {code} {response}");
     wait_allocated(&web, &[&address])?;
 
+    // The Service whose edit causes a port conflict is refused, although it is the older one.
     older.patch(&json!({"spec": {"ports": ports(80)}}))?;
     wait_refused(&older, &address, "is already used by default/web on port 80/TCP")?;
+
+    // The IPv4 address stays while a second family is added and removed.
     web.patch(&json!({"spec": {"ipFamilyPolicy": "PreferDualStack"}}))?;
     wait_allocated(&web, &[&address, IPV6_ADDRESS])?;
     web.patch(&json!({"spec": {"ipFamilyPolicy": "SingleStack"}}))?;
@@ -107,6 +111,7 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
     wait_owner(cluster, lan(133).parse()?).map(drop)
 }
 
+/// Strict mode refuses new addresses outside the pool, and sharing across namespaces without the owner's consent.
 fn strict(api: &Api) -> Result<()> {
     let outside = lan(140);
     let shared = lan(139);

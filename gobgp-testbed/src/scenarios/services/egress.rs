@@ -4,6 +4,8 @@ pub(super) mod ipvs;
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
+use anyhow::bail;
+
 use super::lan::wait_host;
 use super::*;
 use crate::heartbeats::{Role, wait_ready};
@@ -37,6 +39,14 @@ fn wait_flow(flow: &Flow, length: usize, expected: IpAddr) -> Result<()> {
     })
 }
 
+/// Waits until the flow of each address family leaves with that family's source.
+fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
+    for (flow, source) in flows.iter().zip(sources) {
+        wait_flow(flow, 1, source)?;
+    }
+    Ok(())
+}
+
 /// Waits until a node has no table, interface or policy rule of vipcast, apart from the `expected` lines.
 fn wait_clean(node: &Host, expected: &[&str]) -> Result<()> {
     wait::until(&format!("{} to have no egress state", node.name()), TIMEOUT, || {
@@ -68,19 +78,18 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
 
     let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
     set_endpoints(&web, PORT, &[&first, &second], true)?;
-    web.wait_status(&fixture.vips.map(|vip| vip.to_string()).each_ref().map(String::as_str), TIMEOUT)?;
+    let [vip4, vip6] = fixture.vips;
+    web.wait_status(&[&vip4.to_string(), &vip6.to_string()], TIMEOUT)?;
     wait_sources(&first, node_addresses(2))?;
     let flows = [Flow::open(&first.host, server()[0])?, Flow::open(&first.host, server()[1])?];
-    let wait_flows =
-        |sources: [IpAddr; 2]| flows.iter().zip(sources).try_for_each(|(flow, source)| wait_flow(flow, 1, source));
-    wait_flows(node_addresses(2))?;
+    wait_flows(&flows, node_addresses(2))?;
 
     // The address moves to the pods although they are not ready, and their open flows change their source.
     set_endpoints(&web, PORT, &[&first, &second], false)?;
     annotate(&web, &json!({EGRESS: "true"}))?;
     wait_sources(&first, fixture.vips)?;
     wait_sources(&second, fixture.vips)?;
-    wait_flows(fixture.vips)?;
+    wait_flows(&flows, fixture.vips)?;
     wait_sources(&bystander, node_addresses(2))?;
     ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
     expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
@@ -91,9 +100,9 @@ pub(super) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
     expect_internal_traffic_untranslated(cluster, &first, &remote, fixture.vips)?;
 
     select_destinations(&web, &first, &flows[0], fixture.vips)?;
-    wait_flows(fixture.vips)?;
+    wait_flows(&flows, fixture.vips)?;
     set_endpoints(&web, PORT, &[&second], true)?;
-    wait_flows(node_addresses(2))?;
+    wait_flows(&flows, node_addresses(2))?;
     set_endpoints(&web, PORT, &[&remote], true)?;
     wait_sources(&remote, fixture.vips)?;
     wait_sources(&second, node_addresses(2))?;
@@ -115,6 +124,7 @@ fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &P
     set_endpoints(&inner, PORT, &[remote], true)?;
     let cluster_ip =
         inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
+
     let direct =
         [remote.addresses, node_addresses(1)].concat().into_iter().map(|address| SocketAddr::new(address, PORT));
     for target in direct.chain([SocketAddr::new(cluster_ip, 80)]) {
@@ -145,6 +155,8 @@ fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) 
     annotate(web, &json!({PORTS: format!("udp:{PORT},tcp:443")}))?;
     wait_sources(pod, node_addresses(2))?;
     wait_flow(udp, 1, v4)?;
+
+    // A port without a protocol is malformed, so the previous selection stays in force.
     annotate(web, &json!({PORTS: PORT.to_string()}))?;
     let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
     web.wait_event(&format!("Warning Refused: {PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"), TIMEOUT)?;
@@ -172,8 +184,14 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     let bystander = pod(3, 6)?;
     let n2 = cluster.site.node(2)?.clone();
     let n3 = cluster.site.node(3)?.clone();
-    let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
-    let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
+
+    let annotations = [
+        (EGRESS, "true"),
+        (ALL_NODES, "true"),
+        ("vipcast.io/preferred-nodes", "n2,n1"),
+        ("vipcast.io/fail-back", "true"),
+    ];
+    let web = fixture.service(cluster, &annotations)?;
     set_endpoints(&web, PORT, &[&local_pod, &remote_pod], true)?;
 
     let owner = fixture.vipcast(cluster, 2)?;
@@ -202,23 +220,7 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     forwarder = fixture.vipcast(cluster, 3)?;
     wait_sources(&remote_pod, fixture.vips)?;
 
-    wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
-    let from = clock::now();
-
-    // A running owner would notice that its first link is gone, and give up fast failover over the second.
-    owner.freeze()?;
-    cluster.site.lab.power_off(&n2)?;
-    owner.kill();
-
-    let target = SocketAddr::new(server()[0], PORT);
-    wait::until("a new connection", TIMEOUT, || {
-        source_server::connect(&remote_pod.host, target, Duration::from_millis(50))
-    })?;
-    print_timing("new connections after the owner's power loss", clock::since(from));
-    timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
-    wait_sources(&remote_pod, fixture.vips)?;
-    let sources = fixture.source_server.take_sources();
-    ensure!(sources == fixture.vips.into(), "the pod left with {sources:?}");
+    survives_power_loss(cluster, &fixture, &owner, &remote_pod)?;
 
     // A stopped process leaves only the guard. The next one removes what a killed one left, if nothing needs it.
     standby.terminate(TIMEOUT)?;
@@ -235,8 +237,30 @@ pub(super) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
     wait_sources(&remote_pod, node_addresses(3))
 }
 
+/// Powers off the owner, n2. The pod soon connects again, and has never left with any address but the Service's.
+fn survives_power_loss(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
+    let n2 = cluster.site.node(2)?;
+    wait_ready(owner, Role::ServiceOwner, 2, TIMEOUT)?;
+    let from = clock::now();
+
+    // A running owner would notice that its first link is gone, and give up fast failover over the second.
+    owner.freeze()?;
+    cluster.site.lab.power_off(n2)?;
+    owner.kill();
+
+    let target = SocketAddr::new(server()[0], PORT);
+    wait::until("a new connection", TIMEOUT, || source_server::connect(&pod.host, target, Duration::from_millis(50)))?;
+    print_timing("new connections after the owner's power loss", clock::since(from));
+    timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
+
+    wait_sources(pod, fixture.vips)?;
+    let sources = fixture.source_server.take_sources();
+    ensure!(sources == fixture.vips.into(), "the pod left with {sources:?}");
+    Ok(())
+}
+
 fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
-    let status: Value = serde_json::from_str(&Control::of(node).run(&["status", "--json"])?.out)?;
+    let status = status_document(node)?;
     let expected = vips
         .map(|vip| json!({"service": "default/web", "address": vip, "owner": "n2", "state": "forwarded", "pods": 1}));
     ensure!(status.pointer("/service_features/egress") == Some(&json!(expected)), "{status:#}");
@@ -275,18 +299,20 @@ fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Res
     wait_sources(pod, vips)
 }
 
+/// The tunnel's address, the policy rules, the routes and the postrouting chain of a node.
+fn forwarding_state(node: &Host) -> Result<String> {
+    let mut lines = vec![node.ip("-br -4 address show dev vipcast-egress")?];
+    for family in ["-4", "-6"] {
+        lines.push(node.ip(&format!("{family} rule show"))?);
+        lines.push(node.ip(&format!("{family} route show table all proto 118"))?);
+    }
+    lines.push(node.exec("nft", &["list chain inet vipcast-egress postrouting"])?);
+    Ok(lines.concat())
+}
+
 /// Each part of a forwarding node's state returns long before the periodic refresh.
 fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
-    let state = || -> Result<String> {
-        let mut lines = vec![node.ip("-br -4 address show dev vipcast-egress")?];
-        for family in ["-4", "-6"] {
-            lines.push(node.ip(&format!("{family} rule show"))?);
-            lines.push(node.ip(&format!("{family} route show table all proto 118"))?);
-        }
-        lines.push(node.exec("nft", &["list chain inet vipcast-egress postrouting"])?);
-        Ok(lines.concat())
-    };
-    let expected = state()?;
+    let expected = forwarding_state(node)?;
     for (program, arguments) in [
         ("ip", "-4 rule flush protocol 118"),
         ("ip", "-6 route flush table all proto 118"),
@@ -298,7 +324,7 @@ fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<(
     ] {
         node.exec(program, &arguments.split(' ').collect::<Vec<_>>())?;
         wait::promptly(&format!("the state to return after {program} {arguments}"), Duration::from_secs(2), || {
-            let found = state()?;
+            let found = forwarding_state(node)?;
             ensure!(found == expected, "expected\n{expected}\nfound\n{found}");
             Ok(())
         })?;
@@ -317,7 +343,11 @@ fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) ->
     }
 
     drop(filters);
-    server().into_iter().zip(vips).try_for_each(|(server, vip)| wait_flow(&Flow::open(&pod.host, server)?, 4000, vip))
+    for (server, vip) in server().into_iter().zip(vips) {
+        let flow = Flow::open(&pod.host, server)?;
+        wait_flow(&flow, 4000, vip)?;
+    }
+    Ok(())
 }
 
 /// The owner accepts a tunnelled packet from a node, but not from another host or a pod, nor for an unrelated pod.
@@ -328,18 +358,12 @@ fn only_nodes_may_forward(cluster: &mut Cluster, fixture: &EgressFixture, member
     let vip = Net::Data.v4(99);
     owner.ip(&format!("address add {vip}/32 dev {}", Net::Data.device()))?;
 
-    let send_to = |to: IpAddr, from: &Host, pod: &Pod| {
-        let packet = tunnelled(pod.addresses[0], server()[0])?;
-        from.in_namespace(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?.send_to(&packet, (to, TUNNEL_PORT))?))
-    };
-    let send = |from: &Host, pod: &Pod| send_to(node_address(2), from, pod);
-
     let _earlier = fixture.source_server.take_sources();
     wait::holds("the server to receive nothing", Duration::from_millis(500), || {
         for (from, pod) in [(&neighbor, member), (&bystander.host, member), (node, bystander)] {
-            send(from, pod)?;
+            send_tunnelled(from, node_address(2), pod)?;
         }
-        send_to(vip.into(), &bystander.host, member)?;
+        send_tunnelled(&bystander.host, vip.into(), member)?;
         let sources = fixture.source_server.take_sources();
         ensure!(sources.is_empty(), "the server received packets from {sources:?}");
         Ok(())
@@ -347,15 +371,25 @@ fn only_nodes_may_forward(cluster: &mut Cluster, fixture: &EgressFixture, member
 
     owner.ip(&format!("address del {vip}/32 dev {}", Net::Data.device()))?;
     wait::until("the same packet from a node to arrive", TIMEOUT, || {
-        send(node, member)?;
+        send_tunnelled(node, node_address(2), member)?;
         ensure!(fixture.source_server.take_sources() == [fixture.vips[0]].into(), "the packet has not arrived");
+        Ok(())
+    })
+}
+
+/// Sends a tunnel packet whose inner source address is the pod's.
+fn send_tunnelled(from: &Host, to: IpAddr, pod: &Pod) -> Result<()> {
+    let packet = tunnelled(pod.addresses[0], server()[0])?;
+    from.in_namespace(|| {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        socket.send_to(&packet, (to, TUNNEL_PORT))?;
         Ok(())
     })
 }
 
 /// A VXLAN-GPE payload with an empty UDP datagram for the server.
 fn tunnelled(from: IpAddr, to: IpAddr) -> Result<Vec<u8>> {
-    let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) else { anyhow::bail!("{from} or {to} is not IPv4") };
+    let (IpAddr::V4(from), IpAddr::V4(to)) = (from, to) else { bail!("{from} or {to} is not IPv4") };
 
     // Version, length of 28 bytes, TTL 64 and protocol UDP.
     let ip_fields = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17];
@@ -365,8 +399,10 @@ fn tunnelled(from: IpAddr, to: IpAddr) -> Result<Vec<u8>> {
     let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
     let checksum = !u16::try_from((sum & 0xffff) + (sum >> 16))?;
 
+    // The flags I and P, the next protocol IPv4, and VNI 118.
     let vxlan_header = [0x0c, 0, 0, 1, 0, 0, 118, 0];
     let ip_header = [&ip_fields[..], &checksum.to_be_bytes(), &addresses].concat();
+    // Source port 12345, a length of 8 bytes, and no checksum.
     let udp_header = [&[0x30, 0x39][..], &PORT.to_be_bytes(), &[0, 8, 0, 0]].concat();
     Ok([&vxlan_header[..], &ip_header, &udp_header].concat())
 }

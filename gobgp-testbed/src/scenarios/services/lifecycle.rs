@@ -2,15 +2,15 @@
 
 use super::lan::{lan_spec, owners, wait_owner};
 use super::*;
+use crate::lab::VIP;
 use crate::outcome::timing;
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::service::ready_on;
-use crate::scenarios::control::Control;
+use crate::parts::service::{SERVICES, ready_on};
 
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
 pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let address = IpAddr::V4(crate::lab::VIP);
+    let address = IpAddr::V4(VIP);
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
     web.set_endpoints("a", &[ready_on("n1")])?;
@@ -74,7 +74,7 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.wait_leader(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     wait::until("n3 to serve only Services", TIMEOUT, || {
-        let worker: Value = serde_json::from_str(&Control::of(cluster.site.node(3)?).run(&["status", "--json"])?.out)?;
+        let worker = status_document(cluster.site.node(3)?)?;
         let state = worker.pointer("/fitness/state");
         ensure!(state == Some(&json!("services-only")), "the state is {state:?}");
         Ok(())
@@ -143,7 +143,7 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
 fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
     let service = Service::at(api, name, &address.to_string())?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
-    api.merge(&format!("{}/{name}/status", crate::parts::service::SERVICES), &ingress)?;
+    api.merge(&format!("{SERVICES}/{name}/status"), &ingress)?;
     service.set_endpoints("a", &[ready_on("n3")])?;
     Ok(service)
 }
@@ -161,7 +161,7 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     let other = Service::create(&api, "other", &[], &metallb_class)?;
     other.set_endpoints("a", &[ready_on("n3")])?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": metallb_ip, "ipMode": "VIP"}]}}});
-    api.merge(&format!("{}/other/status", crate::parts::service::SERVICES), &ingress)?;
+    api.merge(&format!("{SERVICES}/other/status"), &ingress)?;
 
     let node = cluster.site.node(1)?;
     let config =

@@ -1,6 +1,6 @@
 //! Many Service addresses on one node in ARP mode.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::thread::sleep;
 
@@ -69,6 +69,7 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let ipv6 = Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
     ipv6.set_endpoints6("a", &[ready_on("n3")])?;
     let create = |numbers: Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
+    // The IPv6 Service counts too.
     let few = u32::try_from(FEW)? - 1;
     create(0..few)?;
 
@@ -176,10 +177,12 @@ impl Clients {
         for address in self.pinged {
             wait::until(&format!("n{node} to serve HTTP at {address}"), TIMEOUT, || {
                 self.host.ip(&format!("neighbor flush to {address}"))?;
-                let url = format!("http://{}/healthz", std::net::SocketAddr::new(address, 2112));
+                let url = format!("http://{}/healthz", SocketAddr::new(address, 2112));
                 let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
                 let entry = self.host.ip(&format!("neighbor show to {address}"))?;
-                ensure!(body == "OK\n" && entry.contains(&format!(":4d:{:02x} ", 10 + node)), "{body:?} from {entry}");
+                // The node's MAC address ends with its host number.
+                let mac_suffix = format!(":4d:{:02x} ", 10 + node);
+                ensure!(body == "OK\n" && entry.contains(&mac_suffix), "{body:?} from {entry}");
                 Ok(())
             })?;
         }

@@ -4,6 +4,7 @@ use super::*;
 use crate::events::event;
 use crate::json::Lookup as _;
 use crate::parts::service::{SLICES, ready_on};
+use crate::paths;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
@@ -86,6 +87,8 @@ fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: 
     grant(&api, None, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
     wait_nodes(bird, ONE, &[1])?;
     wait_nodes(bird, TWO, &[])?;
+
+    // A cordon drains the node, through the Node watch that the Services already use.
     api.merge(&format!("{NODES}/n1"), &json!({"spec": {"unschedulable": true}}))?;
     wait_nodes(bird, ONE, &[])?;
     let watches = api.open_watches("nodes")?.saturating_sub(other_watches);
@@ -111,7 +114,9 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
     let rules = json!([{"apiGroups": [group], "resources": resources, "verbs": verbs}]);
     api.create(&format!("{path}s"), &json!({"metadata": {"name": name}, "rules": rules}))?;
     let binding = json!({
-        "metadata": {"name": name}, "roleRef": {"kind": kind, "name": name}, "subjects": [{"kind": "User", "name": USER}],
+        "metadata": {"name": name},
+        "roleRef": {"kind": kind, "name": name},
+        "subjects": [{"kind": "User", "name": USER}],
     });
     api.create(&format!("{path}bindings"), &binding)?;
 
@@ -127,7 +132,7 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
 /// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
 fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
     let arguments = spec.clone().check().switch("json").args();
-    let mut command = cluster.site.node(1)?.command(crate::paths::vipcast()?);
+    let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     let output = command.args(arguments).envs(env.iter().copied()).output()?;
 
     let report: Value = serde_json::from_slice(&output.stdout)?;

@@ -106,7 +106,8 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     let from = clock::now();
     web.set_endpoints("a", &[ready_on("n2"), ready_on("n3")])?;
     web.set_endpoints("a", &[terminating_on("n2"), ready_on("n3")])?;
-    print_timing("move to the new pod's node", probe.wait_reply(3, from, TIMEOUT)?.saturating_sub(from));
+    let moved_at = probe.wait_reply(3, from, TIMEOUT)?;
+    print_timing("move to the new pod's node", moved_at.saturating_sub(from));
     wait_bound_on(cluster, address, &[3])?;
     web.set_endpoints("a", &[ready_on("n3")])?;
     wait_host(&web, 3)?;
@@ -136,6 +137,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
 
     let nodes = cluster.site.lab.nodes.clone();
     let metallb = cluster.site.host("neighbour", 70)?;
+    // Only n1 and n2 are in the second subnet.
     let _attached = nodes.iter().zip(1..=2).map(|(node, number)| attach(node, number)).collect::<Result<Vec<_>>>()?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection").switch("servicesShareControlPlaneVIP");
@@ -163,6 +165,7 @@ pub(super) fn networks(cluster: &mut Cluster) -> Result<()> {
     let preferred = service(&api, "preferred", Net::Data.v4(81).into(), &[("vipcast.io/preferred-nodes", "n2,n3")])?;
     wait_host(&preferred, 2)?;
 
+    // A Service may share the control-plane VIP, but not the API server's port.
     let shared = service(&api, "shared", control_plane_vip, &[])?;
     shared.wait_status(&[&control_plane_vip.to_string()], TIMEOUT)?;
     let ports = json!({"ports": [{"name": "api", "protocol": "TCP", "port": 6443}]});
@@ -235,6 +238,7 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
         wait_host(&web, 1)?;
     }
 
+    // An excluded node still ranks above one whose network is unavailable.
     exclude(&api, 1)?;
     wait_bound_on(cluster, address, &[2])?;
     set_condition(&api, 2, "NetworkUnavailable", "True")?;
@@ -285,6 +289,7 @@ pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
     wait_nodes(&bird, ONE, &[1, 2])?;
     wait_nodes(&bird, TWO, &[1])?;
 
+    // A Node that is not ready withdraws, until the other one is not ready either.
     set_condition(&api, 1, "Ready", "False")?;
     wait_nodes(&bird, ONE, &[2])?;
     set_condition(&api, 2, "Ready", "Unknown")?;

@@ -1,5 +1,7 @@
 //! Pool allocation stays unique when the allocator moves between nodes.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::parts::prometheus::wait_alert;
 
@@ -25,7 +27,7 @@ fn assigned_address(service: &Service) -> Result<String> {
 /// Waits until every Service has a distinct address.
 fn wait_unique_addresses(services: &[Service]) -> Result<()> {
     wait::until("a distinct address for each Service", TIMEOUT * 2, || {
-        let all = services.iter().map(assigned_address).collect::<Result<std::collections::BTreeSet<_>>>()?;
+        let all = services.iter().map(assigned_address).collect::<Result<BTreeSet<_>>>()?;
         ensure!(all.len() == services.len(), "only {} different addresses: {all:?}", all.len());
         Ok(())
     })
@@ -69,10 +71,13 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     services.extend((30..40).map(create).collect::<Result<Vec<_>>>()?);
     wait_unique_addresses(&services)?;
 
+    // The pool is full, so one more Service has to wait.
     let last = create(40)?;
     last.wait_event("Warning NoAddress: pool range-global has no free IPv4 address; extend it", TIMEOUT)?;
     let running = [cluster.site.node(1)?.clone()];
     wait_alert(&running, "VipcastPoolExhausted", "pool", &["range-global"], TIMEOUT)?;
+
+    // It gets the address that a deletion frees.
     let deleted = services.swap_remove(0);
     let freed = assigned_address(&deleted)?;
     ensure!(freed == PREASSIGNED, "the address changed from {PREASSIGNED} to {freed}");
@@ -82,6 +87,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     last.wait_status(&[&freed], TIMEOUT * 6)?;
+
     last.delete()?;
     wait_alert(&running, "VipcastPoolNearlyFull", "pool", &["range-global"], TIMEOUT)?;
     api.delete(&format!("{POOL}/kubevip"))?;

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::cluster::Cluster;
 use crate::parts::machine;
 use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::paths;
 use crate::process::Process;
 
@@ -60,7 +60,8 @@ attach blue 61
 report blue 192.168.61.12
 "#;
 
-/// The machine reaches its host's loopback address at 10.0.2.2. The unused CA keeps each client from loading the system's.
+/// The machine reaches its host's loopback address at 10.0.2.2. The unused CA keeps each client from loading the
+/// system's.
 const KUBECONFIG: &str = "\
 apiVersion: v1
 kind: Config
@@ -91,7 +92,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         api.apply(&object)?;
     }
     let web = Service::create(&api, "web", &[], &json!({}))?;
-    web.set_endpoints("a", &[("n1", true, true)])?;
+    web.set_endpoints("a", &[ready_on("n1")])?;
 
     let (_proxy, kubeconfig) = start_proxy(cluster)?;
     let spec = installation.spec(cluster, 1)?.flag("k8sConfigPath", kubeconfig.display());

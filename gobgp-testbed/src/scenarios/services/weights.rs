@@ -1,6 +1,7 @@
 //! Weighted ECMP: FRR shares flows between nodes by their number of ready endpoints.
 
 use std::net::{Ipv4Addr, UdpSocket};
+use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::host::Host;
 use crate::lab::NODE_AS;
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::scenarios::TIMEOUT;
 use crate::wait;
 
@@ -18,7 +19,7 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 const WEIGHTED: &str = "vipcast.io/weighted-ecmp";
 const FLOWS: u64 = 2000;
 /// A quarter of the flows, give or take five standard deviations.
-const QUARTER: std::ops::RangeInclusive<u64> = 400..=600;
+const QUARTER: RangeInclusive<u64> = 400..=600;
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let frr = cluster.site.router(Kind::Frr, Conf { multipath: true, ..Conf::new(Kind::Frr) })?;
@@ -32,9 +33,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     api.apply(&object("BGPAdvertisement", "all", json!({})))?;
     let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": Kind::Frr.address()});
     api.apply(&object("BGPPeer", "frr", peer))?;
+
     let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &json!({"externalTrafficPolicy": "Local"}))?;
-    let ready = |node| (node, true, true);
-    web.set_endpoints("a", &[ready("n1"), ("n1", false, false), ready("n2"), ready("n2"), ready("n2")])?;
+    let unready = ("n1", false, false);
+    web.set_endpoints("a", &[ready_on("n1"), unready, ready_on("n2"), ready_on("n2"), ready_on("n2")])?;
 
     for number in [1, 2] {
         let spec = installation.spec(cluster, number)?;
@@ -47,7 +49,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     println!("    of {FLOWS} flows, the node with one pod got {one} and the node with three got {three}");
     ensure!(QUARTER.contains(&one), "the node with one of four pods got {one} of {FLOWS} flows");
 
-    web.set_endpoints("a", &[ready("n1"), ready("n1"), ready("n1"), ready("n1"), ready("n2")])?;
+    web.set_endpoints("a", &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
     wait_weights(&frr, &[80, 20])?;
     web.patch(&json!({"metadata": {"annotations": {WEIGHTED: null}}}))?;
     wait_weights(&frr, &[1, 1])?;

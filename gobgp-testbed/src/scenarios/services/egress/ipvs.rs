@@ -66,7 +66,8 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
     create_node(&api, "n2", &node_address(2).to_string(), "10.244.2.0/24")?;
     let mut script = SCRIPT.to_owned();
     for (name, endpoint) in ENDPOINTS {
-        script = script.replace(&format!("${}", name.to_uppercase()), &create_cluster_ip(&api, name, endpoint)?);
+        let cluster_ip = create_cluster_ip(&api, name, endpoint)?;
+        script = script.replace(&format!("${}", name.to_uppercase()), &cluster_ip);
     }
 
     let vip = Net::Data.v4(76).to_string();
@@ -101,9 +102,17 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
 
 /// A node for Services with long lease timers, because the emulated CPU starves the other processes.
 fn slow_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
-    let spec = cluster.lan_spec(number, Net::Data.device())?.without("address").without("controlplane");
-    let spec = spec.flag("leaseDuration", 60).flag("leaseRenewDuration", 40).flag("leaseRetry", 5).lease_timer_only();
-    Ok(spec.switch("services").flag("kubeProxyHealthAddress", "off"))
+    let spec = cluster
+        .lan_spec(number, Net::Data.device())?
+        .without("address")
+        .without("controlplane")
+        .flag("leaseDuration", 60)
+        .flag("leaseRenewDuration", 40)
+        .flag("leaseRetry", 5)
+        .lease_timer_only()
+        .switch("services")
+        .flag("kubeProxyHealthAddress", "off");
+    Ok(spec)
 }
 
 fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Result<()> {
