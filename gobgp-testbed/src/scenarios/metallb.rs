@@ -20,13 +20,14 @@ use crate::wait;
 pub(super) const METALLB: &[Scenario] = &[
     Scenario {
         name: "82-metallb-differential",
-        description: "seeded edits of objects and Services yield the same addresses, ARP answers and routes as with MetalLB",
+        description: "seeded edits of objects and Services yield the same addresses, ARP answers and routes as with \
+             MetalLB",
         run: Run::Cluster(differential::run),
     },
     Scenario {
         name: "82-metallb-features",
-        description: "peers per rack, a session shared with the control plane, conflict probes and fast failover; Services \
-             survive invalid objects, an API outage and deleted CRDs",
+        description: "peers per rack, a session shared with the control plane, conflict probes and fast failover; \
+             Services survive invalid objects, an API outage and deleted CRDs",
         run: Run::Cluster(features::run),
     },
     Scenario {

@@ -46,12 +46,14 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Vantage) -> Result<()> {
     let api = installation.api.clone();
     let seeds = paths::seeds().unwrap_or_else(|| SEEDS.to_owned());
+
     let mut recordings = Vec::new();
     let programs = (installation.start_controller()?, installation.start_speakers(cluster)?);
     let mut recorder = Recorder { api: &api, vantage, markers: 0 };
     for seed in seeds.split(',') {
         let seed = seed.parse().with_context(|| format!("TESTBED_SEEDS={seeds} must be comma-separated numbers"))?;
-        recordings.push((seed, recorder.record(seed).with_context(|| format!("MetalLB, seed {seed}"))?));
+        let steps = recorder.record(seed).with_context(|| format!("MetalLB, seed {seed}"))?;
+        recordings.push((seed, steps));
     }
     drop(programs);
     clear(&api)?;
@@ -125,7 +127,9 @@ impl Recorder<'_> {
                 EDITS_PER_SEED => generator.last(),
                 _ => generator.next(&state.pending()),
             };
-            let before = std::mem::replace(&mut state, self.run(&edit, &generator)?);
+            let before = state;
+            state = self.run(&edit, &generator)?;
+
             let spared = spared(&edit, &before, &state);
             if spared.is_empty() {
                 steps.push(Step { edit, expected: Expected::Same(state.clone()) });
@@ -147,11 +151,12 @@ impl Recorder<'_> {
         perform(self.api, edit)?;
         self.pass_marker(&generator.included_nodes())?;
 
-        let mut previous = self.vantage.snapshot()?;
+        let mut latest = self.vantage.snapshot()?;
         let settled = wait::until("MetalLB to settle", TIMEOUT, || {
-            let before = std::mem::replace(&mut previous, self.vantage.snapshot()?);
-            ensure!(before == previous, "it changed from {before} to {previous}");
-            previous.expect_single_owners()?;
+            let snapshot = self.vantage.snapshot()?;
+            let before = std::mem::replace(&mut latest, snapshot);
+            ensure!(before == latest, "it changed from {before} to {latest}");
+            latest.expect_single_owners()?;
             Ok(before)
         })?;
         println!("      {settled}");

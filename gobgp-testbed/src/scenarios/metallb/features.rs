@@ -2,7 +2,7 @@
 //!
 //! n1 and n2 share a rack and serve the control-plane VIP. n3 has another router and AS. All peer with a spine.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::parts::arp::Observer;
 use crate::parts::metallb::{self, Crds, Installation, NAMESPACE, object};
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{Undo, expect_not_logged, print_timing};
@@ -85,7 +85,13 @@ fn spine_peer(hold_time: &str) -> Value {
 fn secret(password: &str) -> Value {
     let metadata = json!({"name": "far-leaf", "namespace": NAMESPACE});
     let data = json!({"password": password});
-    json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/basic-auth", "metadata": metadata, "stringData": data})
+    json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "type": "kubernetes.io/basic-auth",
+        "metadata": metadata,
+        "stringData": data,
+    })
 }
 
 fn configuration() -> Vec<Value> {
@@ -116,7 +122,7 @@ fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: Conf) -> Re
 fn create_service(installation: &Installation, name: &str, annotations: &[(&str, &str)], port: u16) -> Result<Service> {
     let ports = json!({"ports": [{"name": "http", "protocol": "TCP", "port": port}]});
     let service = Service::create(&installation.api, name, annotations, &ports)?;
-    service.set_endpoints("a", &[("n3", true, true)])?;
+    service.set_endpoints("a", &[ready_on("n3")])?;
     Ok(service)
 }
 
@@ -130,6 +136,17 @@ fn wait_warning(what: &str, mut events: impl FnMut() -> Result<Vec<String>>, tex
         ensure!(events.iter().any(|event| event.starts_with("Warning") && event.contains(text)), "{events:#?}");
         Ok(())
     })
+}
+
+/// The status that a node reports for the Service `routed`.
+fn bgp_status(node: &str, leaf: &str) -> Value {
+    json!({"node": node, "serviceName": "routed", "serviceNamespace": "default", "peers": [leaf, "spine"]})
+}
+
+/// Whether `host` can connect to the API server's port at this address.
+fn reaches_api(host: &Host, address: IpAddr) -> Result<bool> {
+    let server = SocketAddr::new(address, apiserver::PORT);
+    host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, Duration::from_millis(700)).is_ok()))
 }
 
 impl Fixture {
@@ -164,10 +181,14 @@ impl Fixture {
         for number in 1..=3 {
             let mut spec = self.installation.spec(cluster, number)?;
             if number != 3 {
-                spec =
-                    spec.switch("controlplane").switch("leaderElection").flag("address", VIP).flag("interface", "lo");
-                spec =
-                    spec.switch("bgp").flag("localAS", NODE_AS).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false);
+                spec = spec
+                    .switch("controlplane")
+                    .switch("leaderElection")
+                    .flag("address", VIP)
+                    .flag("interface", "lo")
+                    .switch("bgp")
+                    .flag("localAS", NODE_AS)
+                    .plain_peer(Kind::Bird.address(), Kind::Bird.asn());
             }
             self.vipcasts.push(cluster.site.vipcast(number, &spec)?);
         }
@@ -219,6 +240,7 @@ impl Fixture {
             ensure!(connection(&self.spine, 1)? != spine, "the old one is up");
             self.expect_served()
         })?;
+
         let second = Ipv4Addr::new(10, 90, 0, 2);
         let service = create_service(&self.installation, "brief", &[(POOL, "routed")], 80)?;
         wait_routes(&self.near_leaf, second, &[1, 2])?;
@@ -247,16 +269,13 @@ impl Fixture {
 
     /// The API servers listen on all addresses of their nodes.
     fn hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
-        let connects = |host: &Host, address| {
-            let server = SocketAddr::new(address, apiserver::PORT);
-            host.in_namespace(|| Ok(TcpStream::connect_timeout(&server, Duration::from_millis(700)).is_ok()))
-        };
         let owner = wait_l2_owner(&self.observer, WEB)?;
         wait::until("the node's own address to connect", TIMEOUT, || {
-            connects(&self.neighbor, node_address(owner))?.then_some(()).context("no connection")
+            ensure!(reaches_api(&self.neighbor, node_address(owner))?, "no connection");
+            Ok(())
         })?;
-        ensure!(!connects(&self.neighbor, WEB.into())?, "the API server is reachable at {WEB}");
-        ensure!(!connects(&cluster.site.lab.client, ROUTED.into())?, "the API server is reachable at {ROUTED}");
+        ensure!(!reaches_api(&self.neighbor, WEB.into())?, "the API server is reachable at {WEB}");
+        ensure!(!reaches_api(&cluster.site.lab.client, ROUTED.into())?, "the API server is reachable at {ROUTED}");
         Ok(())
     }
 
@@ -284,11 +303,10 @@ impl Fixture {
 
     fn status(&self, cluster: &Cluster) -> Result<()> {
         self.wait_l2_status()?;
-        let status = |node: &str, leaf: &str| json!({"node": node, "serviceName": "routed", "serviceNamespace": "default", "peers": [leaf, "spine"]});
-        let expected = [status("n1", "near-leaf"), status("n2", "near-leaf"), status("n3", "far-leaf")];
+        let expected = [bgp_status("n1", "near-leaf"), bgp_status("n2", "near-leaf"), bgp_status("n3", "far-leaf")];
         self.wait_status("servicebgpstatuses", "routed", &expected)?;
 
-        let lease = self.installation.api.lease_at(&format!("{}/plndr-svcs-lock", LEASES))?;
+        let lease = self.installation.api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?;
         let lease = lease.context("there is no Services lease")?;
         let leader = cluster.site.lab.nodes.iter().find(|node| node.name() == lease.holder());
         let usage = [
@@ -306,8 +324,8 @@ impl Fixture {
         wait_address(&mail, WEB)?;
         mail.set_endpoints("a", &[])?;
         wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())?;
-        mail.set_endpoints("a", &[("n1", true, true)])?;
-        self.web.set_endpoints("a", &[("n2", true, true)])?;
+        mail.set_endpoints("a", &[ready_on("n1")])?;
+        self.web.set_endpoints("a", &[ready_on("n2")])?;
         mail.delete()?;
         wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())
     }

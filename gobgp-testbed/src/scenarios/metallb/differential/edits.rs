@@ -29,7 +29,12 @@ const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Every IPv4 address that a pool can contain.
 pub(super) fn ipv4_addresses() -> Vec<Ipv4Addr> {
     let firsts = [[10, 77, 0, 100], MIRRORED.start().octets(), [10, 90, 0, 0], [10, 90, 1, 252]];
-    firsts.into_iter().flat_map(|[a, b, c, d]| (0..4).map(move |offset| Ipv4Addr::new(a, b, c, d + offset))).collect()
+    let mut addresses = Vec::new();
+    for [a, b, c, d] in firsts {
+        // Each pool lies within a /30.
+        addresses.extend((0..4).map(|offset| Ipv4Addr::new(a, b, c, d + offset)));
+    }
+    addresses
 }
 
 /// One request to the API server.
@@ -101,23 +106,32 @@ struct ServiceSpec {
 }
 
 impl ServiceSpec {
+    fn annotation_key(&self, name: &str) -> String {
+        format!("{}/{name}", self.annotation_prefix)
+    }
+
     fn object(&self) -> Value {
         let mut annotations = BTreeMap::new();
-        let mut annotate =
-            |key: &str, value: String| annotations.insert(format!("{}/{key}", self.annotation_prefix), value);
         let mut spec = BTreeMap::from([
             ("ports", json!([{"port": self.port, "protocol": "TCP"}])),
             ("selector", json!({"app": self.name})),
             ("ipFamilyPolicy", json!(self.family_policy)),
         ]);
+
         if let Some(key) = self.sharing_key {
-            annotate("allow-shared-ip", key.to_owned());
+            annotations.insert(self.annotation_key("allow-shared-ip"), key.to_owned());
         }
         match self.request {
             Request::Any => {}
-            Request::Pool(pool) => drop(annotate("address-pool", pool.to_owned())),
-            Request::Annotation(address) => drop(annotate("loadBalancerIPs", address.to_string())),
-            Request::Spec(address) => drop(spec.insert("loadBalancerIP", json!(address))),
+            Request::Pool(pool) => {
+                annotations.insert(self.annotation_key("address-pool"), pool.to_owned());
+            }
+            Request::Annotation(address) => {
+                annotations.insert(self.annotation_key("loadBalancerIPs"), address.to_string());
+            }
+            Request::Spec(address) => {
+                spec.insert("loadBalancerIP", json!(address));
+            }
         }
         if !self.is_cluster_ip {
             spec.insert("type", json!("LoadBalancer"));
@@ -264,7 +278,9 @@ impl Generator {
         if self.one_in(3) {
             service.request = self.request();
         }
-        let slice = endpoint_slice(service.namespace, &service.name, &[self.random.pick([1, 2, 3])]);
+
+        let endpoint_node = self.random.pick([1, 2, 3]);
+        let slice = endpoint_slice(service.namespace, &service.name, &[endpoint_node]);
         let edit = Edit::apply(Intent::Other, vec![slice, service.object()]);
         self.services.push(service);
         edit
@@ -331,7 +347,8 @@ impl Generator {
             }
             "both" => {
                 let addresses = self.random.pick(["10.77.0.112/30", "10.77.0.113-10.77.0.114"]);
-                let scope = json!({"priority": self.random.pick([10, 20]), "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]});
+                let priority = self.random.pick([10, 20]);
+                let scope = json!({"priority": priority, "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]});
                 json!({"addresses": [addresses], "serviceAllocation": scope})
             }
             "routed" => {
@@ -358,13 +375,22 @@ impl Generator {
             0 => return Edit::delete(Intent::Other, self.advertisements(pool)),
             1 => vec![self.internal_peer()],
             2 => vec![self.community()],
-            3 | 4 => {
-                self.excluded = self.random.pick([None, None, Some(1), Some(2), Some(3)]);
-                (1..=3).map(|number| node(number, self.random.pick([1, 2, 3]), self.excluded == Some(number))).collect()
-            }
+            3 | 4 => self.relabel_nodes(),
             _ => self.advertisements(pool),
         };
         Edit::apply(Intent::Other, objects)
+    }
+
+    /// Assigns each Node to a rack, and excludes at most one from load balancers.
+    fn relabel_nodes(&mut self) -> Vec<Value> {
+        self.excluded = self.random.pick([None, None, Some(1), Some(2), Some(3)]);
+        let mut nodes = Vec::new();
+        for number in 1..=3 {
+            let rack = self.random.pick([1, 2, 3]);
+            let is_excluded = self.excluded == Some(number);
+            nodes.push(node(number, rack, is_excluded));
+        }
+        nodes
     }
 
     fn node_selectors(&mut self) -> Value {
@@ -379,7 +405,8 @@ impl Generator {
 
     fn internal_peer(&mut self) -> Value {
         let address = Net::Data.v4(INTERNAL_ROUTER);
-        let spec = json!({"myASN": NODE_AS, "peerASN": NODE_AS, "peerAddress": address, "nodeSelectors": self.node_selectors()});
+        let selectors = self.node_selectors();
+        let spec = json!({"myASN": NODE_AS, "peerASN": NODE_AS, "peerAddress": address, "nodeSelectors": selectors});
         object("BGPPeer", "internal", spec)
     }
 

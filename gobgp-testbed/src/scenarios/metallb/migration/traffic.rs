@@ -12,7 +12,7 @@ use crate::outcome::timing;
 use crate::parts::kubeproxy;
 use crate::parts::responders::{Responders, longest};
 use crate::parts::router::Router;
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::tcp_traffic::{self, TcpProbe};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -45,6 +45,16 @@ struct Flow {
     probe: TcpProbe,
 }
 
+/// Creates a Service with this pool and traffic policy, whose backend is on n2.
+fn create_service(cluster: &Cluster, pool: &str, policy: &str) -> Result<Service> {
+    let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
+    let spec = json!({"externalTrafficPolicy": policy, "ports": ports});
+    let name = format!("{pool}-{}", policy.to_lowercase());
+    let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
+    service.set_backends("a", tcp_traffic::PORT, |_| Net::Management.v4(12).to_string(), &[ready_on("n2")])?;
+    Ok(service)
+}
+
 pub(super) struct Traffic {
     flows: Vec<Flow>,
     responders: Responders,
@@ -64,19 +74,11 @@ impl Traffic {
         let neighbor = cluster.site.host("neighbour", 70)?;
         let mut flows = Vec::new();
         for (pool, policy, address) in SERVICES {
-            let ports = json!([{"name": "http", "protocol": "TCP", "port": tcp_traffic::PORT}]);
-            let spec = json!({"externalTrafficPolicy": policy, "ports": ports});
-            let name = format!("{pool}-{}", policy.to_lowercase());
-            let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
-            service.set_backends(
-                "a",
-                tcp_traffic::PORT,
-                |_| Net::Management.v4(12).to_string(),
-                &[("n2", true, true)],
-            )?;
+            let service = create_service(cluster, pool, policy)?;
             service.wait_status(&[&address.to_string()], TIMEOUT)?;
             let client = if pool == "lan" { &neighbor } else { &cluster.site.lab.client };
-            flows.push(Flow { service, address, probe: TcpProbe::start(client, address.into(), CONNECTION_INTERVAL)? });
+            let probe = TcpProbe::start(client, address.into(), CONNECTION_INTERVAL)?;
+            flows.push(Flow { service, address, probe });
         }
 
         wait_routes(router, BGP_CLUSTER, &[1, 2, 3])?;
@@ -96,8 +98,10 @@ impl Traffic {
     /// Waits until each L2 address is bound on a node, as by vipcast, or on none, as with MetalLB.
     pub(super) fn wait_bound(&self, cluster: &Cluster, is_bound: bool) -> Result<()> {
         wait::until("the L2 addresses to change hands", TIMEOUT, || {
-            let nodes = cluster.site.lab.nodes.iter();
-            let bound = nodes.map(|node| node.addresses(Net::Data.device())).collect::<Result<Vec<_>>>()?.concat();
+            let mut bound: Vec<IpAddr> = Vec::new();
+            for node in &cluster.site.lab.nodes {
+                bound.extend(node.addresses(Net::Data.device())?);
+            }
             let is_done = L2_ADDRESSES.iter().all(|address| bound.contains(&IpAddr::V4(*address)) == is_bound);
             ensure!(is_done, "the nodes have {bound:?}");
             self.expect_answered()
