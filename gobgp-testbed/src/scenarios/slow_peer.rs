@@ -1,6 +1,7 @@
 //! Scenarios 22 and 23: a peer that floods updates, and one that stops reading.
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -28,7 +29,8 @@ use crate::{clock, wait};
 pub(super) const SLOW_PEER: &[Scenario] = &[
     Scenario {
         name: "22-full-table",
-        description: "a million received routes with churn delay no KEEPALIVE, cost at most 5 MB and leave the VIP advertised",
+        description: "a million received routes with churn delay no KEEPALIVE, cost at most 5 MB and leave the VIP \
+             advertised",
         run: Run::Site(full_table),
     },
     Scenario {
@@ -46,6 +48,15 @@ const CHURN: u32 = ROUTES / 5;
 /// The allowed growth of vipcast's memory.
 const MAX_GROWTH_KIB: u64 = 5 * 1024;
 
+// Flags and codes of path attributes (RFC 4271 §4.3, RFC 1997).
+const OPTIONAL: u8 = 0x80;
+const TRANSITIVE: u8 = 0x40;
+const AS_PATH: u8 = 2;
+const MED: u8 = 4;
+const COMMUNITIES: u8 = 8;
+/// The type of an ordered segment of an AS path.
+const AS_SEQUENCE: u8 = 2;
+
 /// Generates UPDATEs from a fixed seed, each with a path of two to seven ASes, communities and one to ten prefixes.
 struct Table {
     random: u64,
@@ -61,24 +72,41 @@ impl Table {
     }
 
     fn attributes(&mut self) -> Vec<u8> {
+        let path = self.random_path();
+        let med = attribute(OPTIONAL, MED, &100_u32.to_be_bytes());
+        let communities = self.random_communities();
+        [origin(), path, next_hop(), med, communities].concat()
+    }
+
+    fn random_path(&mut self) -> Vec<u8> {
         let hops = 1 + self.below(6);
-        let mut path = [0, 0, 253, 252].to_vec();
-        for _ in 0..hops {
-            path.extend(u32::try_from(1 + self.below(400_000)).unwrap_or(1).to_be_bytes());
-        }
         let count = u8::try_from(1 + hops).unwrap_or(u8::MAX);
-        let path = attribute(0x40, 2, &[&[2, count], path.as_slice()].concat());
-        let communities: Vec<u8> = (0..4 * self.below(6)).map(|n| u8::try_from(n).unwrap_or(0)).collect();
-        let communities = if communities.is_empty() { Vec::new() } else { attribute(0xc0, 8, &communities) };
-        [origin(), path, next_hop(), attribute(0x80, 4, &[0, 0, 0, 100]), communities].concat()
+        let mut segment = vec![AS_SEQUENCE, count];
+        segment.extend(u32::from(AS).to_be_bytes());
+        for _ in 0..hops {
+            let asn = 1 + self.below(400_000);
+            segment.extend(u32::try_from(asn).unwrap_or(1).to_be_bytes());
+        }
+        attribute(TRANSITIVE, AS_PATH, &segment)
+    }
+
+    /// Up to five communities of four bytes each.
+    fn random_communities(&mut self) -> Vec<u8> {
+        let count = self.below(6);
+        if count == 0 {
+            return Vec::new();
+        }
+        let bytes: Vec<u8> = (0..4 * count).map(|n| u8::try_from(n).unwrap_or(0)).collect();
+        attribute(OPTIONAL | TRANSITIVE, COMMUNITIES, &bytes)
     }
 
     /// Encodes UPDATEs that advertise the prefixes with these numbers.
-    fn announce(&mut self, numbers: std::ops::Range<u32>) -> Vec<u8> {
+    fn announce(&mut self, numbers: Range<u32>) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut next = numbers.start;
         while next < numbers.end {
-            let end = (next + u32::try_from(1 + self.below(10)).unwrap_or(1)).min(numbers.end);
+            let count = u32::try_from(1 + self.below(10)).unwrap_or(1);
+            let end = (next + count).min(numbers.end);
             bytes.extend(update(&[], &self.attributes(), &prefixes(next..end)));
             next = end;
         }
@@ -87,15 +115,27 @@ impl Table {
 }
 
 /// The table's prefixes: /24s from 16.0.0.0 on.
-fn prefixes(numbers: std::ops::Range<u32>) -> Vec<u8> {
-    numbers
-        .flat_map(|number| [&[24], ((16 << 16) + number).to_be_bytes().get(1..).unwrap_or_default()].concat())
-        .collect()
+fn prefixes(numbers: Range<u32>) -> Vec<u8> {
+    // The upper 24 bits of 16.0.0.0.
+    const FIRST_NETWORK: u32 = 16 << 16;
+
+    let mut bytes = Vec::new();
+    for number in numbers {
+        let [_, a, b, c] = (FIRST_NETWORK + number).to_be_bytes();
+        bytes.extend([24, a, b, c]);
+    }
+    bytes
 }
 
-fn withdraw(numbers: std::ops::Range<u32>) -> Vec<u8> {
-    let starts = numbers.clone().step_by(500);
-    starts.flat_map(|start| update(&prefixes(start..(start + 500).min(numbers.end)), &[], &[])).collect()
+fn withdraw(numbers: Range<u32>) -> Vec<u8> {
+    const PREFIXES_PER_UPDATE: u16 = 500;
+    batches(numbers, PREFIXES_PER_UPDATE).flat_map(|batch| update(&prefixes(batch), &[], &[])).collect()
+}
+
+/// Splits a range into consecutive ranges of at most `size` numbers.
+fn batches(numbers: Range<u32>, size: u16) -> impl Iterator<Item = Range<u32>> {
+    let end = numbers.end;
+    numbers.step_by(usize::from(size)).map(move |start| start..end.min(start + u32::from(size)))
 }
 
 /// Tracks the longest gap between received KEEPALIVEs.
@@ -155,12 +195,13 @@ fn full_table(site: &mut Site) -> Result<()> {
 
     let table_sent = AtomicBool::new(false);
     let start = clock::now();
-    let (bytes, gaps, bystander_gaps) = thread::scope(|scope| {
+    let (bytes, gaps, bystander_gaps) = thread::scope(|scope| -> Result<_> {
         let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
         let result = send_table(sender);
         table_sent.store(true, Ordering::SeqCst);
         let monitor = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
-        result.and_then(|(bytes, gaps)| Ok((bytes, gaps, monitor?)))
+        let (bytes, gaps) = result?;
+        Ok((bytes, gaps, monitor?))
     })?;
     let elapsed = clock::since(start);
 
@@ -189,16 +230,15 @@ fn full_table(site: &mut Site) -> Result<()> {
 
 /// Sends the table and its churn while recording KEEPALIVEs. Returns the number of bytes sent and the gaps.
 fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
-    const STEP: u32 = 20_000;
+    const STEP: u16 = 20_000;
     let mut table = Table { random: 0x9e37_79b9_7f4a_7c15 };
     let mut gaps = KeepaliveGaps::default();
     let mut total = 0;
-    let steps = |end: u32| (0..end).step_by(20_000).map(move |start| start..(start + STEP).min(end));
-    for numbers in steps(ROUTES) {
+    for numbers in batches(0..ROUTES, STEP) {
         total += send_all(session, &table.announce(numbers), &mut gaps)?;
     }
 
-    for numbers in steps(CHURN) {
+    for numbers in batches(0..CHURN, STEP) {
         let readvertisement = table.announce(numbers.clone());
         total += send_all(session, &[withdraw(numbers), readvertisement].concat(), &mut gaps)?;
     }
