@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::kubelet::{Account, Kubelet};
 use crate::paths;
@@ -28,8 +29,8 @@ pub(super) const MANIFESTS: &[Scenario] = &[
     },
     Scenario {
         name: "55-packages",
-        description: "the kustomize base and Helm chart agree and pass a strict server-side dry run; the chart follows its values \
-             and can be a subchart",
+        description: "the kustomize base and Helm chart agree and pass a strict server-side dry run; the chart follows \
+             its values and can be a subchart",
         run: Run::Cluster(validation::packages),
     },
     Scenario {
@@ -102,7 +103,7 @@ pub(super) fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Accou
     let (code, response) = api.request("POST", &path, Some(&request))?;
     let token = response.pointer("/status/token").and_then(Value::as_str);
     let token = token.with_context(|| format!("no token for {name}: {code} {response}"))?.to_owned();
-    let server = crate::lab::Net::Management.v4(10 + number).to_string();
+    let server = Net::Management.v4(10 + number).to_string();
     Ok(Account { token, ca: cluster.pki.ca.clone(), server })
 }
 

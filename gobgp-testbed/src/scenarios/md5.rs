@@ -19,8 +19,8 @@ const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
 
 /// Diagnosis when the router has a different password.
-const PASSWORD_MISMATCH: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
-     or filtered";
+const PASSWORD_MISMATCH: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password \
+     mismatch, or the peer is down or filtered";
 
 /// Diagnosis when the router has no password.
 const PEER_HAS_NO_PASSWORD: &str =
@@ -31,12 +31,12 @@ const NO_LOCAL_PASSWORD: &str =
     "connection timed out after 5 s; MD5: no password is configured: the peer requires one, or is down or filtered";
 
 /// Diagnosis when nothing listens on the port.
-const PORT_CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
-     connection";
+const PORT_CLOSED: &str = "connection timed out after 5 s; MD5: an unsigned SYN was refused: the port is closed, or a \
+     firewall rejects the connection";
 
 /// Diagnosis, following a segment count, when a firewall resets connections to gobgpd and BIRD is also unreachable.
-const UNSIGNED_RESETS: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was refused: the port \
-     is closed, or a firewall rejects the connection";
+const UNSIGNED_RESETS: &str = " segments without a signature came from this peer or 10.77.0.2:179; an unsigned SYN was \
+     refused: the port is closed, or a firewall rejects the connection";
 
 /// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
 fn conf(kind: Kind) -> Conf {

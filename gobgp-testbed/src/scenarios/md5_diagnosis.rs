@@ -88,10 +88,10 @@ const BASE_CASE: Case = Case {
     counters_increase: NO_INCREASE,
 };
 
-const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, or the peer is down \
-     or filtered";
-const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a firewall rejects the \
-     connection";
+const NO_ANSWER: &str = "connection timed out after # s; MD5: no SYN was answered, signed or not: password mismatch, \
+     or the peer is down or filtered";
+const CLOSED: &str = "connection timed out after # s; MD5: an unsigned SYN was refused: the port is closed, or a \
+     firewall rejects the connection";
 
 const CASES: &[Case] = &[
     Case { name: "different router password", router_password: Some(WRONG_PASSWORD), message: NO_ANSWER, ..BASE_CASE },

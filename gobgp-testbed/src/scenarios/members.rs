@@ -31,20 +31,20 @@ use crate::{clock, paths, wait};
 pub(super) const MEMBERS: &[Scenario] = &[
     Scenario {
         name: "43-members",
-        description: "member election with load balancers: the preferred node leads; no dual ownership after stop, kill, \
-             partition or quorum loss",
+        description: "member election with load balancers: the preferred node leads; no dual ownership after stop, \
+             kill, partition or quorum loss",
         run: Run::Site(three_members),
     },
     Scenario {
         name: "43-members-manifest",
-        description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node leads \
-             and fails over",
+        description: "member election from `sample config`, `sample manifest` and `manifest pod`: the preferred node \
+             leads and fails over",
         run: Run::Site(generated_manifests),
     },
     Scenario {
         name: "43-members-five",
-        description: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, three are \
-             not",
+        description: "five members by host name over IPv6: an unknown host is refused; two failures are tolerated, \
+             three are not",
         run: Run::Site(five_members),
     },
     Scenario {
@@ -99,7 +99,13 @@ fn config_file(number: u8, members: &[u8], address_of: impl Fn(u8) -> String) ->
     let member = |number: u8| format!("{{id: n{number}, address: \"{}\", port: {MEMBER_PORT}}}", address_of(number));
     let others: Vec<String> = members.iter().filter(|other| **other != number).map(|other| member(*other)).collect();
     format!(
-        "localPeer: {}\nremotePeers: [{}]\nvip: {}\ngratuitousARP: true\nsingleNode: false\nstartAsLeader: {}\ninterface: {}\n",
+        "localPeer: {}\n\
+         remotePeers: [{}]\n\
+         vip: {}\n\
+         gratuitousARP: true\n\
+         singleNode: false\n\
+         startAsLeader: {}\n\
+         interface: {}\n",
         member(number),
         others.join(", "),
         vip(),
@@ -114,10 +120,10 @@ fn start(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     let path = node.file("vip.yaml");
     let secret = node.file("members.key");
     std::fs::write(&secret, SECRET)?;
+
     let text = config_file(number, &[1, 2, 3], |number| Net::Management.v4(host_number(number)).to_string());
-    let balancer = format!(
-        "{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{{port: {PORT}, address: servers.example}}]}}"
-    );
+    let backend = format!("{{port: {PORT}, address: servers.example}}");
+    let balancer = format!("{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{backend}]}}");
     node.names(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
     std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", secret.display()))?;
     site.vipcast(number, &Spec::start_command().flag("config", path.display()))
@@ -138,7 +144,8 @@ fn three_members(site: &mut Site) -> Result<()> {
     let mut nodes = (1..=3).map(|number| start(site, number)).collect::<Result<Vec<_>>>()?;
 
     // The preferred member leads regardless of the start order.
-    print_timing("started and answering after", probe.wait_reply(PREFERRED, started, TIMEOUT)?.saturating_sub(started));
+    let first_reply = probe.wait_reply(PREFERRED, started, TIMEOUT)?;
+    print_timing("started and answering after", first_reply.saturating_sub(started));
     wait_candidates(site, &nodes, PREFERRED)?;
     expect_served(&tcp_probe, "started", started, MAX_STARTUP_OUTAGE)?;
     check_secrets(site.node(3)?)?;
@@ -155,7 +162,8 @@ fn three_members(site: &mut Site) -> Result<()> {
     let stopped = clock::now();
     let second = node(&nodes, PREFERRED)?;
     second.term()?;
-    ensure!(second.wait_exit(TIMEOUT)?.code() == Some(0), "{}", second.output());
+    let status = second.wait_exit(TIMEOUT)?;
+    ensure!(status.code() == Some(0), "{}", second.output());
     let holder = wait_other_responder(&probe, PREFERRED, stopped)?;
     print_timing("outage after SIGTERM", probe.longest_gap(stopped, clock::now())?);
     ensure!(probe.lost(stopped)? == 0, "{} pings were lost", probe.lost(stopped)?);
@@ -278,10 +286,8 @@ fn kill_and_restart(
         replace(site, nodes, number)?;
     }
 
-    print_timing(
-        "all restarted: answering after",
-        probe.wait_reply(PREFERRED, restarted, TIMEOUT)?.saturating_sub(restarted),
-    );
+    let first_reply = probe.wait_reply(PREFERRED, restarted, TIMEOUT)?;
+    print_timing("all restarted: answering after", first_reply.saturating_sub(restarted));
     expect_served(tcp_probe, "all restarted", restarted, MAX_STARTUP_OUTAGE)
 }
 
@@ -324,6 +330,7 @@ fn partition(site: &Site, probe: &Probe, tcp_probe: &TcpProbe, holder: u8) -> Re
 
     wait_no_owner(&site.lab.nodes)?;
     site.lab.heal_all()?;
+    // No node has the number 0, so any responder counts.
     wait_other_responder(probe, 0, clock::now())
 }
 
@@ -398,6 +405,7 @@ fn five_members(site: &mut Site) -> Result<()> {
 
     members.wait_owner()?;
 
+    // A member closes the connection of a host that is not in its list.
     let read = site.host("neighbour", NEIGHBOR)?.in_namespace(|| {
         let mut stream = TcpStream::connect((Net::Data.v6(host_number(1)), MEMBER_PORT))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -407,12 +415,15 @@ fn five_members(site: &mut Site) -> Result<()> {
     let first_member = members.running.get(&1).context("n1 is not running")?;
     first_member.wait_log(&event("member_unknown").field_has("address", Net::Data.v6(NEIGHBOR)), TIMEOUT)?;
 
+    // Three of five members are still a majority. Dropping a process kills it.
     for _ in 0..2 {
         let holder = members.wait_owner()?;
         members.running.remove(&holder);
     }
 
     members.wait_owner()?;
+
+    // Two of five are not a majority.
     members.running.pop_first();
     wait_no_owner(&members.hosts)?;
     wait::holds("all nodes to unbind the VIP", Duration::from_secs(3), || expect_no_owner(&members.hosts))

@@ -23,7 +23,8 @@ pub(super) const METAL: &[Scenario] = &[
     },
     Scenario {
         name: "54-metal-eip",
-        description: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit unassigns it",
+        description: "an Elastic IP follows the lease and is bound before it is assigned; the last node to exit \
+             unassigns it",
         run: Run::Cluster(eip::follows_the_lease),
     },
     Scenario {

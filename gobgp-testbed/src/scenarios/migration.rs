@@ -27,7 +27,8 @@ use crate::{clock, lan, wait};
 pub(super) const MIGRATION: &[Scenario] = &[
     Scenario {
         name: "58-rolling",
-        description: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the leader",
+        description: "rolling migration from kube-vip (15/10/2) to vipcast (5/3/1) and back: the route follows the \
+             leader",
         run: Run::Cluster(rolling),
     },
     Scenario {
@@ -37,8 +38,8 @@ pub(super) const MIGRATION: &[Scenario] = &[
     },
     Scenario {
         name: "58-lan-left-elsewhere",
-        description: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip with \
-             another lease is identified",
+        description: "vipcast takes over from a killed kube-vip and reports its leftover address; a running kube-vip \
+             with another lease is identified",
         run: Run::Cluster(leftover_on_other_node),
     },
     Scenario {
@@ -198,8 +199,8 @@ fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
     let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
     print_timing("kube-vip exit to first reply from vipcast", moved - killed);
 
-    let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node where \
-                 kube-vip crashed); remove the address from that host";
+    let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node \
+         where kube-vip crashed); remove the address from that host";
     wait::until("the status to name the other machine", TIMEOUT, || {
         let output = of_vip(&second, "why_not")?;
         ensure!(output == other, "{output}");

@@ -118,13 +118,14 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "01-main-job",
-        description: "vipcast acquires the lease, binds the VIP and advertises it to gobgpd and BIRD; HTTPS works through it",
+        description: "vipcast acquires the lease, binds the VIP and advertises it to gobgpd and BIRD; HTTPS works \
+             through it",
         run: Run::Cluster(lifecycle::main_job),
     },
     Scenario {
         name: "02-sigterm",
-        description: "on SIGTERM the leader withdraws, sends Cease 6/2, unbinds, releases the lease and exits with 0; the \
-             next node advertises",
+        description: "on SIGTERM the leader withdraws, sends Cease 6/2, unbinds, releases the lease and exits with 0; \
+             the next node advertises",
         run: Run::Cluster(lifecycle::sigterm),
     },
     Scenario {
@@ -149,7 +150,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "03-left-behind",
-        description: "a VIP left by kube-vip is rebound on the leader and removed on a follower; other addresses are kept",
+        description: "a VIP left by kube-vip is rebound on the leader and removed on a follower; other addresses are \
+             kept",
         run: Run::Cluster(addresses::left_behind),
     },
     Scenario {
@@ -159,8 +161,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "04-cut-off",
-        description: "full partition with carrier up: the leader steps down, and its successor's MED beats the stale route on \
-             all routers",
+        description: "full partition with carrier up: the leader steps down, and its successor's MED beats the stale \
+             route on all routers",
         run: Run::Cluster(isolation::cut_off),
     },
     Scenario {
@@ -175,7 +177,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "04-one-way",
-        description: "the leader's outbound traffic is dropped: it hands over once all sessions are down, with no failback",
+        description: "the leader's outbound traffic is dropped: it hands over once all sessions are down, with no \
+             failback",
         run: Run::Cluster(isolation::one_way_out),
     },
     Scenario {
@@ -185,8 +188,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "06-api-refused",
-        description: "all API servers are down for 12 s: withdrawal at the renew deadline, no session reset, recovery within \
-             2 s",
+        description: "all API servers are down for 12 s: withdrawal at the renew deadline, no session reset, recovery \
+             within 2 s",
         run: Run::Cluster(api::refused),
     },
     Scenario {
@@ -256,12 +259,14 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "07-md5",
-        description: "TCP-MD5 with four routers: only matching passwords connect, and mismatches are diagnosed in the log",
+        description: "TCP-MD5 with four routers: only matching passwords connect, and mismatches are diagnosed in the \
+             log",
         run: Run::Site(md5::passwords),
     },
     Scenario {
         name: "07-md5-closed-port",
-        description: "a closed port is distinguished from a wrong password, and the session comes up when the port opens",
+        description: "a closed port is distinguished from a wrong password, and the session comes up when the port \
+             opens",
         run: Run::Site(md5::closed_port),
     },
     Scenario {
@@ -317,8 +322,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "08-twin-client-go",
-        description: "a client-go candidate with the node's identity is reported; the address stays bound and vipcast resumes \
-             when it exits",
+        description: "a client-go candidate with the node's identity is reported; the address stays bound and vipcast \
+             resumes when it exits",
         run: Run::Cluster(contenders::same_identity),
     },
     Scenario {
@@ -368,8 +373,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "13-words-and-secrets",
-        description: "environment variables override flags, typos are reported, passwords are never logged, and JSON logs \
-             contain only JSON",
+        description: "environment variables override flags, typos are reported, passwords are never logged, and JSON \
+             logs contain only JSON",
         run: Run::Cluster(commandline::precedence_and_secrets),
     },
     Scenario {
@@ -395,7 +400,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "30-bfd-rates",
-        description: "BFD intervals negotiated with FRR and BIRD match at both ends, over IPv4 and IPv6 and after a change",
+        description: "BFD intervals negotiated with FRR and BIRD match at both ends, over IPv4 and IPv6 and after a \
+             change",
         run: Run::Site(bfd::negotiated),
     },
     Scenario {
@@ -405,7 +411,8 @@ const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "30-bfd-multihop",
-        description: "multihop BFD with FRR and BIRD on port 4784; a packet beyond the hop limit is dropped and reported",
+        description: "multihop BFD with FRR and BIRD on port 4784; a packet beyond the hop limit is dropped and \
+             reported",
         run: Run::Site(bfd::multihop),
     },
     Scenario {

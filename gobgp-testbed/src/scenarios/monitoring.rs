@@ -32,8 +32,8 @@ pub(super) const MONITORING: &[Scenario] = &[
     },
     Scenario {
         name: "90-pages",
-        description: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; every \
-             query in docs/dashboard.json returns data",
+        description: "/, /metrics, /status and /readyz on a leader and a drained node, with links and mobile layout; \
+             every query in docs/dashboard.json returns data",
         run: Run::Cluster(pages),
     },
     Scenario {
@@ -76,29 +76,31 @@ fn describe(cluster: &mut Cluster) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     cluster.site.vipcast(2, &cluster.spec(2, &[&gobgpd])?.switch("enableNodeLabeling"))?;
 
-    let wait_labels = |name: &str, expected: Value| {
-        wait::until(&format!("the labels of {name}"), TIMEOUT, || {
-            let (_, node) = api.request("GET", &format!("{NODES}/{name}"), None)?;
-            let labels = node.pointer("/metadata/labels").cloned().unwrap_or_default();
-            ensure!(labels == expected, "{labels}");
-            Ok(())
-        })
-    };
-    wait_labels("n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
-    wait_labels("n2", json!({"role": "x"}))?;
+    wait_labels(&api, "n1", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
+    wait_labels(&api, "n2", json!({"role": "x"}))?;
 
     let became_leader = "Normal LeaderElection: n1: became the leader, term *";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader])?;
     restart_followers_router(&api, &gobgpd, &first)?;
 
     first.terminate(TIMEOUT)?;
-    wait_labels("n1", json!({"role": "x"}))?;
-    wait_labels("n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
+    wait_labels(&api, "n1", json!({"role": "x"}))?;
+    wait_labels(&api, "n2", json!({"kube-vip.io/has-ip": "10.88.0.40", "role": "x"}))?;
 
     let took_over = "Normal LeaderElection: n2: became the leader, term *: handover from n1";
     wait_events(&api, LEASE_EVENTS, "Lease", "plndr-cp-lock", &[became_leader, took_over])?;
     wait_events(&api, EVENTS, "Node", "n2", AFTER_ROUTER_RESTART)?;
     expect_metrics(cluster.site.node(2)?, EXPECTED_METRICS)
+}
+
+/// Waits until a Node has exactly these labels.
+fn wait_labels(api: &Api, name: &str, expected: Value) -> Result<()> {
+    wait::until(&format!("the labels of {name}"), TIMEOUT, || {
+        let (_, node) = api.request("GET", &format!("{NODES}/{name}"), None)?;
+        let labels = node.pointer("/metadata/labels").cloned().unwrap_or_default();
+        ensure!(labels == expected, "{labels}");
+        Ok(())
+    })
 }
 
 // The Events on the Node n2.
@@ -290,11 +292,15 @@ fn check_layout(fixture: &Fixture) -> Result<()> {
     let link = link.context("n2's page has no link to n1's")?;
     let next = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
     ensure!(next.contains("<h1>n1</h1>"), "{link} leads to {next}");
-    paths::screenshot().map_or(Ok(()), |file| browser::screenshot(&fixture.monitor, link, &file))
+
+    if let Some(file) = paths::screenshot() {
+        browser::screenshot(&fixture.monitor, link, &file)?;
+    }
+    Ok(())
 }
 
-fn pages(cluster: &mut Cluster) -> Result<()> {
-    let fixture = Fixture::new(cluster)?;
+/// Every query of the dashboard returns data.
+fn check_dashboard(fixture: &Fixture) -> Result<()> {
     let dashboard: Value = serde_json::from_str(include_str!("../../../docs/dashboard.json"))?;
     let panels = dashboard.pointer("/panels").and_then(Value::as_array).context("no panels")?;
     let targets = panels.iter().filter_map(|panel| panel.get("targets")?.as_array()).flatten();
@@ -305,6 +311,12 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
             Ok(())
         })?;
     }
+    Ok(())
+}
+
+fn pages(cluster: &mut Cluster) -> Result<()> {
+    let fixture = Fixture::new(cluster)?;
+    check_dashboard(&fixture)?;
 
     let expect_page = |number, path, expected: &str| -> Result<()> {
         let page = fixture.page(number, path)?;
@@ -323,6 +335,7 @@ fn pages(cluster: &mut Cluster) -> Result<()> {
     expect_page(1, "/healthz", "OK\n 200")?;
     expect_page(1, "/drain", "\n 404")?;
 
+    // SIGUSR1 prints the status.
     let holder = fixture.vipcasts.first().context("no vipcast")?;
     holder.signal(Signal::USR1)?;
     holder.log().wait_line(

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::control::Control;
@@ -48,8 +48,8 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
     },
     Scenario {
         name: "71-lan-single",
-        description: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching interface, \
-             and again on link-up",
+        description: "--arp --singleNode yields to a conflicting host, then sends gratuitous ARP on the matching \
+             interface, and again on link-up",
         run: Run::Site(single_node),
     },
     Scenario {
@@ -79,8 +79,8 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
     },
     Scenario {
         name: "71-lan-vlan-on-bond",
-        description: "a VIP on a VLAN over a bridge and bond (Debian kernel) survives the loss of one link; loss of all links \
-             is detected",
+        description: "a VIP on a VLAN over a bridge and bond (Debian kernel) survives the loss of one link; loss of \
+             all links is detected",
         run: Run::Cluster(links::vlan_on_bond),
     },
     Scenario {
@@ -90,8 +90,8 @@ pub(super) const NEIGHBORS: &[Scenario] = &[
     },
     Scenario {
         name: "71-lan-and-bgp",
-        description: "--arp and --bgp follow the same leader; a leader with only BGP connectivity keeps the VIP until another \
-             node is healthy",
+        description: "--arp and --bgp follow the same leader; a leader with only BGP connectivity keeps the VIP until \
+             another node is healthy",
         run: Run::Cluster(with_bgp),
     },
 ];
@@ -230,6 +230,7 @@ fn single_node(site: &mut Site) -> Result<()> {
     node.expect_unbound(net.device(), ipv4)?;
     wait::until("the other address", TIMEOUT, || node.expect_bound(net.device(), ipv6))?;
 
+    // ICMPv6 type 136 is a neighbor advertisement.
     let capture = Capture::with_filter(&neighbor, net, &format!("arp host {ipv4} or (icmp6 and ip6[40] == 136)"))?;
     drop(other_host);
     let probe = Probe::start(&neighbor, ipv4, Duration::from_millis(10))?;
@@ -276,7 +277,7 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
         let requests = text.lines().filter(|line| line.contains(&request));
         let times = requests.filter_map(|line| line.split(' ').next()?.parse::<f64>().ok());
         let times: Vec<f64> = times.filter(|time| *time > carrier_up_at).collect();
-        let [first, _, third, ..] = times[..] else { anyhow::bail!("announcements at {times:?}") };
+        let [first, _, third, ..] = times[..] else { bail!("announcements at {times:?}") };
         timing!(third - first < 0.45, "the first three announcements were sent at {times:?}");
         Ok(())
     })

@@ -33,12 +33,14 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
     },
     Scenario {
         name: "37-renumbered",
-        description: "next hops follow an IPv6 address change on established sessions; another program's /128 is ignored",
+        description: "next hops follow an IPv6 address change on established sessions; another program's /128 is \
+             ignored",
         run: Run::Site(renumbered),
     },
     Scenario {
         name: "37-one-family",
-        description: "a session limited to one address family by either side carries only that VIP, and the reason is logged",
+        description: "a session limited to one address family by either side carries only that VIP, and the reason is \
+             logged",
         run: Run::Site(one_family),
     },
     Scenario {

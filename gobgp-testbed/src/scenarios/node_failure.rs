@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::pair::{self, Pair, Takeover};
-use super::{Run, Scenario};
+use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Cut, Net};
@@ -19,14 +19,14 @@ use crate::{clock, wait};
 pub(super) const NODE_FAILURE: &[Scenario] = &[
     Scenario {
         name: "47-power-loss",
-        description: "power loss on the leader: the outage is as predicted despite the stale route, and the node returns as a \
-             follower",
+        description: "power loss on the leader: the outage is as predicted despite the stale route, and the node \
+             returns as a follower",
         run: Run::Cluster(power_loss),
     },
     Scenario {
         name: "47-node-frozen",
-        description: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with no \
-             failback",
+        description: "the leader's node is paused: the outage is as predicted, and the node steps down on resume with \
+             no failback",
         run: Run::Cluster(node_frozen),
     },
 ];
@@ -91,7 +91,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
 /// Returns all outage predictions of `vipcast check` for `spec`.
 pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
     let process = spec.clone().check().switch("offline").start_as("check", node)?;
-    let status = process.wait_exit(super::TIMEOUT)?;
+    let status = process.wait_exit(TIMEOUT)?;
     let output = process.output();
     ensure!(status.code() != Some(1), "vipcast check ended with {status}:\n{output}");
     outages::parse(&output)
@@ -113,7 +113,7 @@ pub(super) fn expect_outage_within(
     predicted: Duration,
 ) -> Result<()> {
     // Keep measuring after the move, so that later losses count too.
-    wait::until("answers after the move", super::TIMEOUT, || {
+    wait::until("answers after the move", TIMEOUT, || {
         let last = pair.probe.replies()?.last().map(|reply| reply.received);
         ensure!(last > Some(takeover.first_answer + Duration::from_millis(500)), "the last reply was at {last:?}");
         Ok(())

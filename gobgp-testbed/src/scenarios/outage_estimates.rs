@@ -22,7 +22,8 @@ pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
     },
     Scenario {
         name: "48-outages",
-        description: "outages predicted by `check` for a killed process and an API partition match what the client measures",
+        description: "outages predicted by `check` for a killed process and an API partition match what the client \
+             measures",
         run: Run::Cluster(estimates_hold),
     },
 ];
@@ -50,8 +51,8 @@ fn check(site: &mut Site) -> Result<()> {
         Case {
             spec: valid().lease_timer_only().flag("bgpHoldTimer", 90),
             exit_code: 2,
-            fragment: "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which exceeds \
-             the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
+            fragment: "10.77.0.1:179: a silent uplink failure is detected after 90 s, by the hold time of 90 s, which \
+                 exceeds the lease of 5 s and, without heartbeats, causes an outage of up to 91.6 s",
         },
         Case {
             spec: valid().flag("bgpHoldTimer", 9).flag("bgpPeerOptions", "*;bfd;bfd-tx=1000;bfd-multiplier=100"),
@@ -87,9 +88,16 @@ fn check(site: &mut Site) -> Result<()> {
 
 /// An offline check of a valid configuration.
 fn valid() -> Spec {
-    let modes = Spec::manager().switch("bgp").switch("controlplane").switch("leaderElection");
-    let check = modes.check().switch("offline");
-    check.flag("address", VIP).flag("interface", "lo").flag("nodeName", "n1").flag("bgppeers", "10.77.0.1:65001")
+    Spec::manager()
+        .switch("bgp")
+        .switch("controlplane")
+        .switch("leaderElection")
+        .check()
+        .switch("offline")
+        .flag("address", VIP)
+        .flag("interface", "lo")
+        .flag("nodeName", "n1")
+        .flag("bgppeers", "10.77.0.1:65001")
 }
 
 fn estimates_hold(cluster: &mut Cluster) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Scenario 91: `vipcast status --cluster` on a workstation, as a kubectl plugin with the generated permissions.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Output;
 
@@ -19,8 +20,8 @@ use crate::{clock, paths, wait};
 
 pub(super) const OVERVIEW: Scenario = Scenario {
     name: "91-cluster-status",
-    description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the API \
-         server's proxy and without the API; it marks unreachable nodes",
+    description: "kubectl vipcast lists owners, nodes and pools with the generated RBAC rules, directly, through the \
+         API server's proxy and without the API; it marks unreachable nodes",
     run: Run::Cluster(run),
 };
 
@@ -42,7 +43,8 @@ impl Workstation {
         let kubeconfig = host.file("viewer.conf");
         fs::create_dir_all(&plugins)?;
         let _ = fs::remove_file(plugins.join("kubectl-vipcast"));
-        std::os::unix::fs::symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
+        symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
+
         let user = cluster.pki.client("viewer", Some("vipcast-viewer"))?;
         cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
         Ok(Self { host, plugins, kubeconfig, admin: cluster.admin_kubeconfig(1)? })
@@ -58,7 +60,10 @@ impl Workstation {
     /// Applies or deletes the output of `vipcast manifest viewer` as an administrator.
     fn permissions(&self, verb: &str, flags: &[&str]) -> Result<()> {
         let file = self.host.file("viewer.yaml");
-        fs::write(&file, self.host.exec(paths::vipcast()?, &[&["manifest", "viewer"], flags].concat())?)?;
+        let args = [&["manifest", "viewer"], flags].concat();
+        let manifest = self.host.exec(paths::vipcast()?, &args)?;
+        fs::write(&file, manifest)?;
+
         let mut command = self.host.command(paths::cached("kubectl")?);
         command.env("KUBECONFIG", &self.admin).arg("--cache-dir").arg(self.host.file("cache"));
         capture(command.args([verb, "-f"]).arg(&file)).map(drop)
@@ -84,9 +89,14 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[ready_on("n3")])?;
     Service::at(&api, "empty", "10.90.2.1")?;
     for number in 1..=3 {
-        let spec = cluster.spec(number, &[&bird])?.switch("services").switch("servicesElection").switch("bgpStandby");
-        let spec = spec.flag("prometheusHTTPServer", format!("{}:2112", Net::Management.v4(10 + number)));
-        cluster.site.vipcast(number, &spec.flag("servicesPool", "kubevip"))?;
+        let spec = cluster
+            .spec(number, &[&bird])?
+            .switch("services")
+            .switch("servicesElection")
+            .switch("bgpStandby")
+            .flag("prometheusHTTPServer", format!("{}:2112", Net::Management.v4(10 + number)))
+            .flag("servicesPool", "kubevip");
+        cluster.site.vipcast(number, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
     }
 
@@ -105,12 +115,25 @@ fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn expect_direct_access(workstation: &Workstation) -> Result<()> {
-    let pool = json!({"config_map": "kube-system/kubevip", "key": "range-global", "family": "IPv4", "size": 40, "used": 1, "error": null});
+    let pool = json!({
+        "config_map": "kube-system/kubevip",
+        "key": "range-global",
+        "family": "IPv4",
+        "size": 40,
+        "used": 1,
+        "error": null,
+    });
+    let control_plane_vip = json!({
+        "address": VIP,
+        "control_plane": true,
+        "services": [],
+        "state": "up",
+        "owners": ["n1"],
+        "standby": ["n2", "n3"],
+        "reasons": [],
+    });
     let expected = [
-        (
-            "/vips/0",
-            json!({"address": VIP, "control_plane": true, "services": [], "state": "up", "owners": ["n1"], "standby": ["n2", "n3"], "reasons": []}),
-        ),
+        ("/vips/0", control_plane_vip),
         ("/vips/1/services", json!(["default/web"])),
         ("/vips/1/state", json!("up")),
         ("/vips/2/address", json!("10.90.2.1")),
@@ -122,8 +145,10 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
         ("/warnings", json!([])),
     ];
     let document = workstation.wait(&[], &expected)?;
-    let count = |pointer| document.pointer(pointer).and_then(Value::as_array).map(Vec::len);
-    ensure!(["/vips", "/vips/1/owners", "/nodes"].map(count) == [Some(3), Some(1), Some(3)], "{document:#}");
+    for (pointer, length) in [("/vips", 3), ("/vips/1/owners", 1), ("/nodes", 3)] {
+        let items = document.pointer(pointer).and_then(Value::as_array);
+        ensure!(items.map(Vec::len) == Some(length), "{document:#}");
+    }
 
     let started = clock::now();
     let output = workstation.run(&["status", "--ready"])?;

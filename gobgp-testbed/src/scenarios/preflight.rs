@@ -24,14 +24,14 @@ use crate::site::Site;
 pub(super) const PREFLIGHT: &[Scenario] = &[
     Scenario {
         name: "57-valid",
-        description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and checks the \
-             Services lease and pool",
+        description: "`vipcast check` passes on a healthy node and changes nothing; it also runs unprivileged and \
+             checks the Services lease and pool",
         run: Run::Cluster(valid_configuration),
     },
     Scenario {
         name: "57-invalid",
-        description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a VIP in a \
-             local subnet",
+        description: "`check` reports remedies for refusing, silent and unreachable peers, missing permissions and a \
+             VIP in a local subnet",
         run: Run::Cluster(invalid_configuration),
     },
     Scenario {
@@ -176,8 +176,8 @@ fn expect_findings(findings: &Findings, expected: &[(&str, &str, &str)]) -> Resu
 }
 
 /// The finding for a control-plane node whose account has no permissions.
-const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot list \
-                           endpointslices in default: other API servers are not discovered";
+const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot \
+     list endpointslices in default: other API servers are not discovered";
 
 fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
@@ -226,10 +226,10 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"))?;
     let missing_permissions = format!(
-        "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no annotations \
-         and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy Cluster works; cannot \
-         update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch nodes: Service addresses are \
-         not checked against the addresses of other nodes"
+        "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no \
+         annotations and no pool or DHCP addresses; cannot list/watch endpointslices: only externalTrafficPolicy \
+         Cluster works; cannot update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch \
+         nodes: Service addresses are not checked against the addresses of other nodes"
     );
     let pool = ("pool kube-system/kubevip", "wrong", "the account cannot read the ConfigMap");
     expect_findings(&findings, &[("permissions", "wrong", &missing_permissions), pool])
@@ -243,7 +243,7 @@ fn routers(site: &mut Site) -> Result<()> {
     }
 
     for number in 1..=3 {
-        let asn = |kind: Kind| kind.asn() + u32::from(number == 2);
+        let asn = |kind: Kind| if number == 2 { kind.asn() + 1 } else { kind.asn() };
         let spec = site.spec(number, &[]);
         let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), asn(kind)));
         let findings = inspect(site.node(number)?, &spec)?;

@@ -22,8 +22,8 @@ use crate::{clock, wait};
 
 pub(super) const PRIORITY: Scenario = Scenario {
     name: "74-priority",
-    description: "the VIP fails back without loss after the delay, leaves an unhealthy node with the highest priority, and \
-         goes to the next priority on a handover and after a failure",
+    description: "the VIP fails back without loss after the delay, leaves an unhealthy node with the highest priority, \
+         and goes to the next priority on a handover and after a failure",
     run: Run::Cluster(run),
 };
 
@@ -47,10 +47,12 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let first_reply = probe.wait_reply(2, clock::now(), TIMEOUT)?;
     nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
-    let first = spec(cluster, &bird, 1)?.flag("failbackDelay", DELAY.as_secs());
-    let first = first.flag("controlPlaneHealthCheckAddress", Healthz::url());
+    let first = spec(cluster, &bird, 1)?
+        .flag("failbackDelay", DELAY.as_secs())
+        .flag("controlPlaneHealthCheckAddress", Healthz::url())
+        .flag("controlPlaneHealthCheckPeriodSeconds", 1);
     let started = clock::now();
-    nodes.start(&mut cluster.site, 1, first.flag("controlPlaneHealthCheckPeriodSeconds", 1))?;
+    nodes.start(&mut cluster.site, 1, first)?;
     expect_failback(&probe, "n1 started", started)?;
 
     let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
@@ -60,6 +62,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let expected = json!({"value": 200, "failback_delay_seconds": DELAY.as_secs(), "failback": null});
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
+    // Health takes precedence over priority.
     health.set(Response::Unhealthy)?;
     let moved_at = probe.wait_reply(3, clock::now(), TIMEOUT)?;
     wait::holds("n3 to keep the VIP while n1 is unhealthy", DELAY + Duration::from_secs(1), || {
@@ -76,13 +79,20 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     println!("    figure: pings lost in three handovers: {}", probe.lost(first_reply)?);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
 
-    // n1's candidate Lease reports it as healthy for another 25 s after it dies.
+    expect_failover_by_priority(cluster, &nodes)
+}
+
+/// Kills n1. The node with the next priority takes over, and does not offer the lease back.
+fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
     let successors = heartbeats::wait_ready(nodes.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
     timing!(successors == ["n3", "n2"], "the successors are {successors:?}");
+
     let marks = [nodes.vipcast(2)?.log().mark(), nodes.vipcast(3)?.log().mark()];
     nodes.inject(&cluster.site, 1, Fault::Killed)?;
     let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     timing!(successor == 3, "n{successor} claimed the lease before n3");
+
+    // n1's candidate Lease reports it as healthy for another 25 s after it dies.
     wait::holds("no offer to the dead n1", DELAY + Duration::from_secs(1), || {
         for (number, mark) in [2, 3].into_iter().zip(marks) {
             nodes.vipcast(number)?.never_logged_since(mark, &event("handover_offered"))?;

@@ -27,8 +27,8 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
     },
     Scenario {
         name: "10-beside-calico",
-        description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as with \
-             Calico",
+        description: "docs/routers.md: vipcast peers with a router that already has a session with the node's BIRD, as \
+             with Calico",
         run: Run::Cluster(beside_calico),
     },
     Scenario {
@@ -104,11 +104,10 @@ fn routers(site: &mut Site) -> Result<()> {
     let [(foreign4, _), (foreign6, _)] = FOREIGN_VIPS;
     let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6},{foreign4},{foreign6}"));
     for (title, kind) in ROUTERS {
-        let section = text.split("\n## ").find(|section| section.starts_with(title));
-        let block = section.and_then(|section| section.split("```").nth(1)).and_then(|block| block.split_once('\n'));
-        let (_, block) = block.with_context(|| format!("docs/routers.md has no configuration for {title}"))?;
+        let block =
+            first_block(&text, title).with_context(|| format!("docs/routers.md has no configuration for {title}"))?;
         routers.push(site.router(kind, Conf { text: Some(block.to_owned()), ..Conf::new(kind) })?);
-        spec = spec.peer(kind.address(), ROUTERS_AS, "", false);
+        spec = spec.plain_peer(kind.address(), ROUTERS_AS);
     }
 
     let vipcast = site.vipcast(1, &spec)?;
@@ -125,6 +124,14 @@ fn routers(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// Returns the first code block of the section whose title starts with `title`.
+fn first_block<'a>(page: &'a str, title: &str) -> Option<&'a str> {
+    let section = page.split("\n## ").find(|section| section.starts_with(title))?;
+    let block = section.split("```").nth(1)?;
+    let (_language, code) = block.split_once('\n')?;
+    Some(code)
+}
+
 /// The secondary address that vipcast peers from in the Calico example.
 const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
@@ -139,10 +146,16 @@ fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let mut conf = Conf::new(Kind::Gobgpd);
     conf.neighbors.push(Neighbor::new(SOURCE_ADDRESS.into()));
     let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
+
+    // BIRD on the node stands in for Calico.
     let router = Neighbor { asn: Kind::Gobgpd.asn(), dial: true, ..Neighbor::new(Kind::Gobgpd.address()) };
-    let asn = NODE_AS;
-    let router_id = Net::Data.v4(11);
-    let conf = Conf { asn, router_id, neighbors: vec![router], no_kernel_routes: true, ..Conf::new(Kind::Bird) };
+    let conf = Conf {
+        asn: NODE_AS,
+        router_id: Net::Data.v4(11),
+        neighbors: vec![router],
+        no_kernel_routes: true,
+        ..Conf::new(Kind::Bird)
+    };
     let other = cluster.site.router_on(&node, Kind::Bird, conf)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 

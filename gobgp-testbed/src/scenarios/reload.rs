@@ -36,12 +36,14 @@ pub(super) const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "52-reload-peers",
-        description: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD session",
+        description: "adding, changing and removing a peer (Cease 6/3) does not affect another peer's BGP or BFD \
+             session",
         run: Run::Site(peers),
     },
     Scenario {
         name: "52-reload-invalid",
-        description: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP reloads",
+        description: "an invalid mounted file and changes that need a restart are reported and not applied; SIGHUP \
+             reloads",
         run: Run::Site(invalid),
     },
     Scenario {
@@ -92,11 +94,16 @@ impl ConfigMap {
     }
 
     fn write(&self, content: &str) -> Result<()> {
-        let generation = format!("..{}", self.generation.replace(self.generation.get() + 1));
+        let number = self.generation.get();
+        self.generation.set(number + 1);
+        let generation = format!("..{number}");
         std::fs::create_dir(self.dir.join(&generation))?;
         std::fs::write(self.dir.join(&generation).join("vipcast.yaml"), content)?;
-        symlink(generation, self.dir.join("..data_tmp"))?;
-        Ok(std::fs::rename(self.dir.join("..data_tmp"), self.dir.join("..data"))?)
+
+        let link = self.dir.join("..data_tmp");
+        symlink(generation, &link)?;
+        std::fs::rename(link, self.dir.join("..data"))?;
+        Ok(())
     }
 }
 
@@ -130,6 +137,11 @@ impl Node {
         self.vipcast.signal(Signal::HUP)
     }
 
+    fn write_and_sighup(&self, content: &str) -> Result<()> {
+        self.map.write(content)?;
+        self.sighup()
+    }
+
     /// Returns a field of `vipcast status --json`.
     fn status_field(&self, pointer: &str) -> Result<Value> {
         let document = self.control.status(self.started)?;
@@ -147,8 +159,7 @@ impl Node {
     /// Replaces the file, sends SIGHUP, and waits until the new configuration is applied.
     fn reload(&self, content: &str) -> Result<()> {
         let mark = self.vipcast.log().mark();
-        self.map.write(content)?;
-        self.sighup()?;
+        self.write_and_sighup(content)?;
         self.vipcast.wait_log_since(mark, &event("reload_applied"), TIMEOUT).map(drop)
     }
 
@@ -193,7 +204,7 @@ fn attributes(site: &mut Site) -> Result<()> {
     let third = all("");
     timed(
         "SIGHUP to updated route on three routers",
-        || node.map.write(&third).and_then(|()| node.sighup()),
+        || node.write_and_sighup(&third),
         || wait_route(&routers, path_with(&[], None)),
     )?;
 
@@ -236,7 +247,7 @@ fn peers(site: &mut Site) -> Result<()> {
     let changed = file(&[VIP], &[(Kind::Frr, BFD), (Kind::Bird, ", families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
-        || node.map.write(&changed).and_then(|()| node.sighup()),
+        || node.write_and_sighup(&changed),
         || {
             bird_watch.wait_change(&["Other Configuration Change"])?;
             bird_watch.wait_change(&["to=Established"])?;
@@ -358,10 +369,9 @@ fn vips(site: &mut Site) -> Result<()> {
     ensure!(bound == [VIP2.parse::<IpAddr>()?], "{bound:?} are bound");
 
     let text = node.vipcast.log().since(mark);
-    ensure!(
-        event("route_withdrawn").position(&text)? < event("address_unbound").position(&text)?,
-        "unbound before it was withdrawn: {text}"
-    );
+    let withdrawn_at = event("route_withdrawn").position(&text)?;
+    let unbound_at = event("address_unbound").position(&text)?;
+    ensure!(withdrawn_at < unbound_at, "unbound before it was withdrawn: {text}");
     for router in &routers {
         router.wait_best(PREFIX2, address, TIMEOUT)?;
     }

@@ -19,8 +19,8 @@ use crate::{clock, paths};
 
 pub(super) const RESOLVER: Scenario = Scenario {
     name: "61-resolver",
-    description: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first one \
-            drops packets, and a changed record takes effect when its TTL expires",
+    description: "a VIP name resolves through a search domain, a CNAME and a link-local name server although the first \
+         one drops packets, and a changed record takes effect when its TTL expires",
     run: Run::Site(run),
 };
 

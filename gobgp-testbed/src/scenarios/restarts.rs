@@ -46,17 +46,21 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
         expect_route_via_n1(cluster, router)?;
     }
 
+    let kill: fn(&Router) = Router::kill;
+    let shut_down: fn(&Router) = |router| drop(router.stop());
     for router in &routers {
-        for (action, stop) in [("killed", Router::kill as fn(&Router)), ("stopped", |router| drop(router.stop()))] {
+        for (action, stop) in [("killed", kill), ("stopped", shut_down)] {
             let others: Vec<Watch<'_>> = Kind::ALL
                 .into_iter()
                 .filter(|kind| *kind != router.kind())
                 .map(|kind| Watch::new(&vipcast, kind.address()))
                 .collect();
             let lost = Watch::new(&vipcast, router.kind().address());
+
             stop(router);
             let reason = lost.wait_failure()?;
             println!("    {} {action}: {reason}", router.kind());
+
             router.restart()?;
             let what = format!("{} {action}: restart to route", router.kind());
             timed(&what, || Ok(()), || router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND).map(drop))?;
@@ -198,6 +202,11 @@ fn shut_down_with_dead_peer(cluster: &Cluster, healthy: &Router, vipcast: &Proce
 /// The running vipcast processes by node number.
 type Running = BTreeMap<u8, Rc<Process>>;
 
+/// The other one of n1 and n2.
+fn other_node(node: u8) -> u8 {
+    3 - node
+}
+
 fn vipcast_on(running: &Running, node: u8) -> Result<&Process> {
     running.get(&node).map(Rc::as_ref).with_context(|| format!("n{node} runs no vipcast"))
 }
@@ -244,12 +253,12 @@ pub(super) fn bird_error_wait(cluster: &mut Cluster) -> Result<()> {
 /// The leader hands over and closes its session with a Cease. The other node's session is unaffected.
 fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &Running) -> Result<()> {
     let leaving = vipcast_on(running, holder)?;
-    let other = vipcast_on(running, 3 - holder)?;
+    let other = vipcast_on(running, other_node(holder))?;
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let session = Watch::new(other, bird.kind().address());
     leaving.terminate(TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(3 - holder), TIMEOUT)?;
-    cluster.wait_holder(&format!("n{}", 3 - holder), Duration::ZERO)?;
+    bird.wait_best(PREFIX, node_address(other_node(holder)), TIMEOUT)?;
+    cluster.wait_holder(&format!("n{}", other_node(holder)), Duration::ZERO)?;
     session.expect_unchanged()?;
     expect_no_wait(bird, holder)
 }
@@ -260,7 +269,7 @@ fn lose_lease(cluster: &Cluster, bird: &Router, running: &Running) -> Result<()>
     let session = Watch::new(vipcast_on(running, holder)?, bird.kind().address());
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let node = cluster.site.node(holder)?;
-    let next = node_address(3 - holder);
+    let next = node_address(other_node(holder));
     cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
     bird.wait_best(PREFIX, next, TIMEOUT)?;
     cluster.site.lab.heal(node, Net::Management, Cut::Both)?;

@@ -28,8 +28,8 @@ use crate::{clock, wait};
 
 pub(super) const RETURN_PATH: Scenario = Scenario {
     name: "80-services-return-path",
-    description: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's backends \
-         under strict rp_filter; removed state returns at once, and none remains after an exit or a crash",
+    description: "--symmetricReturnPath: routed clients on a second network reach host listeners and kube-proxy's \
+         backends under strict rp_filter; removed state returns at once, and none remains after an exit or a crash",
     run: Run::Cluster(return_path),
 };
 
@@ -136,7 +136,8 @@ fn ignores_foreign_marks(node: &Host) -> Result<()> {
 }
 
 /// The server can send first on a connection that has the mark of a release without `--fwmarkMask`.
-fn adopts_a_legacy_connection(Fixture { node, remote, .. }: &Fixture, vip: IpAddr) -> Result<()> {
+fn adopts_a_legacy_connection(fixture: &Fixture, vip: IpAddr) -> Result<()> {
+    let Fixture { node, remote, .. } = fixture;
     let listener = node.in_namespace(|| Ok(TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?))?;
     let port = listener.local_addr()?.port();
 
@@ -167,15 +168,21 @@ fn restores_removed_state(node: &Host) -> Result<()> {
 /// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
 fn rate_limits_restoration(node: &Host, vipcast: &Process) -> Result<()> {
     const BURST: u64 = 8;
+    const DELETE_RULE: &str = "-4 rule delete priority 1182";
+
     let expected = kernel_state(node)?;
     let started = clock::now();
     let mut removals = 0;
     wait::until("vipcast to report the contest", TIMEOUT, || {
-        removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());
+        if node.ip(DELETE_RULE).is_ok() {
+            removals += 1;
+        }
         vipcast.wait_log(&event("kernel_state_contested"), Duration::ZERO)
     })?;
     wait::holds("the restorations to be rate limited", Duration::from_secs(2), || {
-        removals += u64::from(node.ip("-4 rule delete priority 1182").is_ok());
+        if node.ip(DELETE_RULE).is_ok() {
+            removals += 1;
+        }
         let limit = 1 + BURST + clock::since(started).as_secs();
         ensure!(removals <= limit, "the rule was removed {removals} times");
         Ok(())

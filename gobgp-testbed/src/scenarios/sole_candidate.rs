@@ -18,8 +18,8 @@ use crate::{clock, wait};
 
 pub(super) const SOLE_CANDIDATE: Scenario = Scenario {
     name: "42-alone",
-    description: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease and \
-         rejoins later",
+    description: "the leader's API server dies and only client-go candidates remain: it withdraws, releases the lease \
+         and rejoins later",
     run: Run::Cluster(yields_to_client_go),
 };
 

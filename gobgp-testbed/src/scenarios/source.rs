@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
@@ -95,8 +95,10 @@ fn expect_vip_never_source(
     wait_routes(&gobgpd)?;
     cluster.servers.first_mut().context("no API server")?.kill();
 
-    let node_ips = [node_address(1), IpAddr::V6(Net::Data.v6(11)), IpAddr::V4(Net::Management.v4(11))];
-    let expected = BTreeSet::from([(node_ips[0], BGP_PORT), (node_ips[1], BGP_PORT), (node_ips[2], apiserver::PORT)]);
+    let uplink4 = node_address(1);
+    let uplink6 = IpAddr::V6(Net::Data.v6(11));
+    let management = IpAddr::V4(Net::Management.v4(11));
+    let expected = BTreeSet::from([(uplink4, BGP_PORT), (uplink6, BGP_PORT), (management, apiserver::PORT)]);
     wait::until("vipcast's connections from the node's own addresses", TIMEOUT, || {
         let actual = connections(&node, &vipcast)?;
         ensure!(actual == expected, "{actual:?}");
@@ -107,7 +109,7 @@ fn expect_vip_never_source(
         ensure!(actual == expected, "{actual:?}");
         Ok(())
     })?;
-    for peer in node_ips.into_iter().take(2) {
+    for peer in [uplink4, uplink6] {
         ensure!(gobgpd.session(peer)?.established, "gobgpd has no session with {peer}");
     }
 
@@ -135,7 +137,7 @@ fn connections(node: &Host, process: &Process) -> Result<BTreeSet<(IpAddr, u16)>
     let mut found = BTreeSet::new();
     for line in table.lines().filter(|line| line.contains(&owner)) {
         let ends: Vec<SocketAddr> = line.split_whitespace().filter_map(|field| field.parse().ok()).collect();
-        let [local, remote] = ends[..] else { anyhow::bail!("ss printed {line:?}") };
+        let [local, remote] = ends[..] else { bail!("ss printed {line:?}") };
         found.insert((local.ip(), remote.port()));
     }
 

@@ -23,7 +23,8 @@ use crate::{clock, wait};
 pub(super) const STANDBY: &[Scenario] = &[
     Scenario {
         name: "46-standby-bird",
-        description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no failback",
+        description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no \
+             failback",
         run: Run::Cluster(|cluster| standby(cluster, Kind::Bird)),
     },
     Scenario {
@@ -33,14 +34,16 @@ pub(super) const STANDBY: &[Scenario] = &[
     },
     Scenario {
         name: "46-standby-handover",
-        description: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD and FRR)",
+        description: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD \
+             and FRR)",
         run: Run::Cluster(|cluster| {
             [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| planned::shut_down(cluster, kind))
         }),
     },
     Scenario {
         name: "46-standby-fabric",
-        description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD and FRR)",
+        description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD \
+             and FRR)",
         run: Run::Cluster(|cluster| [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric(cluster, kind))),
     },
 ];

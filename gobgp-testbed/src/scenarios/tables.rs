@@ -26,8 +26,8 @@ use crate::{clock, wait};
 pub(super) const TABLES: &[Scenario] = &[
     Scenario {
         name: "72-table-bird",
-        description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes are \
-             kept",
+        description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes \
+             are kept",
         run: Run::Cluster(|cluster| run(cluster, bird)),
     },
     Scenario {
@@ -37,8 +37,8 @@ pub(super) const TABLES: &[Scenario] = &[
     },
     Scenario {
         name: "72-table-local",
-        description: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, drain, \
-             undrain and SIGTERM",
+        description: "--tableID, --tableType 2 and --routingProtocol apply to IPv4 and IPv6 routes through status, \
+             drain, undrain and SIGTERM",
         run: Run::Cluster(local),
     },
 ];
@@ -186,7 +186,8 @@ fn bird(node: &Host) -> Result<Vec<Process>> {
         &file,
         format!(
             "log stderr all;\nrouter id {id};\nipv4 table vips;\nprotocol device {{ scan time 1; }}\n\
-             protocol kernel {{ kernel table 198; scan time 1; learn; ipv4 {{ table vips; import all; export none; }}; }}\n\
+             protocol kernel {{ kernel table 198; scan time 1; learn; \
+             ipv4 {{ table vips; import all; export none; }}; }}\n\
              protocol bgp {{ local as {NODE_AS}; neighbor {} as {}; connect retry time 1; error wait time 1, 2;\n\
              ipv4 {{ table vips; import none; export where source = RTS_INHERIT; next hop self; }}; }}\n",
             peer.address(),
@@ -214,9 +215,21 @@ fn frr(node: &Host) -> Result<Vec<Process>> {
     std::fs::write(
         dir.join("bgpd.conf"),
         format!(
-            "log stdout\nrouter bgp {NODE_AS}\n bgp router-id {id}\n no bgp ebgp-requires-policy\n neighbor {0} remote-as {1}\n \
-             neighbor {0} timers connect 1\n address-family ipv4 unicast\n  redistribute connected route-map vips\n exit-address-family\nexit\n\
-             ip prefix-list vips permit {VIP}/32\nroute-map vips permit 10\n match ip address prefix-list vips\n",
+            "\
+log stdout
+router bgp {NODE_AS}
+ bgp router-id {id}
+ no bgp ebgp-requires-policy
+ neighbor {0} remote-as {1}
+ neighbor {0} timers connect 1
+ address-family ipv4 unicast
+  redistribute connected route-map vips
+ exit-address-family
+exit
+ip prefix-list vips permit {VIP}/32
+route-map vips permit 10
+ match ip address prefix-list vips
+",
             peer.address(),
             peer.asn()
         ),

@@ -19,13 +19,13 @@ use crate::wait;
 const DETECTION_BOUND: Duration = Duration::from_secs(40);
 /// The diagnosis, with numbers masked, when only vipcast uses GTSM. The handshake succeeds because the routers'
 /// listeners use TTL 255 for their other peers.
-const PEER_WITHOUT_GTSM: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a TTL below # were dropped: \
-     the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the \
-     default TTL)";
+const PEER_WITHOUT_GTSM: &str = "timed out waiting for a TCP acknowledgement; ttl-security is on: # segments with a \
+     TTL below # were dropped: the peer does not use ttl-security, or is not directly connected, or its port is closed \
+     (a reset has the default TTL)";
 /// The diagnosis when the peer uses GTSM but exceeds the hop limit.
-const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # segments with a TTL below # were dropped: the peer does \
-     not use ttl-security, or is not directly connected, or its port is closed (a reset has the default TTL); the \
-     peer is not directly connected, so it is more than # hop away";
+const TOO_FAR: &str = "connection timed out after # s; ttl-security is on: # segments with a TTL below # were dropped: \
+     the peer does not use ttl-security, or is not directly connected, or its port is closed (a reset has the default \
+     TTL); the peer is not directly connected, so it is more than # hop away";
 
 fn secured(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }

@@ -104,10 +104,12 @@ fn member_election_bgp(site: &mut Site) -> Result<()> {
     let mut nodes = Vec::new();
     for number in 1..=3 {
         let health = Healthz::start(site.node(number)?, Response::Healthy)?;
-        let spec = site.spec(number, &[&gobgpd]).member_election(number);
-        let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
-        let spec = spec.flag("controlPlaneHealthCheckPeriodSeconds", 1);
-        let spec = spec.flag("controlPlaneHealthCheckTimeoutSeconds", 1);
+        let spec = site
+            .spec(number, &[&gobgpd])
+            .member_election(number)
+            .flag("controlPlaneHealthCheckAddress", Healthz::url())
+            .flag("controlPlaneHealthCheckPeriodSeconds", 1)
+            .flag("controlPlaneHealthCheckTimeoutSeconds", 1);
         nodes.push((health, site.vipcast(number, &spec)?));
     }
 

@@ -44,8 +44,10 @@ impl Worker {
     /// # Errors
     /// If the worker exits, for example after a panic.
     pub(super) fn run(&mut self, job: &str) -> Result<Outcome> {
+        writeln!(self.socket.get_mut(), "{job}")?;
+
         let mut reply = String::new();
-        writeln!(self.socket.get_mut(), "{job}").and_then(|()| self.socket.read_line(&mut reply))?;
+        self.socket.read_line(&mut reply)?;
         match Outcome::ALL.into_iter().find(|outcome| outcome.to_string() == reply.trim_end()) {
             Some(outcome) => Ok(outcome),
             None => bail!("the worker exited unexpectedly ({})", self.child.wait()?),
@@ -69,8 +71,8 @@ impl Worker {
 pub fn work(dir: &Path) -> Result<()> {
     // Exit with the runner. The reaper process then removes everything this worker started.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    // The kernel divides CPU time between sessions (see autogroup in sched(7)). In the runner's session, a scenario with
-    // many busy threads would starve those of the other workers.
+    // The kernel divides CPU time between sessions (see autogroup in sched(7)). In the runner's session, a scenario
+    // with many busy threads would starve those of the other workers.
     setsid().context("failed to start a session")?;
 
     let mut socket = UnixStream::from(stdin().as_fd().try_clone_to_owned()?);
@@ -78,11 +80,13 @@ pub fn work(dir: &Path) -> Result<()> {
     for job in BufReader::new(socket.try_clone()?).lines() {
         let job = job?;
         let name = job.split_once('.').map_or(job.as_str(), |(name, _)| name);
-        let scenario = all().find(|scenario| scenario.name == name);
         let file = File::create(log_path(dir, &job))?;
         dup2_stdout(&file)?;
         dup2_stderr(&file)?;
-        let outcome = environment.run(scenario.with_context(|| format!("there is no scenario {name}"))?);
+
+        let scenario = all().find(|scenario| scenario.name == name);
+        let scenario = scenario.with_context(|| format!("there is no scenario {name}"))?;
+        let outcome = environment.run(scenario);
         writeln!(socket, "{outcome}")?;
     }
     Ok(())
@@ -109,7 +113,10 @@ impl Environment {
         match &mut self.cluster {
             Some(cluster) => Ok(cluster),
             cluster => {
-                let mut site = self.site.take().map_or_else(Site::build, Ok)?;
+                let mut site = match self.site.take() {
+                    Some(site) => site,
+                    None => Site::build()?,
+                };
                 // A process left by the previous scenario may hold the API server's port.
                 site.reset()?;
                 Ok(cluster.insert(Cluster::start(site)?))

@@ -16,7 +16,8 @@ const AFFINITY: &str = "/spec/template/spec/affinity";
 
 /// Values that enable every optional part of the DaemonSet and its permissions.
 pub(super) const ALL_VALUES: &str = "config.vips={192.0.2.75},config.services.enabled=false,labelNamespace=true,\
-    podMonitor.enabled=true,podLabels.a=b,podAnnotations.a=b,updateStrategy.type=OnDelete,readinessProbe.periodSeconds=1,\
+    podMonitor.enabled=true,podLabels.a=b,podAnnotations.a=b,updateStrategy.type=OnDelete,\
+    readinessProbe.periodSeconds=1,\
     extraEnv[0].name=a,extraEnv[0].value=b,extraVolumes[0].name=hooks,extraVolumes[0].hostPath.path=/opt/hooks,\
     extraVolumeMounts[0].name=hooks,extraVolumeMounts[0].mountPath=/hooks";
 
@@ -105,11 +106,9 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     for kind in ["Role", "RoleBinding"] {
         ensure!(find(&objects, kind)? == find(&generated, kind)?, "the chart's {kind} differs from the generated one");
     }
-    let rules = |objects: &[Value]| {
-        find(objects, "ClusterRole")?.get("rules").and_then(Value::as_array).cloned().context("no rules")
-    };
-    let granted = rules(&objects)?;
-    let mut missing = rules(&generated)?;
+
+    let granted = cluster_rules(&objects)?;
+    let mut missing = cluster_rules(&generated)?;
     // The chart's rule for Nodes also has `patch`.
     missing.retain(|rule| !granted.contains(rule) && rule.get("resources") != Some(&json!(["nodes"])));
     ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
@@ -122,6 +121,11 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     Ok(())
 }
 
+fn cluster_rules(objects: &[Value]) -> Result<Vec<Value>> {
+    let role = find(objects, "ClusterRole")?;
+    role.get("rules").and_then(Value::as_array).cloned().context("no rules")
+}
+
 fn check_subchart(host: &Host, chart: &Path) -> Result<()> {
     let parent = host.file("parent-chart");
     fs::create_dir_all(parent.join("charts"))?;
@@ -129,5 +133,8 @@ fn check_subchart(host: &Host, chart: &Path) -> Result<()> {
     let dependency = json!({"name": "vipcast", "version": "*", "condition": "vipcast.enabled"});
     let metadata = json!({"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]});
     fs::write(parent.join("Chart.yaml"), metadata.to_string())?;
-    find(&render(host, &parent, "vipcast.enabled=true,global.any=value")?, "DaemonSet").map(drop)
+
+    let objects = render(host, &parent, "vipcast.enabled=true,global.any=value")?;
+    find(&objects, "DaemonSet")?;
+    Ok(())
 }

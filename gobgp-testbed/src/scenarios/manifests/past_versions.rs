@@ -11,7 +11,7 @@ use crate::lab::{Net, VIP, node_address};
 use crate::lan;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -43,7 +43,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
 
     // Only the Services manifest announces this Service.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;
-    service.set_endpoints("a", &[("n1", true, true)])?;
+    service.set_endpoints("a", &[ready_on("n1")])?;
     for file in PAST_VERSIONS {
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
         let object = documents(&text)?.into_iter().next().context("an empty file")?;

@@ -141,6 +141,7 @@ fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> 
         grant_without(api, role, permission, &format!("minus-{index}"))?;
     }
 
+    // Each of the three nodes tests one permission at a time.
     for (batch, permissions) in permissions.chunks(3).enumerate() {
         let mut running = Vec::new();
         for ((index, permission), number) in permissions.iter().enumerate().zip(1..) {
@@ -167,11 +168,13 @@ fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> 
 /// Lists every verb of every rule.
 fn list_permissions(role: &Value) -> Result<Vec<Permission>> {
     let mut permissions = Vec::new();
-    for (rule, value) in role.get("rules").and_then(Value::as_array).context("no rules")?.iter().enumerate() {
+    let rules = role.get("rules").and_then(Value::as_array).context("no rules")?;
+    for (rule, value) in rules.iter().enumerate() {
         let resource = value.pointer("/resources/0").and_then(Value::as_str).context("no resource")?;
-        for (verb, verb_name) in value.get("verbs").and_then(Value::as_array).context("no verbs")?.iter().enumerate() {
-            let denial =
-                format!("cannot {} resource \"{resource}\"", verb_name.as_str().context("a verb is not a string")?);
+        let verbs = value.get("verbs").and_then(Value::as_array).context("no verbs")?;
+        for (verb, verb_name) in verbs.iter().enumerate() {
+            let verb_name = verb_name.as_str().context("a verb is not a string")?;
+            let denial = format!("cannot {verb_name} resource \"{resource}\"");
             permissions.push(Permission { rule, verb, denial });
         }
     }

@@ -66,10 +66,9 @@ pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     print_timing("from the start to the assignment", clock::since(started));
     one.wait_log(&event("elastic_ip_assigned"), TIMEOUT)?;
     let output = one.output();
-    ensure!(
-        event("address_bound").position(&output)? < event("elastic_ip_assigned").position(&output)?,
-        "assigned before it was bound: {output}"
-    );
+    let bound_at = event("address_bound").position(&output)?;
+    let assigned_at = event("elastic_ip_assigned").position(&output)?;
+    ensure!(bound_at < assigned_at, "assigned before it was bound: {output}");
 
     let two = start(cluster, &metal, 2)?;
     two.wait_log(&event("metal_device_found"), TIMEOUT)?;

@@ -43,8 +43,7 @@ pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
 
 fn serve_on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
     let neighbor = cluster.site.host("neighbour", 70)?;
-    let spec = cluster.lan_spec(1, port)?;
-    let spec = spec.flag("address", lan::vip()).flag("vipSubnet", 24);
+    let spec = cluster.lan_spec(1, port)?.flag("address", lan::vip()).flag("vipSubnet", 24);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
 
@@ -128,9 +127,11 @@ heard || echo 'seen: nobody answers'
 
 pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
     let health_url = format!("https://{}:6443/readyz", Net::Management.v4(11));
-    let spec = cluster.lan_spec(1, "br1.100")?;
-    let spec = spec.flag("address", "192.168.50.75").flag("controlPlaneHealthCheckAddress", health_url);
-    let spec = spec.flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
+    let spec = cluster
+        .lan_spec(1, "br1.100")?
+        .flag("address", "192.168.50.75")
+        .flag("controlPlaneHealthCheckAddress", health_url)
+        .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display());
 
     let program = paths::vipcast()?.display().to_string();
     let args = spec.args().join(" ");

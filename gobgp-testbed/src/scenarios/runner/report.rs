@@ -94,9 +94,10 @@ impl Report {
 
     /// The attempt that counts for each scenario. A skipped retry does not clear a failure.
     pub(super) fn results(&self) -> impl Iterator<Item = &Attempt> {
-        self.first
-            .iter()
-            .map(|first| self.retry_of(first).filter(|retry| retry.outcome != Outcome::Skipped).unwrap_or(first))
+        self.first.iter().map(|first| match self.retry_of(first) {
+            Some(retry) if retry.outcome != Outcome::Skipped => retry,
+            _ => first,
+        })
     }
 
     fn count_results(&self, outcome: Outcome) -> usize {

@@ -58,12 +58,15 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     grant("plndr-cp-lock/")?;
     expect_check(site.node(2)?, &spec(2, &etcd), LEASE, "good", "kube-vip on n1")?;
 
+    // vipcast follows a kube-vip leader until that exits.
     let second = site.vipcast(2, &spec(2, &etcd))?;
     Control::of(site.node(2)?).wait(started, "/leadership/holder", &json!("n1"))?;
     expect_stable_owner(site, 1)?;
     old_leader.term()?;
-    print_timing("from stopping the last kube-vip to vipcast's takeover", wait_owner(site, 2)?);
+    let elapsed = wait_owner(site, 2)?;
+    print_timing("from stopping the last kube-vip to vipcast's takeover", elapsed);
 
+    // A waiting kube-vip does not take the VIP during a handover between two vipcast nodes.
     let queued = kube_vip(site, 3, &etcd)?;
     queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
     let first = site.vipcast(1, &spec(1, &etcd))?;
@@ -75,8 +78,10 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD}"))?;
     ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
 
+    // It does take over from a vipcast that stops renewing.
     first.freeze()?;
-    print_timing("from freezing vipcast to kube-vip's takeover", wait_owner(site, 3)?);
+    let elapsed = wait_owner(site, 3)?;
+    print_timing("from freezing vipcast to kube-vip's takeover", elapsed);
     first.thaw()?;
     Control::of(site.node(1)?).wait(started, "/leadership/holder", &json!("n3"))?;
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
