@@ -36,6 +36,7 @@ impl Peer {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_withdrawals_without_offset() && adj.is_withdrawn() {
                 let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
+                self.traffic.sent(MessageType::Update, withdrawals.messages());
                 live.connection.queue_packed(withdrawals);
                 adj.record_offset(live.connection.queued());
             }

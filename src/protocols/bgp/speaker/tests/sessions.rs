@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::base::keyed::Map;
+use crate::protocols::bgp::Direction;
 use crate::protocols::bgp::adj_out::Unsendable;
+use crate::wire::bgp::MessageType;
 
 #[test]
 fn a_session_comes_up_announces_withdraws_and_ends() {
@@ -45,8 +47,11 @@ fn a_session_comes_up_announces_withdraws_and_ends() {
 
     running.wait(&peer, |status| status.announced.get(&vip()).is_some_and(|sent| sent.term == Some(7)));
 
+    let sent_updates = || status.traffic.counts().messages[&(Direction::Sent, MessageType::Update)];
+    let before_withdrawal = sent_updates();
     running.routes.send(RouteSet::default());
     script.expect(&withdrawn());
+    assert_eq!(sent_updates(), before_withdrawal + 1);
     running.wait(&peer, |status| status.outstanding.is_empty() && status.established());
 
     running.routes.send(routes(Until::Forever));
