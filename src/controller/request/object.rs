@@ -1,6 +1,6 @@
 //! The parts of a Kubernetes Service that vipcast reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer};
@@ -37,9 +37,14 @@ impl ServiceObject {
         ObjectName::new(&self.namespace, &self.name)
     }
 
-    /// The addresses in the status.
+    /// The distinct addresses in the status, in its order.
     pub(in crate::controller) fn ingress(&self) -> Vec<IpAddr> {
-        self.status.load_balancer.ingress.iter().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect()
+        let entries = self.status.load_balancer.ingress.iter();
+        let mut addresses: Vec<IpAddr> = entries.filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
+        // The status may come from another controller, which can repeat an address.
+        let mut seen = BTreeSet::new();
+        addresses.retain(|address| seen.insert(*address));
+        addresses
     }
 }
 

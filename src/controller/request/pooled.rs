@@ -187,6 +187,14 @@ mod tests {
     }
 
     #[test]
+    fn an_address_that_the_status_repeats_counts_once() {
+        let mut service = object("web", 1, 1, 80, "Cluster");
+        let repeated = ["10.0.0.9", "10.0.0.1", "10.0.0.9"];
+        service.status.load_balancer.ingress = repeated.map(|ip| Ingress { ip: Some(ip.to_owned()) }).into();
+        assert_eq!(service.ingress(), [[10, 0, 0, 9], [10, 0, 0, 1]].map(IpAddr::from));
+    }
+
+    #[test]
     fn the_current_prefix_wins_even_if_it_is_empty() {
         let former = ("metallb.universe.tf/address-pool", "old");
         let pool = |annotations: &[(&str, &str)]| parse(annotations, None).pool_request.pool;
