@@ -84,23 +84,28 @@ pub fn run(names: &[&str]) -> Result<()> {
     measure_sizes(&mut results)?;
 
     let mut site = Site::build()?;
-    let selected = || PARTS.iter().filter(|part| names.is_empty() || names.contains(&part.name));
-    for part in selected() {
+    let mut selected: Vec<&Part> = PARTS.iter().collect();
+    if !names.is_empty() {
+        selected.retain(|part| names.contains(&part.name));
+    }
+    for part in &selected {
         if let Measure::Site(measure) = part.measure {
             print_heading(part);
-            if let Err(error) = site.reset().and_then(|()| measure(&mut site, &mut results)) {
+            let result = site.reset().and_then(|()| measure(&mut site, &mut results));
+            if let Err(error) = result {
                 println!("{}", site.report());
                 return Err(fail_part(part, error, &mut site));
             }
         }
     }
 
-    if selected().any(|part| matches!(part.measure, Measure::Cluster(_))) {
+    if selected.iter().any(|part| matches!(part.measure, Measure::Cluster(_))) {
         let mut cluster = Cluster::start(site)?;
-        for part in selected() {
+        for part in &selected {
             if let Measure::Cluster(measure) = part.measure {
                 print_heading(part);
-                if let Err(error) = cluster.reset().and_then(|()| measure(&mut cluster, &mut results)) {
+                let result = cluster.reset().and_then(|()| measure(&mut cluster, &mut results));
+                if let Err(error) = result {
                     println!("{}", cluster.report());
                     return Err(fail_part(part, error, &mut cluster.site));
                 }

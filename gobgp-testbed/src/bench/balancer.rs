@@ -16,8 +16,11 @@ use crate::{paths, wait};
 /// Number of rounds per workload.
 const ROUNDS: usize = 5;
 /// The duration of one measurement.
-const SECONDS: &str = "3";
+const SECONDS: f64 = 3.0;
 const SERVER_PORT: u16 = 9000;
+const VIPCAST_PORT: u16 = 8443;
+const HAPROXY_PORT: u16 = 8444;
+const SPLICE_PORT: u16 = 8445;
 /// Number of concurrent idle connections.
 const IDLE_CONNECTIONS: &str = "5000";
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,9 +34,9 @@ struct Subject {
 
 const SUBJECTS: [Subject; 4] = [
     Subject { name: "direct", port: SERVER_PORT },
-    Subject { name: "vipcast", port: 8443 },
-    Subject { name: "HAProxy", port: 8444 },
-    Subject { name: "HAProxy, splice", port: 8445 },
+    Subject { name: "vipcast", port: VIPCAST_PORT },
+    Subject { name: "HAProxy", port: HAPROXY_PORT },
+    Subject { name: "HAProxy, splice", port: SPLICE_PORT },
 ];
 
 /// A kind of load that [`crate::parts::load::client`] generates.
@@ -81,15 +84,15 @@ pub fn run() -> Result<()> {
     let server = node.spawn("server", &current_exe, |command| {
         command.args(["load-server", &SERVER_PORT.to_string()]);
     })?;
-    let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("8443;backends=127.0.0.1:{SERVER_PORT}"));
+    let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("{VIPCAST_PORT};backends=127.0.0.1:{SERVER_PORT}"));
     let vipcast = site.vipcast(1, &spec)?;
-    let plain = haproxy(&node, 8444, "")?;
-    let spliced = haproxy(&node, 8445, "option splice-auto")?;
+    let plain = haproxy(&node, HAPROXY_PORT, "")?;
+    let spliced = haproxy(&node, SPLICE_PORT, "option splice-auto")?;
     // In the order of `SUBJECTS`.
     let processes = [&server, &*vipcast, &plain, &spliced];
     for subject in &SUBJECTS {
         wait::until("all listeners to start", TIMEOUT, || {
-            client(&node, &current_exe, "connections", subject.port, "1", "0.1").map(drop)
+            client(&node, &current_exe, "connections", subject.port, "1", 0.1).map(drop)
         })?;
     }
 
@@ -102,7 +105,8 @@ pub fn run() -> Result<()> {
                 let rate = client(&node, &current_exe, workload.kind, subject.port, workload.clients, SECONDS)?;
                 if workload.kind == "bytes" {
                     let cpu_seconds = cpu_time(process)?.saturating_sub(before).as_secs_f64();
-                    row.cost.push(cpu_seconds / (rate * 3.0 / 1e9));
+                    let gigabytes = rate * SECONDS / 1e9;
+                    row.cost.push(cpu_seconds / gigabytes);
                 }
                 row.rates.entry(workload.kind).or_default().push(rate);
             }
@@ -134,15 +138,16 @@ fn measure_memory(node: &Host, current_exe: &Path, port: u16, balancer: &Process
     Ok(Memory { without_connections, with_idle_connections })
 }
 
-fn client(node: &Host, current_exe: &Path, load: &str, port: u16, clients: &str, seconds: &str) -> Result<f64> {
-    let output = node.exec(current_exe, &["load", load, &port.to_string(), clients, seconds])?;
+fn client(node: &Host, current_exe: &Path, load: &str, port: u16, clients: &str, seconds: f64) -> Result<f64> {
+    let output = node.exec(current_exe, &["load", load, &port.to_string(), clients, &seconds.to_string()])?;
     output.trim().parse().with_context(|| format!("unexpected client output: {output:?}"))
 }
 
 fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
     let conf: PathBuf = node.file(&format!("haproxy-{port}.cfg"));
     let text = format!(
-        "global\n  maxconn 7000\ndefaults\n  mode tcp\n  {option}\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
+        "global\n  maxconn 7000\n\
+         defaults\n  mode tcp\n  {option}\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
          listen all\n  bind *:{port}\n  server one 127.0.0.1:{SERVER_PORT} check\n"
     );
     std::fs::write(&conf, text)?;

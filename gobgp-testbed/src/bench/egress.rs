@@ -17,12 +17,13 @@ use crate::heartbeats::{Role, wait_ready};
 use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::source_server::{self, PORT};
 use crate::{clock, wait};
 
 /// The size of one transfer.
 const MEBIBYTES: u32 = 2048;
+const MEGABITS_PER_MEBIBYTE: f64 = 8.388_608;
 /// The timeout of a connection attempt, which is the resolution of the delays.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
 
@@ -33,8 +34,13 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         // n2 is the preferred owner of the address.
         let local = fixture.network.pod(cluster, 2, 5)?;
         let remote = fixture.network.pod(cluster, 3, 5)?;
-        let preference = [("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
-        let web = fixture.service(cluster, &[&[(EGRESS, "true"), (ALL_NODES, "true")], &preference[..]].concat())?;
+        let annotations = [
+            (EGRESS, "true"),
+            (ALL_NODES, "true"),
+            ("vipcast.io/preferred-nodes", "n2,n1"),
+            ("vipcast.io/fail-back", "true"),
+        ];
+        let web = fixture.service(cluster, &annotations)?;
         set_endpoints(&web, PORT, &[&local, &remote], true)?;
         fixture.vipcast(cluster, 1)?;
         fixture.vipcast(cluster, 3)?;
@@ -56,8 +62,9 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
             owner.freeze()?;
             cluster.site.lab.power_off(cluster.site.node(2)?)?;
             owner.kill();
+            let recovered = first_translated(&fixture, &remote)?;
             let metric = if mode == AnnounceMode::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };
-            results.add(metric, Program::Vipcast, millis(from, first_translated(&fixture, &remote)?));
+            results.add(metric, Program::Vipcast, millis(from, recovered));
 
             cluster.site.lab.power_on_all()?;
             fixture.network.add_routes()?;
@@ -76,16 +83,12 @@ fn measure_throughput(
     remote: &Pod,
     results: &mut Measurements,
 ) -> Result<()> {
-    let megabits_per_second = |pod: &Pod| {
-        let from = clock::now();
-        source_server::transfer(&pod.host, server()[0], MEBIBYTES)?;
-        anyhow::Ok(f64::from(MEBIBYTES) * 8.388_608 / clock::since(from).as_secs_f64())
-    };
     let set_egress =
         |value: Option<&str>| web.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}));
 
     let translated = megabits_per_second(local)?;
-    results.add(&EGRESS_FORWARDED, Program::Vipcast, megabits_per_second(remote)?);
+    let forwarded = megabits_per_second(remote)?;
+    results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded);
 
     set_egress(None)?;
     wait_sources(local, [node_address(2), node_address6(2)])?;
@@ -96,6 +99,13 @@ fn measure_throughput(
 
     set_egress(Some("true"))?;
     wait_sources(remote, fixture.vips)
+}
+
+/// The throughput of one upload from a pod.
+fn megabits_per_second(pod: &Pod) -> Result<f64> {
+    let from = clock::now();
+    source_server::transfer(&pod.host, server()[0], MEBIBYTES)?;
+    Ok(f64::from(MEBIBYTES) * MEGABITS_PER_MEBIBYTE / clock::since(from).as_secs_f64())
 }
 
 /// Adds a running pod on another node to the endpoints. The time includes the API request.
@@ -112,8 +122,11 @@ fn measure_new_pod(
     let addresses = [local, remote].map(|pod| pod.addresses[0].to_string());
     let from = clock::now();
     let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
-    web.set_backends("v4", PORT, address, &[("n2", true, true), ("n3", false, false)])?;
-    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, first_translated(fixture, remote)?));
+    let not_ready = ("n3", false, false);
+    web.set_backends("v4", PORT, address, &[ready_on("n2"), not_ready])?;
+    let translated = first_translated(fixture, remote)?;
+    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated));
+
     set_endpoints(web, PORT, &[local, remote], true)
 }
 

@@ -65,21 +65,31 @@ const DEFAULT_SPEAKERS: [&str; 6] =
 
 impl Subject {
     fn named(name: &str) -> Result<Self> {
-        let plain =
-            |speaker: Speaker| Self { name: speaker.to_string(), speaker, environment: Vec::new(), is_tuned: false };
-        let tuned = |speaker, environment| Self { name: name.to_owned(), speaker, environment, is_tuned: true };
-        Ok(match name {
-            "vipcast" => plain(Speaker::Vipcast(paths::vipcast()?)),
-            "vipcast-40ms" => tuned(Speaker::Vipcast(paths::vipcast()?), vec![(heartbeats::INTERVAL, "40".to_owned())]),
-            "keepalived" => plain(Speaker::Keepalived("1")),
-            "keepalived-100ms" => tuned(Speaker::Keepalived("0.1"), Vec::new()),
-            "kube-vip" => plain(Speaker::Other(paths::cached("kube-vip")?)),
-            "metallb" => plain(Speaker::Metallb),
-            path => {
-                let context = || format!("{path:?} is neither a program nor one of {DEFAULT_SPEAKERS:?}");
-                plain(Speaker::Other(PathBuf::from(path).canonicalize().with_context(context)?))
+        match name {
+            "vipcast" => Ok(Self::plain(Speaker::Vipcast(paths::vipcast()?))),
+            "vipcast-40ms" => {
+                let environment = vec![(heartbeats::INTERVAL, "40".to_owned())];
+                Ok(Self::tuned(name, Speaker::Vipcast(paths::vipcast()?), environment))
             }
-        })
+            "keepalived" => Ok(Self::plain(Speaker::Keepalived("1"))),
+            "keepalived-100ms" => Ok(Self::tuned(name, Speaker::Keepalived("0.1"), Vec::new())),
+            "kube-vip" => Ok(Self::plain(Speaker::Other(paths::cached("kube-vip")?))),
+            "metallb" => Ok(Self::plain(Speaker::Metallb)),
+            path => {
+                let program = PathBuf::from(path)
+                    .canonicalize()
+                    .with_context(|| format!("{path:?} is neither a program nor one of {DEFAULT_SPEAKERS:?}"))?;
+                Ok(Self::plain(Speaker::Other(program)))
+            }
+        }
+    }
+
+    fn plain(speaker: Speaker) -> Self {
+        Self { name: speaker.to_string(), speaker, environment: Vec::new(), is_tuned: false }
+    }
+
+    fn tuned(name: &str, speaker: Speaker, environment: Vec<(&'static str, String)>) -> Self {
+        Self { name: name.to_owned(), speaker, environment, is_tuned: true }
     }
 
     fn is_measured_with(&self, failure: Failure) -> bool {
@@ -151,9 +161,11 @@ fn measure(
     results: &mut Measurements,
 ) -> Result<()> {
     let includes = |case| cases.is_empty() || cases.contains(&case);
-    let is_selected = |failure: &Failure| subject.is_measured_with(*failure) && includes(Case::Failure(*failure));
+    let mut failures = Failure::ALL.to_vec();
+    failures.retain(|failure| subject.is_measured_with(*failure) && includes(Case::Failure(*failure)));
+    // Only a stacked etcd can lose its leader together with a node.
     let (stacked, external): (Vec<Failure>, Vec<Failure>) =
-        Failure::ALL.into_iter().filter(is_selected).partition(|failure| *failure == Failure::EtcdLeaderLost);
+        failures.into_iter().partition(|failure| *failure == Failure::EtcdLeaderLost);
 
     let Subject { speaker, environment, .. } = subject;
     if !external.is_empty() || includes(Case::Idle) {
@@ -184,7 +196,8 @@ fn measure(
 fn measure_idle(lan: &Lan<'_>) -> Result<Vec<IdleCost>> {
     let holder = lan.settle(Duration::ZERO)?;
     lan.wait_others(holder)?;
-    let processes = [lan.speaker(holder)?, lan.speaker(holder % 3 + 1)?];
+    let follower = holder % 3 + 1;
+    let processes = [lan.speaker(holder)?, lan.speaker(follower)?];
     let cpu = idle::watch(&processes)?;
 
     let mut costs = Vec::new();

@@ -157,7 +157,7 @@ impl<'a> ApiMeter<'a> {
         self.0.iter_mut().map(Meter::read).sum()
     }
 
-    /// Waits until the servers are at rest, and returns since when. Returns `None` if they are still busy at `deadline`.
+    /// Waits until the servers are idle, and returns since when. Returns `None` if they are still busy at `deadline`.
     fn wait_idle(&mut self, deadline: Duration) -> Result<Option<Duration>> {
         const INTERVAL: Duration = Duration::from_secs(1);
         /// About three times their own load.

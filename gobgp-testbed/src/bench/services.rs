@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};
 use crate::parts::api::Api;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::service::Service;
+use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::{clock, wait};
@@ -44,19 +44,12 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     println!("  {SERVICES} Services");
     let services = (0..SERVICES).map(|number| service(&api, number)).collect::<Result<Vec<_>>>()?;
     let created = clock::now();
-    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created, wait_route_count(&routers, SERVICES * NODES)?));
+    let converged = wait_route_count(&routers, SERVICES * NODES)?;
+    results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created, converged));
 
     for run in 1..=RUNS {
         println!("  one more Service and a restart: run {run} of {RUNS}");
-        let extra = service(&api, SERVICES)?;
-        let created = clock::now();
-        results.add(
-            &SERVICE_ROUTE,
-            Program::Vipcast,
-            millis(created, wait_route_count(&routers, (SERVICES + 1) * NODES)?),
-        );
-        extra.delete()?;
-        wait_route_count(&routers, SERVICES * NODES)?;
+        measure_new_service(&api, &routers, results)?;
 
         let first = vipcasts.first_mut().context("vipcast is not running")?;
         first.term()?;
@@ -65,15 +58,13 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         let from = clock::now();
         let spec = spec(cluster, 1, &[])?;
         *first = cluster.site.vipcast(1, &spec)?;
-        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, wait_route_count(&routers, SERVICES * NODES)?));
+        let converged = wait_route_count(&routers, SERVICES * NODES)?;
+        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged));
     }
 
-    results.add(&SERVICES_CALLS, Program::Vipcast, measure_idle(cluster)? - baseline);
-    let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
-    for (process, cpu_percent) in processes.iter().zip(watch(&processes)?) {
-        results.add(&SERVICES_CPU, Program::Vipcast, cpu_percent);
-        results.add(&SERVICES_MEMORY, Program::Vipcast, f64::from(u32::try_from(process.resident_kib()?)?));
-    }
+    let calls = measure_idle(cluster)?;
+    results.add(&SERVICES_CALLS, Program::Vipcast, calls - baseline);
+    measure_resources(&vipcasts, results)?;
 
     for service in services.iter().skip(ELECTED_SERVICES) {
         service.delete()?;
@@ -88,7 +79,32 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     wait_route_count(&routers, ELECTED_SERVICES)?;
     // Wait for the Services to be rebalanced across the nodes.
     sleep(IDLE_WINDOW);
-    results.add(&LEASES_CALLS, Program::Vipcast, measure_idle(cluster)? - baseline);
+    let calls = measure_idle(cluster)?;
+    results.add(&LEASES_CALLS, Program::Vipcast, calls - baseline);
+    Ok(())
+}
+
+/// Measures the time until all routers have the routes of one more Service, and deletes it again.
+fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements) -> Result<()> {
+    let extra = service(api, SERVICES)?;
+    let created = clock::now();
+    let converged = wait_route_count(routers, (SERVICES + 1) * NODES)?;
+    results.add(&SERVICE_ROUTE, Program::Vipcast, millis(created, converged));
+
+    extra.delete()?;
+    wait_route_count(routers, SERVICES * NODES)?;
+    Ok(())
+}
+
+/// Measures the CPU and memory use of idle processes.
+fn measure_resources(vipcasts: &[Rc<Process>], results: &mut Measurements) -> Result<()> {
+    let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
+    let cpu_percents = watch(&processes)?;
+    for (process, cpu_percent) in processes.iter().zip(cpu_percents) {
+        results.add(&SERVICES_CPU, Program::Vipcast, cpu_percent);
+        let kib = u32::try_from(process.resident_kib()?)?;
+        results.add(&SERVICES_MEMORY, Program::Vipcast, f64::from(kib));
+    }
     Ok(())
 }
 
@@ -107,7 +123,7 @@ fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
 fn service(api: &Api, number: usize) -> Result<Service> {
     let name = format!("web-{number}");
     let service = Service::at(api, &name, &format!("10.90.{}.{}", number / 250, number % 250 + 1))?;
-    service.set_endpoints("a", &[("n1", true, true)])?;
+    service.set_endpoints("a", &[ready_on("n1")])?;
     Ok(service)
 }
 
@@ -126,7 +142,7 @@ fn spec(cluster: &Cluster, number: u8, switches: &[&'static str]) -> Result<Spec
         spec = spec.switch(name);
     }
     for index in 0..ROUTERS {
-        spec = spec.peer(Net::Data.v4(FIRST_ROUTER + index).into(), Kind::Bird.asn(), "", false);
+        spec = spec.plain_peer(Net::Data.v4(FIRST_ROUTER + index).into(), Kind::Bird.asn());
     }
     Ok(spec)
 }

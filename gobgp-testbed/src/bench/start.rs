@@ -80,7 +80,9 @@ impl Fixture {
         vipcast.term()?;
         let withdrawn = self.wait_sent("the withdrawal", signalled, |kind| kind == EventKind::Withdraw)?;
         results.add(&TERM_WIRE, Program::Vipcast, millis(signalled, withdrawn));
-        results.add(&TERM_GONE, Program::Vipcast, millis(signalled, self.wait_removed(signalled)?));
+        let removed = self.wait_removed(signalled)?;
+        results.add(&TERM_GONE, Program::Vipcast, millis(signalled, removed));
+
         let status = vipcast.wait_exit(TIMEOUT)?;
         ensure!(status.success(), "vipcast exited with {status}");
         Ok(())
@@ -105,7 +107,8 @@ impl Fixture {
         };
         let withdrawn = self.wait_sent("the process to exit", signalled, is_withdrawal)?;
         results.add(&TERM_WIRE, Program::Gobgpd, millis(signalled, withdrawn));
-        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled, self.wait_removed(signalled)?));
+        let removed = self.wait_removed(signalled)?;
+        results.add(&TERM_GONE, Program::Gobgpd, millis(signalled, removed));
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -82,7 +83,7 @@ impl Fixture {
         Ok(Self { routers: routers.collect::<Result<_>>()?, capture, node })
     }
 
-    /// Starts the routers. Also returns the longest time, in milliseconds, from the node's SYN to a router's full table.
+    /// Starts the routers. Also returns the longest time in milliseconds from the node's SYN to a router's full table.
     fn start_routers(&self) -> Result<(Vec<Router>, f64)> {
         let neighbors = vec![Neighbor::new(IpAddr::V4(Net::Data.v4(NODE)))];
         // Block connections until all routers run, so that no measurement includes another router's startup.
@@ -118,15 +119,17 @@ impl Fixture {
 
     fn vipcast(&self, site: &Site, size: &Size, results: &mut Measurements) -> Result<()> {
         let list = vips().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let spec = site.spec(NODE - 10, &[]).flag("address", list).flag("bgpHoldTimer", 90);
-        let spec = (0..size.routers).fold(spec, |spec, index| spec.peer(address(index), Kind::Bird.asn(), "", false));
+        // Node N has the host number 10 + N.
+        let mut spec = site.spec(NODE - 10, &[]).flag("address", list).flag("bgpHoldTimer", 90);
+        for index in 0..size.routers {
+            spec = spec.plain_peer(address(index), Kind::Bird.asn());
+        }
 
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
         // Poll the log, because polling the kernel would slow down the binding.
         wait::until("all addresses to be bound", TIMEOUT, || {
-            let count = |line: &String| field(line, "count").map_or(Ok(1), |count| count.parse::<usize>());
-            let bound = vipcast.logged(&event("address_bound")).iter().map(count).sum::<Result<usize, _>>()?;
+            let bound = count_logged_bindings(&vipcast)?;
             ensure!(bound >= VIPS, "{bound} are bound");
             Ok(())
         })?;
@@ -138,7 +141,9 @@ impl Fixture {
 
         let signalled = clock::now();
         vipcast.term()?;
-        results.add(size.withdrawal, Program::Vipcast, millis_until_last(signalled, &wait_route_count(&routers, 0)?));
+        let withdrawn = wait_route_count(&routers, 0)?;
+        results.add(size.withdrawal, Program::Vipcast, millis_until_last(signalled, &withdrawn));
+
         let status = vipcast.wait_exit(TIMEOUT)?;
         results.add(&UNBIND, Program::Vipcast, millis(signalled, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
@@ -170,9 +175,22 @@ impl Fixture {
 
         let start = clock::now();
         speaker.delete_all()?;
-        results.add(size.withdrawal, Program::Gobgpd, millis_until_last(start, &wait_route_count(&routers, 0)?));
+        let withdrawn = wait_route_count(&routers, 0)?;
+        results.add(size.withdrawal, Program::Gobgpd, millis_until_last(start, &withdrawn));
         speaker.stop()
     }
+}
+
+/// The number of addresses that vipcast has logged as bound. One line can report a batch.
+fn count_logged_bindings(vipcast: &Process) -> Result<usize> {
+    let mut bound = 0;
+    for line in vipcast.logged(&event("address_bound")) {
+        match field(&line, "count") {
+            Some(count) => bound += count.parse::<usize>()?,
+            None => bound += 1,
+        }
+    }
+    Ok(bound)
 }
 
 fn kib(value: u64) -> Result<f64> {

@@ -6,13 +6,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
 use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, fleet, print_row, resident_megabytes};
 use crate::bench::idle::{Meter, watch_for};
 use crate::bench::{TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
+use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::api::LEASES;
 use crate::parts::arp::{self, Observer};
@@ -20,7 +20,7 @@ use crate::parts::router::Kind;
 use crate::parts::service::SERVICES;
 use crate::parts::{kubevip, metallb};
 use crate::process::Process;
-use crate::{clock, wait};
+use crate::{clock, lan, wait};
 
 const SIZES: [u32; 2] = [10, 2000];
 /// The window for CPU time: one period of vipcast's address verification.
@@ -92,6 +92,7 @@ impl Row<'_> {
 
     fn measure_start(&self) -> Result<(Speaker, String)> {
         let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
+        // Discard earlier packets.
         self.observer.received()?;
         let started = clock::now();
         let owner = self.start(1)?;
@@ -118,7 +119,7 @@ impl Row<'_> {
         let api = self.cluster.api(1)?;
         wait::until("the status of all Services", TIMEOUT, || {
             let (_, list) = api.request("GET", SERVICES, None)?;
-            let services = list.get("items").and_then(Value::as_array).into_iter().flatten();
+            let services = list.items_at("/items").iter();
             let count = services.filter(|service| service.pointer("/status/loadBalancer/ingress").is_some()).count();
             ensure!(count == self.addresses.len(), "{count} have one");
             Ok(())
@@ -133,7 +134,8 @@ impl Row<'_> {
 
         let mut unanswered = 0;
         for _ in 0..SWEEPS {
-            unanswered = unanswered.max(self.addresses.len() - self.answered_by(owner)?.len());
+            let answered = self.answered_by(owner)?;
+            unanswered = unanswered.max(self.addresses.len() - answered.len());
         }
         Ok(format!("idle CPU {cpu:.2} %, {megabytes:.1} MB, {rate:.1} packets/s, {unanswered} unanswered"))
     }
@@ -205,7 +207,7 @@ impl Row<'_> {
             }
             Program::KubeVip => super::start_kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?,
             Program::Metallb => {
-                let process = metallb::start(cluster, number, crate::lan::vip())?;
+                let process = metallb::start(cluster, number, lan::vip())?;
                 // The speaker answers ARP by itself, and the others are measured with the kernel's defaults.
                 node.sysctl(&["net.ipv4.conf.all.arp_ignore=0", "net.ipv4.conf.all.arp_announce=0"])?;
                 process

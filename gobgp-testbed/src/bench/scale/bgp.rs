@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 
 use super::fleet::{self, METALLB};
-use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, print_row, resident_megabytes};
+use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, nodes, print_row, resident_megabytes};
 use crate::bench::TIMEOUT;
 use crate::bench::idle::{Meter, watch_for};
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ use crate::parts::api::Api;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::{kubevip, metallb};
 use crate::process::Process;
-use crate::{clock, wait};
+use crate::{clock, lan, wait};
 
 const SIZES: [u32; 2] = [500, 5000];
 /// The window for CPU time. No address is bound, so none is verified periodically.
@@ -123,7 +123,7 @@ fn wait_routes(bird: &Router, expected: u32, within: Duration) -> Result<()> {
 fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> {
     match program {
         Program::Vipcast => {
-            let spec = super::nodes::with_bgp(super::nodes::spec(cluster, 1)?);
+            let spec = nodes::with_bgp(nodes::spec(cluster, 1)?);
             spec.switch("disableServiceUpdates").start(cluster.site.node(1)?)
         }
         Program::KubeVip => {
@@ -132,6 +132,6 @@ fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> 
             environment.push(("disable_service_updates", "true".to_owned()));
             super::start_kube_vip(cluster, 1, environment)
         }
-        Program::Metallb => metallb::start(cluster, 1, crate::lan::vip()),
+        Program::Metallb => metallb::start(cluster, 1, lan::vip()),
     }
 }

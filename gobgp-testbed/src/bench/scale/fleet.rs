@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::lab::Net;
+use crate::lan;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
 use crate::parts::{arp, metallb};
@@ -46,7 +47,7 @@ pub(super) fn set_endpoint(api: &Api, number: u32, exists: bool) -> Result<()> {
 /// Creates MetalLB's objects for layer 2 mode, with a pool that has all addresses.
 pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    metallb::prepare(cluster, crate::lan::vip())?;
+    metallb::prepare(cluster, lan::vip())?;
     api.delete(&format!("{SERVICES}/web"))?;
     let pool = json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}});
     api.merge(&format!("{METALLB}/ipaddresspools/lan"), &pool)

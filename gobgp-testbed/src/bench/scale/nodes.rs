@@ -12,10 +12,10 @@ use crate::bench::idle::RequestCounts;
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{NODE_AS, Net};
 use crate::parts::api::{Api, NODES};
 use crate::parts::router::Kind;
-use crate::parts::service::{ADDRESSES, Service};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::{clock, wait};
@@ -24,16 +24,24 @@ use crate::{clock, wait};
 const IDLE_WINDOW: Duration = Duration::from_secs(12);
 /// How long new processes get to form their cells and finish their first requests.
 const SETTLE: Duration = Duration::from_secs(8);
+/// The number of nodes in the large cluster.
+const NODE_COUNT: u8 = 50;
+/// The host number of the first of them.
+const FIRST_HOST: u8 = 100;
 /// One node in this many loses power.
 const FAILURE_STRIDE: usize = 10;
 /// The JSON pointer to the annotation that names a Service's owner.
 const VIP_HOST: &str = "/metadata/annotations/kube-vip.io~1vipHost";
 
+fn service_address(number: usize) -> String {
+    format!("10.90.{}.{}", number / 250, number % 250 + 1)
+}
+
 fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
-    let address = format!("10.90.{}.{}", number / 250, number % 250 + 1);
+    let address = service_address(number);
     let spec = json!({"externalTrafficPolicy": policy});
     let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
-    service.set_endpoints("a", &[(node, true, true)])?;
+    service.set_endpoints("a", &[ready_on(node)])?;
     Ok(service)
 }
 
@@ -50,7 +58,7 @@ fn elected(spec: Spec) -> Spec {
 }
 
 pub(super) fn with_bgp(spec: Spec) -> Spec {
-    spec.switch("bgp").flag("localAS", 65000).peer(Kind::Bird.address(), Kind::Bird.asn(), "", false)
+    spec.switch("bgp").flag("localAS", NODE_AS).plain_peer(Kind::Bird.address(), Kind::Bird.asn())
 }
 
 /// The sum of a metric over all API servers, for the series that contain all `parts`.
@@ -96,9 +104,18 @@ fn wait_hosts(services: &[Service]) -> Result<()> {
     Ok(())
 }
 
+fn open_watches(cluster: &Cluster) -> Result<f64> {
+    metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""])
+}
+
+/// The number of TCP connections that vipcast has on a node.
+fn count_connections(cluster: &Cluster, number: u8) -> Result<usize> {
+    let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
+    Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
+}
+
 /// Elected Services with policy Local on three nodes.
 pub(super) fn local(cluster: &mut Cluster, _: &Options) -> Result<()> {
-    let open_watches = |cluster: &Cluster| metric(cluster, &["apiserver_longrunning_requests{", "verb=\"WATCH\""]);
     let api = cluster.api(1)?;
     let baseline = measure_idle(cluster)?;
     let baseline_watches = open_watches(cluster)?;
@@ -115,11 +132,7 @@ pub(super) fn local(cluster: &mut Cluster, _: &Options) -> Result<()> {
 
         let calls = measure_idle(cluster)?.above(baseline).calls;
         let watches = open_watches(cluster)? - baseline_watches;
-        let connections = |number| {
-            let sockets = cluster.site.node(number)?.exec("ss", &["-Htnp", "state", "established"])?;
-            Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
-        };
-        let connections = (1..=3).map(connections).collect::<Result<Vec<_>>>()?;
+        let connections = (1..=3).map(|number| count_connections(cluster, number)).collect::<Result<Vec<_>>>()?;
         println!(
             "{count} Local Services: {calls:.1} API calls/s, {watches} watches, connections per node {connections:?}"
         );
@@ -127,14 +140,15 @@ pub(super) fn local(cluster: &mut Cluster, _: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Creates 50 hosts, each with its Node.
+/// Creates [`NODE_COUNT`] hosts, each with its Node.
 fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
     let api = cluster.api(1)?;
     let mut hosts = Vec::new();
-    for index in 0..50 {
+    for index in 0..NODE_COUNT {
         let name = format!("w{index}");
         api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}}))?;
-        hosts.push(cluster.site.lab.host(&name, &[(Net::Data, 100 + index), (Net::Management, 100 + index)])?);
+        let number = FIRST_HOST + index;
+        hosts.push(cluster.site.lab.host(&name, &[(Net::Data, number), (Net::Management, number)])?);
     }
     Ok(hosts)
 }
@@ -151,8 +165,12 @@ pub(super) fn nodes(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let hosts = add_nodes(cluster)?;
     let api = cluster.api(1)?;
     let spec = elected(spec(cluster, 1)?);
-    let services = (0..100).map(|number| service(&api, number, "Local", &format!("w{}", number % 50)));
-    let services = services.collect::<Result<Vec<_>>>()?;
+
+    let mut services = Vec::new();
+    for number in 0..100 {
+        let node = format!("w{}", number % hosts.len());
+        services.push(service(&api, number, "Local", &node)?);
+    }
 
     let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
     wait_hosts(&services)?;
@@ -178,7 +196,7 @@ pub(super) fn nodes(cluster: &mut Cluster, _: &Options) -> Result<()> {
 fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Process) -> Result<Duration> {
     const SUBSTITUTE: &str = "w0";
 
-    service.set_endpoints("a", &[(host.name(), true, true), (SUBSTITUTE, true, true)])?;
+    service.set_endpoints("a", &[ready_on(host.name()), ready_on(SUBSTITUTE)])?;
     // The coordinator has to learn of the second endpoint, and the cells have to recover from the last failure.
     sleep(Duration::from_secs(3));
 
@@ -196,6 +214,8 @@ fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Proce
 
 /// One process per node, without an election.
 pub(super) fn ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
+    const NEW_SERVICES: u8 = 20;
+
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
     let api = cluster.api(1)?;
@@ -207,17 +227,19 @@ pub(super) fn ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let status_writes =
         || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
     let before = status_writes()?;
-    for number in 100..120 {
-        service(&api, number, "Cluster", "w0")?.wait_status(&[&format!("10.90.0.{}", number + 1)], TIMEOUT)?;
+    for number in (100..).take(usize::from(NEW_SERVICES)) {
+        let created = service(&api, number, "Cluster", "w0")?;
+        created.wait_status(&[&service_address(number)], TIMEOUT)?;
         sleep(Duration::from_millis(500));
     }
     for process in &processes {
         process.alive()?;
     }
 
-    let writes = (status_writes()? - before) / 20.0;
+    let writes = (status_writes()? - before) / f64::from(NEW_SERVICES);
     println!(
-        "50 nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, {writes:.2} status writes per new Service"
+        "{NODE_COUNT} nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, \
+         {writes:.2} status writes per new Service"
     );
     Ok(())
 }
