@@ -1,5 +1,8 @@
 //! The testbed's own Kubernetes client.
 
+use std::iter::Sum;
+use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -35,7 +38,7 @@ pub struct Api {
     /// `https://<address>:6443`
     pub server: String,
     /// The CA certificate.
-    pub ca: std::path::PathBuf,
+    pub ca: PathBuf,
     /// The user.
     pub client: Pair,
 }
@@ -47,9 +50,11 @@ impl Api {
     /// If the server is unreachable or the response is not JSON.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
         let (code, body) = self.send(method, path, body)?;
-        let body =
-            if body.is_empty() { Value::Null } else { serde_json::from_str(&body).with_context(|| body.clone())? };
-        Ok((code, body))
+        if body.is_empty() {
+            return Ok((code, Value::Null));
+        }
+        let value = serde_json::from_str(&body).with_context(|| body.clone())?;
+        Ok((code, value))
     }
 
     fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<(u16, String)> {
@@ -86,7 +91,7 @@ impl Api {
     }
 
     /// The sum of the series whose line contains all `parts`.
-    pub(crate) fn metric<T: std::str::FromStr + std::iter::Sum>(&self, parts: &[&str]) -> Result<T> {
+    pub(crate) fn metric<T: FromStr + Sum>(&self, parts: &[&str]) -> Result<T> {
         let (code, text) = self.send("GET", "/metrics", None)?;
         ensure!(code == 200, "GET /metrics: {code}");
         let series = text.lines().filter(|line| parts.iter().all(|part| line.contains(part)));
@@ -242,7 +247,7 @@ impl Api {
         self.create(&format!("{RBAC}/clusterrolebindings"), &binding)
     }
 
-    /// Creates a copy of kube-vip's `ClusterRole`, which cannot patch or delete Leases, and binds [`VIPCAST_USER`] to it.
+    /// Creates kube-vip's `ClusterRole`, which cannot patch or delete Leases, and binds [`VIPCAST_USER`] to it.
     ///
     /// # Errors
     /// If the server rejects the request.

@@ -9,10 +9,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::net::{netdevice, sockopt};
 use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
 
 use super::api::Api;
-use super::service::Service;
+use super::service::{Service, ready_on};
 use crate::host::Host;
 use crate::lab::Net;
 use crate::{clock, wait};
@@ -34,7 +35,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 /// The address of Service `number`. It is on the data network, but outside the nodes' subnet.
 #[must_use]
 pub fn address(number: u32) -> Ipv4Addr {
-    Ipv4Addr::from_bits(Net::Data.v4(1).to_bits() + 256 * (1 + number / 250) + number % 250)
+    const PER_SUBNET: u32 = 250;
+
+    let subnet = 1 + number / PER_SUBNET;
+    let host = number % PER_SUBNET;
+    Ipv4Addr::from_bits(Net::Data.v4(1).to_bits() + 256 * subnet + host)
 }
 
 /// Creates Service `number` with a ready endpoint.
@@ -43,7 +48,7 @@ pub fn address(number: u32) -> Ipv4Addr {
 /// If the API server rejects the request.
 pub fn service(api: &Api, number: u32) -> Result<Service> {
     let service = Service::at(api, &format!("crowd-{number}"), &address(number).to_string())?;
-    service.set_endpoints("a", &[("n3", true, true)])?;
+    service.set_endpoints("a", &[ready_on("n3")])?;
     Ok(service)
 }
 
@@ -84,15 +89,18 @@ impl Observer {
     pub fn start(host: &Host, number: u8) -> Result<Self> {
         let (socket, broadcast) = host.in_namespace(|| {
             let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
-            rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
-            let broadcast = broadcast(rustix::net::netdevice::name_to_index(&socket, Net::Data.device())?);
+            sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
+            let broadcast = broadcast(netdevice::name_to_index(&socket, Net::Data.device())?);
             socket.bind(&broadcast)?;
             Ok((socket, broadcast))
         })?;
 
-        let [_, network, ..] = Net::Data.v4(number).octets();
-        let mac = [2, 0, 0, 0, network, number];
-        let request = [&HEADER[..], &[0, REQUEST], &mac, &Net::Data.v4(number).octets(), &[0; 6]].concat();
+        // The lab derives a host's MAC address from its network and number.
+        let sender_ip = Net::Data.v4(number).octets();
+        let [_, network, ..] = sender_ip;
+        let sender_mac = [2, 0, 0, 0, network, number];
+        let target_mac = [0; 6];
+        let request = [&HEADER[..], &[0, REQUEST], &sender_mac, &sender_ip, &target_mac].concat();
         Ok(Self { socket, broadcast, request })
     }
 
@@ -228,6 +236,7 @@ fn broadcast(index: u32) -> SockAddr {
     let family = AF_PACKET.to_ne_bytes();
     let protocol = ETH_P_ARP.to_be_bytes();
     let index = index.to_ne_bytes();
+    // The index is followed by the unused hardware and packet types, the address length, and the padded address.
     let bytes = [&family[..], &protocol, &index, &[0, 0, 0, 6], &[0xff; 6], &[0; 2]].concat();
 
     let mut storage = SockAddrStorage::zeroed();

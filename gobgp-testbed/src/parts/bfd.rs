@@ -111,7 +111,8 @@ pub(super) fn bfdd_config(conf: &Conf) -> String {
         let Bfd { tx, rx, multiplier } = bfd;
         let _ = writeln!(
             text,
-            " profile n{index}\n  transmit-interval {tx}\n  receive-interval {rx}\n  detect-multiplier {multiplier}\n exit"
+            " profile n{index}\n  transmit-interval {tx}\n  receive-interval {rx}\n  \
+             detect-multiplier {multiplier}\n exit"
         );
     }
     text + "exit\n"

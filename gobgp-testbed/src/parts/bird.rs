@@ -101,8 +101,8 @@ fn documentation_route(conf: &Conf, version: u8, prefix: &str) -> String {
     // A standard community has room for 16 bits.
     let asn = conf.asn & 0xffff;
     format!(
-        "protocol static documentation{version} {{ disabled; ipv{version}; route {prefix} blackhole {{ bgp_med = {MED}; \
-                         bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n"
+        "protocol static documentation{version} {{ disabled; ipv{version}; route {prefix} blackhole {{ \
+         bgp_med = {MED}; bgp_community.add(({asn}, 1)); bgp_large_community.add(({asn}, 1, 2)); }}; }}\n"
     )
 }
 
@@ -148,8 +148,8 @@ pub(super) fn count(host: &Host) -> Result<usize> {
 /// Parses `<shown> of <routes> routes for <networks> networks`.
 fn parse_count(output: &str) -> Result<usize> {
     let summary = output.lines().find_map(|line| line.split_once(" of "));
-    let counted = summary.map(|(count, _)| count.trim().parse());
-    Ok(counted.with_context(|| format!("birdc printed {output:?}"))??)
+    let (count, _) = summary.with_context(|| format!("birdc printed {output:?}"))?;
+    Ok(count.trim().parse()?)
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {

@@ -8,6 +8,15 @@ use serde_json::Value;
 
 use crate::json::Lookup as _;
 
+// The type codes of the path attributes (RFC 1997, RFC 4360, RFC 8092).
+const COMMUNITIES: u64 = 8;
+const EXTENDED_COMMUNITIES: u64 = 16;
+const LARGE_COMMUNITIES: u64 = 32;
+
+// The subtypes of extended communities (RFC 4360 §4 and §5).
+const ROUTE_TARGET: u64 = 2;
+const ROUTE_ORIGIN: u64 = 3;
+
 /// Well-known communities (IANA's registry): the low 16 bits under 65535, and their names.
 const WELL_KNOWN: &[(u16, &[&str])] = &[
     (0, &["graceful-shutdown"]),
@@ -25,7 +34,10 @@ const WELL_KNOWN: &[(u16, &[&str])] = &[
 fn standard(community: &str) -> String {
     let name = community.to_ascii_lowercase().replace('_', "-");
     let known = WELL_KNOWN.iter().find(|(_, names)| names.contains(&name.as_str()));
-    known.map_or_else(|| community.to_owned(), |(low, _)| format!("65535:{low}"))
+    match known {
+        Some((low, _)) => format!("65535:{low}"),
+        None => community.to_owned(),
+    }
 }
 
 /// Parses the communities of a GoBGP path. `attribute(code, field)` returns a field of the attribute with that code.
@@ -36,14 +48,14 @@ pub(super) fn from_gobgp(attribute: impl Fn(u64, &str) -> Option<Value>) -> Resu
     };
 
     let mut communities = BTreeSet::new();
-    for value in list(8, "communities") {
+    for value in list(COMMUNITIES, "communities") {
         let value = value.as_u64().with_context(|| format!("the community {value} is not a number"))?;
         communities.insert(format!("{}:{}", value >> 16, value & 0xffff));
     }
-    for entry in list(16, "value") {
+    for entry in list(EXTENDED_COMMUNITIES, "value") {
         communities.insert(gobgp_extended(&entry)?);
     }
-    for entry in list(32, "value") {
+    for entry in list(LARGE_COMMUNITIES, "value") {
         let global = number(&entry, "ASN")?;
         let local1 = number(&entry, "LocalData1")?;
         let local2 = number(&entry, "LocalData2")?;
@@ -61,8 +73,8 @@ fn number(entry: &Value, field: &str) -> Result<u64> {
 fn gobgp_extended(entry: &Value) -> Result<String> {
     let value = entry.get("value").and_then(Value::as_str);
     let kind = match entry.get("subtype").and_then(Value::as_u64) {
-        Some(2) => "rt",
-        Some(3) => "soo",
+        Some(ROUTE_TARGET) => "rt",
+        Some(ROUTE_ORIGIN) => "soo",
         _ => return Ok(entry.to_string()),
     };
 

@@ -23,6 +23,13 @@ pub enum Kind {
     Kea,
 }
 
+/// Kea's `authoritative` setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeaMode {
+    Authoritative,
+    NonAuthoritative,
+}
+
 /// A server that leases IPv4 and IPv6 addresses. Clients renew IPv4 leases after three seconds.
 #[derive(Debug)]
 pub struct Server {
@@ -38,17 +45,17 @@ impl Server {
     pub fn start(kind: Kind, host: &Host, pool: (u8, u8)) -> Result<Self> {
         match kind {
             Kind::Dnsmasq => dnsmasq(host, pool),
-            Kind::Kea => kea(host, pool, true),
+            Kind::Kea => kea(host, pool, KeaMode::Authoritative),
         }
     }
 
-    /// Starts Kea with its default of `authoritative: false`, which ignores INIT-REBOOT requests of unknown clients. Leases
-    /// last ten minutes, so that a client cannot recover by letting one expire.
+    /// Starts Kea with its default of `authoritative: false`, which ignores INIT-REBOOT requests of unknown clients.
+    /// Leases last ten minutes, so that a client cannot recover by letting one expire.
     ///
     /// # Errors
     /// If Kea is not installed.
     pub fn start_non_authoritative_kea(host: &Host, pool: (u8, u8)) -> Result<Self> {
-        kea(host, pool, false)
+        kea(host, pool, KeaMode::NonAuthoritative)
     }
 
     /// The server's log output since it started.
@@ -114,9 +121,10 @@ struct KeaSubnet {
     setting: (&'static str, Value),
 }
 
-fn kea(host: &Host, pool: (u8, u8), authoritative: bool) -> Result<Server> {
+fn kea(host: &Host, pool: (u8, u8), mode: KeaMode) -> Result<Server> {
     wait_link_local(host)?;
 
+    let authoritative = mode == KeaMode::Authoritative;
     let (first, last) = pool;
     let subnets = [
         KeaSubnet {
@@ -152,13 +160,14 @@ fn kea(host: &Host, pool: (u8, u8), authoritative: bool) -> Result<Server> {
         fs::write(&conf, json!({format!("Dhcp{family}"): settings}).to_string())?;
 
         let directory = conf.parent().context("the configuration file has no parent directory")?;
-        processes.push(host.spawn(&format!("kea{family}"), Path::new(&program), |command| {
+        let process = host.spawn(&format!("kea{family}"), Path::new(&program), |command| {
             command
                 .env("KEA_PIDFILE_DIR", directory)
                 .env("KEA_DHCP_DATA_DIR", directory)
                 .env("KEA_LOCKFILE_DIR", "none");
             command.arg("-c").arg(&conf);
-        })?);
+        })?;
+        processes.push(process);
         lease_files.push(leases);
     }
     Ok(Server { processes, leases: lease_files })

@@ -51,8 +51,9 @@ impl Etcd {
         Self::start_members(member_hosts, Some(pki))
     }
 
-    /// Starts one member with a gRPC-only client port, as k3s does, and enables authentication. The client certificate's
-    /// user has the role `client`, without permissions. Uses the etcd built with Kubernetes, as Debian's lacks the flag.
+    /// Starts one member with a gRPC-only client port, as k3s does, and enables authentication. The client
+    /// certificate's user has the role `client`, without permissions. Uses the etcd built with Kubernetes, as Debian's
+    /// lacks the flag.
     ///
     /// # Errors
     /// If etcd does not start or rejects a command.
@@ -215,8 +216,9 @@ impl Etcd {
         let dir = data_dir(host).display().to_string();
         let peer = format!("http://{address}:{PEER_PORT}");
         let initial_cluster = format!("{}={peer}", host.name());
-        let args = ["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name(), "--initial-cluster"];
-        host.exec(ETCDCTL, &[&args[..], &[&initial_cluster, "--initial-advertise-peer-urls", &peer]].concat())?;
+        let mut args = vec!["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name()];
+        args.extend(["--initial-cluster", &initial_cluster, "--initial-advertise-peer-urls", &peer]);
+        host.exec(ETCDCTL, &args)?;
 
         self.members = vec![spawn_member(member_host, &initial_cluster, None)?];
         self.wait_healthy(Duration::from_secs(30))
@@ -274,7 +276,11 @@ fn spawn(
 ) -> Result<Process> {
     let (host, address) = member_host;
     let scheme = if pki.is_some() { "https" } else { "http" };
-    let server = pki.map(|pki| pki.web_server(&format!("etcd-{}", host.name()), (*address).into())).transpose()?;
+    let server = match pki {
+        Some(pki) => Some(pki.web_server(&format!("etcd-{}", host.name()), (*address).into())?),
+        None => None,
+    };
+
     host.spawn("etcd", program, |command| {
         command.args(flags).arg("--name").arg(host.name()).arg("--data-dir").arg(data_dir(host));
         command.arg(format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENT_PORT}"));

@@ -177,16 +177,14 @@ fn contains_prefix(list: &Value, prefix: &str) -> bool {
 }
 
 fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<Path> {
-    let number =
-        |field: &str| attributes.get(field).and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
-    let asns = attributes.get("as-path").and_then(Value::as_array).into_iter().flatten();
+    let asns = attributes.items_at("/as-path").iter();
     Ok(Path {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("exabgp wrote the next hop {next_hop:?}"))?,
         as_path: asns.filter_map(|asn| u32::try_from(asn.as_u64()?).ok()).collect(),
-        origin: Origin::from_name(attributes.get("origin").and_then(Value::as_str).unwrap_or_default())?,
-        med: number("med"),
-        local_pref: number("local-preference"),
+        origin: Origin::from_name(attributes.text_at("/origin"))?,
+        med: attributes.u32_at("/med"),
+        local_pref: attributes.u32_at("/local-preference"),
         communities: communities::from_exabgp(attributes)?,
         best: true,
     })

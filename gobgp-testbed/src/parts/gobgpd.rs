@@ -48,7 +48,8 @@ fn config(conf: &Conf) -> String {
         let password = neighbor.password.as_deref().unwrap_or("");
         let _ = write!(
             text,
-            "[[neighbors]]\n[neighbors.config]\nneighbor-address = \"{}\"\npeer-as = {}\nauth-password = \"{password}\"\n\
+            "[[neighbors]]\n[neighbors.config]\nneighbor-address = \"{}\"\npeer-as = {}\n\
+             auth-password = \"{password}\"\n\
              [neighbors.transport.config]\npassive-mode = {}\nremote-port = {}\n\
              [neighbors.timers.config]\nhold-time = {}\nkeepalive-interval = {}\nconnect-retry = 1\n\
              idle-hold-time-after-reset = 1\n",
@@ -151,8 +152,7 @@ pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
     let peers = query(host, &["neighbor"])?;
     let address = peer.to_string();
-    let is_peer = |value: &&Value| value.pointer("/conf/neighbor_address").and_then(Value::as_str) == Some(&address);
-    let found = peers.as_array().into_iter().flatten().find(is_peer);
+    let found = peers.items_at("").iter().find(|entry| entry.text_at("/conf/neighbor_address") == address);
     let found = found.with_context(|| format!("gobgpd has no neighbor {peer}"))?;
     let uptime = found.pointer("/timers/state/uptime").with_context(|| format!("no uptime in {found:#}"))?;
     Ok(uptime.to_string())
@@ -161,7 +161,7 @@ pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
 fn session(peer: &Value) -> Result<Session> {
     /// `SessionState` of gobgp's API: unknown, idle, connect, active, opensent, openconfirm, established.
     const ESTABLISHED: u64 = 6;
-    let address: IpAddr = peer.pointer("/conf/neighbor_address").and_then(Value::as_str).unwrap_or_default().parse()?;
+    let address: IpAddr = peer.text_at("/conf/neighbor_address").parse()?;
     let state = peer.pointer("/state/session_state").and_then(Value::as_u64).unwrap_or(0);
     Ok(Session {
         peer: address,

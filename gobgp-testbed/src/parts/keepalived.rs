@@ -18,22 +18,36 @@ pub fn start(node: &Host, number: u8, address: IpAddr, interval: &str) -> Result
     let program = paths::debian("/usr/sbin/keepalived", "keepalived")?;
     let file = node.file("keepalived.conf");
     let device = Net::Data.device();
+    let priority = 100 + number;
     let text = format!(
-        "global_defs {{\n  vrrp_version 3\n}}\nvrrp_instance vip {{\n  state BACKUP\n  nopreempt\n  interface {device}\n  \
-         virtual_router_id 51\n  priority {}\n  advert_int {interval}\n  virtual_ipaddress {{\n    {address}/32 dev {device}\n  \
-         }}\n}}\n",
-        100 + number
+        "\
+global_defs {{
+  vrrp_version 3
+}}
+vrrp_instance vip {{
+  state BACKUP
+  nopreempt
+  interface {device}
+  virtual_router_id 51
+  priority {priority}
+  advert_int {interval}
+  virtual_ipaddress {{
+    {address}/32 dev {device}
+  }}
+}}
+"
     );
     std::fs::write(&file, text)?;
 
-    let pid = |name: &str| node.file(name).display().to_string();
     // keepalived refuses to start while a killed predecessor that these files name has not been reaped.
-    for name in ["keepalived.pid", "vrrp.pid"] {
-        let _ = std::fs::remove_file(node.file(name));
-    }
+    let pid_file = node.file("keepalived.pid");
+    let vrrp_pid_file = node.file("vrrp.pid");
+    let _ = std::fs::remove_file(&pid_file);
+    let _ = std::fs::remove_file(&vrrp_pid_file);
+
     let process = node.spawn("keepalived", Path::new(&program), |command| {
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(&file);
-        command.args(["--pid", &pid("keepalived.pid"), "--vrrp_pid", &pid("vrrp.pid")]);
+        command.arg("--pid").arg(&pid_file).arg("--vrrp_pid").arg(&vrrp_pid_file);
     })?;
     process.set_realtime()?;
     Ok(process)

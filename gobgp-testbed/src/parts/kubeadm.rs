@@ -1,7 +1,8 @@
-//! An ordinary two-node cluster: kubeadm, kubelet, containerd, kube-proxy in iptables mode and the reference CNI plugins.
+//! A plain two-node cluster: kubeadm, kubelet, containerd, kube-proxy in iptables mode and the reference CNI plugins.
 //!
-//! `n1` is the control-plane node and `n2` the worker. Both have Debian's default hosts file, no `--node-ip`, and the default-deny
-//! firewall of docs/examples/firewall.nft. There is no cluster DNS, because the testbed has no CoreDNS image.
+//! `n1` is the control-plane node and `n2` the worker. Both have Debian's default hosts file, no `--node-ip`, and the
+//! default-deny firewall of docs/examples/firewall.nft. There is no cluster DNS, because the testbed has no CoreDNS
+//! image.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -37,8 +38,8 @@ pub struct Kubeadm {
 }
 
 impl Kubeadm {
-    /// Creates the cluster and waits until both nodes are ready. The shell commands `install` run on the control-plane node before
-    /// `kubeadm init`, and must provide the control-plane endpoint `vip`.
+    /// Creates the cluster and waits until both nodes are ready. The shell commands `install` run on the
+    /// control-plane node before `kubeadm init`, and must provide the control-plane endpoint `vip`.
     ///
     /// # Errors
     /// If a required program is missing or a step fails.
@@ -99,7 +100,8 @@ impl Kubeadm {
 
     /// Gives each node a bridge for its pod subnet, and the other node a route to it.
     fn install_pod_network(&self) -> Result<()> {
-        for ((node, number), other) in self.nodes().into_iter().zip(1..).zip(self.hosts.iter().rev()) {
+        let [control_plane_host, worker_host] = &self.hosts;
+        for (number, node, other) in [(1, &self.control_plane, worker_host), (2, &self.worker, control_plane_host)] {
             self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
             let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
             let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
@@ -144,7 +146,8 @@ impl Kubeadm {
         self.kubectl(&format!("apply -f - <<'EOF'\n{object}\nEOF")).map(drop)
     }
 
-    /// Starts a pod with the label `app=NAME` that serves its name at `/hostname` on port 8080, and waits until it is ready.
+    /// Starts a pod with the label `app=NAME` that serves its name at `/hostname` on port 8080, and waits until it
+    /// is ready.
     ///
     /// # Errors
     /// If the pod does not become ready.

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::host::{Host, capture};
+use crate::json::Lookup as _;
 use crate::paths;
 use crate::process::Process;
 
@@ -110,8 +112,9 @@ impl Kubelet {
     /// If a volume does not have its declared type, which also stops a real kubelet.
     pub fn start(&self, object: &Value) -> Result<Process> {
         let spec = object.pointer("/spec/template/spec").or_else(|| object.get("spec")).context("no spec")?;
-        ensure!(spec.get("hostNetwork") == Some(&Value::Bool(true)), "the pod does not use the host network");
+        ensure!(spec.is_true_at("/hostNetwork"), "the pod does not use the host network");
         let container = spec.pointer("/containers/0").context("no container")?;
+
         let root = self.host.file("container");
         fs::create_dir_all(&root)?;
         let script = self.script(spec, container, &root)?;
@@ -126,7 +129,7 @@ impl Kubelet {
     /// # Errors
     /// If the program fails. The error includes its output.
     pub fn exec(&self, process: &Process, args: &[&str]) -> Result<String> {
-        let mut command = std::process::Command::new("nsenter");
+        let mut command = Command::new("nsenter");
         let target = format!("--target={}", process.pid());
         command.args([&target, "--mount", "--net", "--root", "--wd=/", "--"]).args(args);
         capture(command.env_clear())
@@ -151,7 +154,7 @@ impl Kubelet {
         let run_dir = root.parent().context("the container's root has no parent directory")?;
         lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
         lines.extend(self.mounts(spec, container)?.iter().map(bind));
-        if container.pointer("/securityContext/readOnlyRootFilesystem") == Some(&Value::Bool(true)) {
+        if container.is_true_at("/securityContext/readOnlyRootFilesystem") {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
 
@@ -165,9 +168,12 @@ impl Kubelet {
     }
 
     fn command_line(&self, container: &Value) -> Result<String> {
-        let list = |key: &str| container.get(key).and_then(Value::as_array).cloned();
-        let mut args = list("command").unwrap_or_else(|| vec!["/kube-vip".into()]);
-        args.extend(list("args").unwrap_or_default());
+        let mut args = match container.get("command") {
+            Some(Value::Array(command)) => command.clone(),
+            _ => vec![Value::from("/kube-vip")],
+        };
+        args.extend_from_slice(container.items_at("/args"));
+
         let args = args.iter().map(|arg| arg.as_str().map(quoted).context("an argument is not a string"));
         Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
     }
@@ -178,15 +184,17 @@ impl Kubelet {
             variables.insert("KUBERNETES_SERVICE_HOST".to_owned(), account.server.clone());
             variables.insert("KUBERNETES_SERVICE_PORT".to_owned(), "6443".to_owned());
         }
-        for variable in container.get("env").and_then(Value::as_array).into_iter().flatten() {
-            let name = text(variable, "name").to_owned();
+
+        for variable in container.items_at("/env") {
+            let name = variable.text_at("/name").to_owned();
             let value = match variable.pointer("/valueFrom/fieldRef/fieldPath").and_then(Value::as_str) {
                 Some("spec.nodeName") => self.host.name(),
                 Some(other) => bail!("{name} refers to the unsupported field {other}"),
-                None => text(variable, "value"),
+                None => variable.text_at("/value"),
             };
             variables.insert(name, value.to_owned());
         }
+
         let assignments: Vec<String> =
             variables.iter().map(|(name, value)| format!("{name}={}", quoted(value))).collect();
         Ok(assignments.join(" "))
@@ -195,13 +203,13 @@ impl Kubelet {
     /// The container's volume mounts, including the service account.
     fn mounts(&self, spec: &Value, container: &Value) -> Result<Vec<Mount>> {
         let mut mounts = Vec::new();
-        let volumes = spec.get("volumes").and_then(Value::as_array).cloned().unwrap_or_default();
-        for mount in container.get("volumeMounts").and_then(Value::as_array).into_iter().flatten() {
-            let name = text(mount, "name");
-            let volume = volumes.iter().find(|volume| text(volume, "name") == name);
+        let volumes = spec.items_at("/volumes");
+        for mount in container.items_at("/volumeMounts") {
+            let name = mount.text_at("/name");
+            let volume = volumes.iter().find(|volume| volume.text_at("/name") == name);
             let source = self.volume(volume.with_context(|| format!("there is no volume {name}"))?)?;
-            let read_only = mount.get("readOnly") == Some(&Value::Bool(true));
-            mounts.push(Mount { source, target: text(mount, "mountPath").to_owned(), read_only });
+            let read_only = mount.is_true_at("/readOnly");
+            mounts.push(Mount { source, target: mount.text_at("/mountPath").to_owned(), read_only });
         }
 
         if let Some(account) = &self.account {
@@ -218,7 +226,8 @@ impl Kubelet {
     }
 
     fn volume(&self, volume: &Value) -> Result<PathBuf> {
-        let name = text(volume, "/secret/secretName").to_owned() + text(volume, "/configMap/name");
+        // A volume has one source, so at most one of these names is set.
+        let name = volume.text_at("/secret/secretName").to_owned() + volume.text_at("/configMap/name");
         if !name.is_empty() {
             let secret = self.secrets.get(&name).with_context(|| format!("there is no Secret or ConfigMap {name}"))?;
             for (key, value) in secret {
@@ -227,9 +236,9 @@ impl Kubelet {
             return Ok(self.file(&format!("secrets/{name}")));
         }
 
-        let path = text(volume, "/hostPath/path");
+        let path = volume.text_at("/hostPath/path");
         let file = self.file(path);
-        match text(volume, "/hostPath/type") {
+        match volume.text_at("/hostPath/type") {
             "File" => ensure!(file.is_file(), "hostPath {path} is not a file"),
             "Directory" => ensure!(file.is_dir(), "hostPath {path} is not a directory"),
             "" | "DirectoryOrCreate" if file.exists() => {}
@@ -242,23 +251,18 @@ impl Kubelet {
 
 /// The pod's `/etc/hosts`, with its host aliases.
 fn hosts_file(spec: &Value) -> String {
-    let aliases = spec.get("hostAliases").and_then(Value::as_array).into_iter().flatten();
-    let lines: String =
-        aliases.map(|alias| format!("{} {}\n", text(alias, "ip"), text(alias, "/hostnames/0"))).collect();
-    format!("127.0.0.1 localhost\n::1 localhost\n{lines}")
+    let mut text = "127.0.0.1 localhost\n::1 localhost\n".to_owned();
+    for alias in spec.items_at("/hostAliases") {
+        text += &format!("{} {}\n", alias.text_at("/ip"), alias.text_at("/hostnames/0"));
+    }
+    text
 }
 
 /// The shared libraries of a dynamically linked program, such as the test build.
 pub(super) fn libraries(program: &Path) -> Vec<String> {
     // `ldd` fails for a static program.
-    let output = capture(std::process::Command::new("ldd").arg(program)).unwrap_or_default();
+    let output = capture(Command::new("ldd").arg(program)).unwrap_or_default();
     output.split_whitespace().filter(|token| token.starts_with('/')).map(str::to_owned).collect()
-}
-
-/// A string field, by name or JSON pointer; empty if it is missing.
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    let found = if field.starts_with('/') { object.pointer(field) } else { object.get(field) };
-    found.and_then(Value::as_str).unwrap_or_default()
 }
 
 fn quoted(arg: &str) -> String {
@@ -280,12 +284,14 @@ fn bind(mount: &Mount) -> String {
 
 /// The arguments that drop all capabilities except those in the manifest.
 fn drop_capabilities(container: &Value) -> String {
-    if container.pointer("/securityContext/privileged") == Some(&Value::Bool(true)) {
+    if container.is_true_at("/securityContext/privileged") {
         return String::new();
     }
-    let added = container.pointer("/securityContext/capabilities/add").and_then(Value::as_array);
-    let added = added.into_iter().flatten().filter_map(Value::as_str);
-    let names = added.map(|name| format!(",+{}", name.to_lowercase()));
-    let set: String = ["-all".to_owned()].into_iter().chain(names).collect();
+
+    let added = container.items_at("/securityContext/capabilities/add");
+    let mut set = "-all".to_owned();
+    for name in added.iter().filter_map(Value::as_str) {
+        set += &format!(",+{}", name.to_lowercase());
+    }
     format!("{SETPRIV} --bounding-set={set} --inh-caps={set} --no-new-privs")
 }

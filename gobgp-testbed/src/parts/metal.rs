@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 
 use super::pki::Pki;
 use crate::host::Host;
+use crate::json::Lookup as _;
+use crate::lab::Net;
 use crate::outcome::SetupFailed;
 use crate::paths;
 use crate::process::Process;
@@ -90,7 +92,7 @@ impl Metal {
     /// If it cannot be started.
     pub fn start(site: &mut Site, state: &Value) -> Result<Self> {
         let host = site.host("metal", HOST_NUMBER)?;
-        let address = crate::lab::Net::Data.v4(HOST_NUMBER);
+        let address = Net::Data.v4(HOST_NUMBER);
         let dir = host.file("api");
         let _ = fs::remove_dir_all(&dir);
         let pki = Pki::create(&dir)?;
@@ -162,9 +164,9 @@ impl Metal {
         let (status, list) = self.request("GET", &format!("/projects/{PROJECT}/ips?include=assignments"), None)?;
         ensure!(status == 200, "{status}: {list}");
         let blocks = list.get("ip_addresses").and_then(Value::as_array).context("the response has no ip_addresses")?;
-        let mut assignments = blocks.iter().filter_map(|block| block.get("assignments")?.as_array()).flatten();
+        let mut assignments = blocks.iter().flat_map(|block| block.items_at("/assignments"));
         let address = address.to_string();
-        let found = assignments.find(|assignment| assignment.get("address").and_then(Value::as_str) == Some(&address));
+        let found = assignments.find(|assignment| assignment.text_at("/address") == address);
         let Some(assignment) = found else { return Ok(None) };
 
         let id = assignment.get("id").and_then(Value::as_str).context("the assignment has no ID")?;
@@ -221,9 +223,14 @@ impl Fault {
 /// A project with three nodes, this many other devices and these reserved address blocks.
 #[must_use]
 pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
-    let other = |n: usize| json!({"id": format!("ffffffff-0000-4000-8000-{n:012}"), "hostname": format!("other-{n}")});
-    let nodes = (1..=3).map(|node| json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
-    let devices: Vec<Value> = (0..others).map(other).chain(nodes).collect();
+    let mut devices = Vec::new();
+    for number in 0..others {
+        let id = format!("ffffffff-0000-4000-8000-{number:012}");
+        devices.push(json!({"id": id, "hostname": format!("other-{number}")}));
+    }
+    for node in 1..=3 {
+        devices.push(json!({"id": device(node), "hostname": format!("N{node}.example.com")}));
+    }
 
     let mut reservations = Vec::new();
     for (index, (network, cidr)) in blocks.iter().enumerate() {

@@ -47,8 +47,10 @@ pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
     kubectl("wait --for=condition=Established crd --all")?;
 
     let file = ops.file("metallb.yaml");
-    let text = include_str!("metallb.yaml").replace("ADDRESS", &address.to_string());
-    fs::write(&file, text.replace("INTERFACE", Net::Data.device()) + &(1..=3).map(pod).collect::<String>())?;
+    let objects =
+        include_str!("metallb.yaml").replace("ADDRESS", &address.to_string()).replace("INTERFACE", Net::Data.device());
+    let pods: String = (1..=3).map(pod).collect();
+    fs::write(&file, objects + &pods)?;
     kubectl(&format!("apply --server-side -f {}", file.display()))?;
 
     let set_status = |object: &str, status: Value| {

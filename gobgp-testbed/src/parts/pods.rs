@@ -74,7 +74,9 @@ impl PodNetwork {
             });
             api.create(NODES, &object)?;
             node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
-            proxies.push(kubeproxy::start(node, Net::Data.v4(10 + number), &cluster.admin_kubeconfig(number)?)?);
+            let kubeconfig = cluster.admin_kubeconfig(number)?;
+            let proxy = kubeproxy::start(node, Net::Data.v4(10 + number), &kubeconfig)?;
+            proxies.push(proxy);
         }
 
         let network = Self { nodes, _proxies: proxies };
@@ -106,7 +108,8 @@ impl PodNetwork {
         let v6 = |last: u8| Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, last.into());
         let v4 = |last: u8| Ipv4Addr::new(10, 244, node, last);
         let config = json!({
-            "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "ipMasq": true,
+            "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "bridge": BRIDGE,
+            "isDefaultGateway": true, "ipMasq": true,
             "ipam": {"type": "static", "addresses": [
                 {"address": format!("{}/24", v4(last)), "gateway": v4(1)},
                 {"address": format!("{}/64", v6(last)), "gateway": v6(1)},

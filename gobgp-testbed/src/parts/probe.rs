@@ -110,11 +110,9 @@ impl Probe {
         })?;
 
         let output = self.process.output();
-        let answered = complete_lines(&output).filter_map(|line| {
-            let sequence = line.rsplit(' ').next()?.parse().ok()?;
-            Some((parse(line)?.sent, sequence))
-        });
-        Ok(count_missing(answered.filter(|(sent, _)| (from..=to).contains(sent)).collect()))
+        let mut answered: Vec<(Duration, u16)> = complete_lines(&output).filter_map(parse_sequence).collect();
+        answered.retain(|(sent, _)| (from..=to).contains(sent));
+        Ok(count_missing(answered))
     }
 
     /// The number of replies from each node to requests sent after `from`.
@@ -164,6 +162,12 @@ fn parse(line: &str) -> Option<Reply> {
     Some(Reply { sent, received, node: node_by_ttl(ttl) })
 }
 
+/// The send time and the sequence number of a reply.
+fn parse_sequence(line: &str) -> Option<(Duration, u16)> {
+    let sequence = line.rsplit(' ').next()?.parse().ok()?;
+    Some((parse(line)?.sent, sequence))
+}
+
 /// The longest gap between these sorted reply times. Both ends of the interval count as replies.
 pub(super) fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
     let between = times.filter(|time| (from..=to).contains(time));
@@ -179,9 +183,13 @@ pub(super) fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration,
 /// Counts missing sequence numbers, given the send time and wrapping sequence number of each reply in any order.
 fn count_missing(mut answered: Vec<(Duration, u16)>) -> usize {
     answered.sort();
-    let numbers = answered.iter().map(|(_, number)| *number);
-    let next = numbers.clone().skip(1);
-    numbers.zip(next).map(|(before, number)| usize::from(number.wrapping_sub(before).saturating_sub(1))).sum()
+    let mut missing = 0;
+    for pair in answered.windows(2) {
+        let [(_, previous), (_, next)] = pair else { continue };
+        let distance = next.wrapping_sub(*previous);
+        missing += usize::from(distance.saturating_sub(1));
+    }
+    missing
 }
 
 /// The main function of the helper: pings at this interval and prints the replies until it is killed.

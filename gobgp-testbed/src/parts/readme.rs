@@ -31,18 +31,28 @@ pub fn manifest_command(arguments: &[&str], vip: IpAddr) -> Result<String> {
 }
 
 fn select(text: &str, arguments: &[&str], vip: IpAddr) -> Option<String> {
+    // Join the lines of each command.
     let text = text.replace("\\\n", " ").replace("&&\n", "&& ").replace("|\n", "| ");
     let mut lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let tokens = lines.find(|tokens| {
         tokens.starts_with(&["vipcast", "manifest"]) && arguments.iter().all(|argument| tokens.contains(argument))
     })?;
 
-    // Pair each token with its predecessor.
-    let adapted = [""].iter().chain(&tokens).zip(&tokens).map(|(&flag, &value)| match flag {
+    let mut adapted = Vec::new();
+    let mut previous = "";
+    for token in tokens {
+        adapted.push(adapt(previous, token, vip));
+        previous = token;
+    }
+    Some(adapted.join(" "))
+}
+
+/// Replaces the value of a flag that depends on the network.
+fn adapt(flag: &str, value: &str, vip: IpAddr) -> String {
+    match flag {
         "--vip" | "--address" => vip.to_string(),
         "--interface" if value != "lo" => Net::Data.device().to_owned(),
         "--bgppeers" => format!("{}:{}", ROUTER.address(), ROUTER.asn()),
         _ => value.to_owned(),
-    });
-    Some(adapted.collect::<Vec<_>>().join(" "))
+    }
 }

@@ -1,7 +1,7 @@
 //! The records that a helper process prints, one per line.
 //!
-//! Scenarios poll a probe up to 100 times per second, and its log grows to tens of thousands of lines. Parsing each line
-//! once keeps the polling from taking the CPU from the programs under test.
+//! Scenarios poll a probe up to 100 times per second, and its log grows to tens of thousands of lines. Parsing each
+//! line once keeps the polling from taking the CPU from the programs under test.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -150,7 +150,10 @@ fn parse_attempt(line: &str) -> Option<TcpAttempt> {
     let started = parse_time(fields.next()?)?;
     let connected = parse_time(fields.next()?).map(|at| at.saturating_sub(started));
     let server = fields.next()?;
-    let server = server.strip_prefix('!').map_or_else(|| Ok(server.to_owned()), |error| Err(error.to_owned()));
+    let server = match server.strip_prefix('!') {
+        Some(error) => Err(error.to_owned()),
+        None => Ok(server.to_owned()),
+    };
     Some(TcpAttempt { started, connected, server })
 }
 

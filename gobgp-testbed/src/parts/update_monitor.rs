@@ -9,12 +9,13 @@ use serde_json::Value;
 
 use super::gobgpd::API_PORT;
 use super::router::{Kind, Router};
+use crate::json::Lookup as _;
 use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
 
 /// The type code of the `MULTI_EXIT_DISC` attribute.
-const MED_TYPE: u64 = 4;
+const MED_TYPE: u32 = 4;
 
 /// An advertisement or a withdrawal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,15 +109,15 @@ fn parse(line: &str, prefix: &str) -> Result<Vec<Update>> {
 }
 
 fn parse_update(path: &Value) -> Result<Update> {
-    let peer = path.get("peer-address").and_then(Value::as_str).unwrap_or_default();
+    let peer = path.text_at("/peer-address");
     let peer = peer.parse().with_context(|| format!("no peer in {path}"))?;
-    if path.get("withdrawal").and_then(Value::as_bool) == Some(true) {
+    if path.is_true_at("/withdrawal") {
         return Ok(Update { peer, med: None });
     }
 
-    let attributes = path.get("attrs").and_then(Value::as_array).into_iter().flatten();
-    let mut meds = attributes.filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(MED_TYPE));
-    let med = meds.next().and_then(|med| med.get("metric")).and_then(Value::as_u64).unwrap_or(0);
+    let mut attributes = path.items_at("/attrs").iter();
+    let attribute = attributes.find(|attribute| attribute.u32_at("/type") == Some(MED_TYPE));
+    let med = attribute.and_then(|attribute| attribute.get("metric")?.as_u64()).unwrap_or(0);
     Ok(Update { peer, med: Some(u32::try_from(med)?) })
 }
 

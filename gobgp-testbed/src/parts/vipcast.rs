@@ -182,7 +182,10 @@ impl Spec {
     /// # Errors
     /// If the program is missing.
     pub fn start_as(&self, name: &str, host: &Host) -> Result<Process> {
-        let vipcast = self.program.clone().map_or_else(paths::vipcast, Ok)?;
+        let vipcast = match &self.program {
+            Some(program) => program.clone(),
+            None => paths::vipcast()?,
+        };
         let program = if self.dropped_capabilities.is_empty() { vipcast.clone() } else { PathBuf::from("setpriv") };
         host.spawn(name, &program, |command| {
             if !self.dropped_capabilities.is_empty() {

@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::handlers::{Request, Response, handle};
 use super::{FAULTS_FILE, STATE_FILE};
+use crate::json::Lookup as _;
 
 /// The prefix of all API paths.
 const BASE_PATH: &str = "/metal/v1";
@@ -68,43 +69,45 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
             println!("late {from} {request_line}");
             thread::sleep(Duration::from_millis(millis));
         }
-        let has = |key: &str| fault.get(key).is_some();
-        if has("disconnect") {
+        if fault.get("disconnect").is_some() {
             println!("{from} {request_line} cut");
             return Ok(());
         }
 
-        let Response { status, body } = match fault.get("status").and_then(Value::as_u64) {
-            Some(status) => {
-                let text = fault.get("text").and_then(Value::as_str).unwrap_or_default();
-                Response::error(u16::try_from(status)?, text)
-            }
+        let response = match fault.get("status").and_then(Value::as_u64) {
+            Some(status) => Response::error(u16::try_from(status)?, fault.text_at("/text")),
             None => shared.handle(&request)?,
         };
-        println!("{from} {request_line} {status}");
+        println!("{from} {request_line} {}", response.status);
 
-        let mut body = if body.is_null() { String::new() } else { body.to_string() };
-        if has("invalid_json") {
-            body.truncate(body.len() / 2);
-        }
-        let retry_after = fault.get("retry_after").and_then(Value::as_u64);
-        let retry_after = retry_after.map(|seconds| format!("Retry-After: {seconds}\r\n")).unwrap_or_default();
-        let length = body.len();
-        // The header keeps the full length, so the client sees the connection close early.
-        if has("truncate") {
-            body.truncate(length / 2);
-        }
-
-        let head = format!(
-            "HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n{retry_after}Content-Length: {length}\r\n\r\n"
-        );
-        stream.get_mut().write_all(format!("{head}{body}").as_bytes())?;
+        stream.get_mut().write_all(encode_response(&response, &fault).as_bytes())?;
         stream.get_mut().flush()?;
-        if has("truncate") {
+        if fault.get("truncate").is_some() {
             return Ok(());
         }
     }
     Ok(())
+}
+
+/// Encodes a response as HTTP, with the effect of `fault` on its headers and body.
+fn encode_response(response: &Response, fault: &Value) -> String {
+    let Response { status, body } = response;
+    let mut body = if body.is_null() { String::new() } else { body.to_string() };
+    if fault.get("invalid_json").is_some() {
+        body.truncate(body.len() / 2);
+    }
+
+    // The header keeps the full length, so the client sees the connection close early.
+    let length = body.len();
+    if fault.get("truncate").is_some() {
+        body.truncate(length / 2);
+    }
+
+    let mut head = format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n");
+    if let Some(seconds) = fault.get("retry_after").and_then(Value::as_u64) {
+        head += &format!("Retry-After: {seconds}\r\n");
+    }
+    format!("{head}Content-Length: {length}\r\n\r\n{body}")
 }
 
 /// Reads the next request. Returns `None` when the connection closes.
@@ -157,9 +160,7 @@ impl Shared {
         let mut fault_counts = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let faults = read_json(&self.dir.join(FAULTS_FILE))?;
         for fault in faults.as_array().into_iter().flatten() {
-            let text = |key: &str| fault.get(key).and_then(Value::as_str);
-            let matches = text("request").is_some_and(|request| request_line.starts_with(request));
-            if !matches || text("from").is_some_and(|only| only != from) {
+            if !applies_to(fault, from, request_line) {
                 continue;
             }
             let count = fault_counts.entry(fault.to_string()).or_default();
@@ -171,6 +172,13 @@ impl Shared {
         }
         Ok(Value::Null)
     }
+}
+
+/// Whether a fault selects this client and request.
+fn applies_to(fault: &Value, from: &str, request_line: &str) -> bool {
+    let Some(prefix) = fault.get("request").and_then(Value::as_str) else { return false };
+    let client = fault.get("from").and_then(Value::as_str);
+    request_line.starts_with(prefix) && client.is_none_or(|client| client == from)
 }
 
 fn read_json(file: &Path) -> Result<Value> {
