@@ -28,6 +28,8 @@ use document::CellResult;
 
 /// The routers in the matrix.
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
+/// The host number of the router between the data network and the far network.
+const MIDDLE: u8 = 9;
 /// Timeout for establishing all sessions of one router.
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
@@ -94,7 +96,7 @@ impl Trial {
 
 /// Tests all session types of one router concurrently.
 fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
-    let _middle = lab.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
+    let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
     let near = lab.host("near", &[(Net::Data, 99)])?;
     let distant = lab.host("distant", &[(Net::Far, 99)])?;
     default_via(&distant, Net::Far)?;
@@ -123,8 +125,8 @@ fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
 }
 
 fn default_via(host: &Host, net: Net) -> Result<()> {
-    host.ip(&format!("route replace default via {}", net.v4(9)))?;
-    host.ip(&format!("-6 route replace default via {}", net.v6(9))).map(drop)
+    host.ip(&format!("route replace default via {}", net.v4(MIDDLE)))?;
+    host.ip(&format!("-6 route replace default via {}", net.v6(MIDDLE))).map(drop)
 }
 
 /// The router has the routes of every session that must be established, with the advertised attributes.
@@ -177,17 +179,20 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
         }
 
         for trial in batch.iter_mut() {
-            let exited =
-                trial.process.wait_exit(GRACEFUL_SHUTDOWN_DELAY + Duration::from_secs(10)).and_then(|status| {
-                    ensure!(status.success(), "vipcast exited with {status}");
-                    Ok(())
-                });
+            let exited = expect_clean_exit(&trial.process);
             trial.check("clean exit", exited);
             for prefix in trial.cell.prefixes() {
-                trial.check("route withdrawn", router.wait_gone(&prefix, None, Duration::from_secs(5)));
+                let withdrawn = router.wait_gone(&prefix, None, Duration::from_secs(5));
+                trial.check("route withdrawn", withdrawn);
             }
         }
     }
+    Ok(())
+}
+
+fn expect_clean_exit(vipcast: &Process) -> Result<()> {
+    let status = vipcast.wait_exit(GRACEFUL_SHUTDOWN_DELAY + Duration::from_secs(10))?;
+    ensure!(status.success(), "vipcast exited with {status}");
     Ok(())
 }
 

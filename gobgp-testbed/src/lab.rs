@@ -40,6 +40,11 @@ const NODES: u8 = 3;
 const MAX_NODES: u8 = 4;
 /// Node `n` has the default TTL `n` × 10 + 100, so the client can identify the node that answers a ping.
 const NODE_TTL_STEP: u8 = 10;
+const NODE_TTL_BASE: u8 = 100;
+/// The host number of BIRD, the default gateway of the nodes and the client.
+const GATEWAY: u8 = 2;
+/// The host number of the router between the data network and the far network.
+const MIDDLE: u8 = 9;
 
 /// The routing protocol number with which vipcast marks its routes and rules.
 const VIPCAST_PROTOCOL: u8 = 0x76;
@@ -149,7 +154,7 @@ impl Lab {
         let mut lab = Self { fabric, ops, client, nodes: Vec::new(), changes: RefCell::default(), run };
         lab.attach(&lab.ops, Net::Management, 2)?;
         lab.attach(&lab.client, Net::Client, 10)?;
-        lab.client_via(2)?;
+        lab.client_via(GATEWAY)?;
 
         for _ in 0..NODES {
             lab.add_node()?;
@@ -165,7 +170,7 @@ impl Lab {
         let number = u8::try_from(self.nodes.len())? + 1;
         ensure!(number <= MAX_NODES, "the lab has room for {MAX_NODES} nodes");
         let host = self.host(&format!("n{number}"), &[])?;
-        host.sysctl(&[&format!("net.ipv4.ip_default_ttl={}", 100 + NODE_TTL_STEP * number)])?;
+        host.sysctl(&[&format!("net.ipv4.ip_default_ttl={}", NODE_TTL_BASE + NODE_TTL_STEP * number)])?;
         self.power_on(&host, number)?;
         self.nodes.push(host);
         Ok(())
@@ -217,9 +222,9 @@ impl Lab {
 
     fn add_routes(host: &Host) -> Result<()> {
         // Replies to the client always go through BIRD, whichever router forwarded the request.
-        host.ip(&format!("route replace default via {}", Net::Data.v4(2)))?;
-        host.ip(&format!("-6 route replace default via {}", Net::Data.v6(2)))?;
-        host.ip(&format!("route replace 10.80.0.0/24 via {}", Net::Data.v4(9)))?;
+        host.ip(&format!("route replace default via {}", Net::Data.v4(GATEWAY)))?;
+        host.ip(&format!("-6 route replace default via {}", Net::Data.v6(GATEWAY)))?;
+        host.ip(&format!("route replace 10.80.0.0/24 via {}", Net::Data.v4(MIDDLE)))?;
         Ok(())
     }
 
@@ -332,9 +337,9 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn far_host(&self) -> Result<(Host, Host)> {
-        let middle = self.forwarding_host("middle", &[(Net::Data, 9), (Net::Far, 9)])?;
+        let middle = self.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
         let far = self.host("far", &[(Net::Far, 1)])?;
-        far.ip(&format!("route add default via {}", Net::Far.v4(9)))?;
+        far.ip(&format!("route add default via {}", Net::Far.v4(MIDDLE)))?;
         Ok((middle, far))
     }
 
@@ -375,7 +380,8 @@ fn is_own_address(address: IpAddr, number: u8) -> bool {
 /// The node that sent a packet which arrived with this TTL over at most nine routers.
 #[must_use]
 pub fn node_by_ttl(ttl: u8) -> Option<u8> {
-    let number = ttl.checked_sub(91)? / NODE_TTL_STEP;
+    // Each router has decremented the TTL, so round up.
+    let number = ttl.checked_sub(NODE_TTL_BASE)?.div_ceil(NODE_TTL_STEP);
     (1..=MAX_NODES).contains(&number).then_some(number)
 }
 

@@ -212,11 +212,16 @@ impl Site {
             text += &format!("addresses on lo of {}: {:?}\n", node.name(), node.addresses("lo"));
         }
 
-        let logs = self.vipcasts.iter().map(|process| process.log().clone());
-        let logs = logs.chain(self.routers.iter().filter_map(|router| router.log().ok()));
-        let logs = logs.chain(self.full_nodes.iter().flat_map(node::vipcast_logs));
+        let vipcast_logs = self.vipcasts.iter().map(|process| process.log().clone());
+        let router_logs = self.routers.iter().filter_map(|router| router.log().ok());
+        let node_logs = self.full_nodes.iter().flat_map(node::vipcast_logs);
+
         // A restarted process appends to the same file.
-        for log in logs.map(|log| (log.path().to_owned(), log)).collect::<BTreeMap<_, _>>().values() {
+        let mut logs_by_path = BTreeMap::new();
+        for log in vipcast_logs.chain(router_logs).chain(node_logs) {
+            logs_by_path.insert(log.path().to_owned(), log);
+        }
+        for log in logs_by_path.values() {
             text += &format!("--- {}\n{}\n", log.path().display(), log.tail(40));
         }
         text

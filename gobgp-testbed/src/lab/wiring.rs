@@ -1,7 +1,7 @@
 //! Connects nodes to routers over links of their own, in place of the data network.
 //!
-//! Each link is a bridge, called a segment, so it can drop frames without losing carrier. A rewired node's uplinks count
-//! as its [`Net::Data`] in all of the lab's faults.
+//! Each link is a bridge, called a segment, so it can drop frames without losing carrier. A rewired node's uplinks
+//! count as its [`Net::Data`] in all of the lab's faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
