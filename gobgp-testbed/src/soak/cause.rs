@@ -117,9 +117,14 @@ fn sole_responders(samples: &[Sample], address: Ipv4Addr) -> Vec<u8> {
     let answered = samples.iter().filter(|sample| sample.address == address && !sample.nodes.is_empty());
     let replies: Vec<&BTreeSet<u8>> = answered.map(|sample| &sample.nodes).collect();
 
-    let runs = replies.chunk_by(|one, next| one == next).filter(|run| run.len() >= REPLIES);
-    let sole = runs.filter_map(|run| run.first()).filter(|nodes| nodes.len() == 1);
-    sole.filter_map(|nodes| nodes.first().copied()).collect()
+    let mut responders: Vec<u8> = Vec::new();
+    for run in replies.chunk_by(|one, next| one == next) {
+        let Some(nodes) = run.first() else { continue };
+        if run.len() >= REPLIES && nodes.len() == 1 {
+            responders.extend(nodes.first());
+        }
+    }
+    responders
 }
 
 #[cfg(test)]

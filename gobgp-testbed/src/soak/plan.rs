@@ -110,10 +110,13 @@ impl Plan {
 
     /// The next round, given the owner of each address. A third of the rounds have two faults, on different targets.
     pub(super) fn next_round(&mut self, owners: &[u8]) -> Round {
+        // Three in four rounds target the owner of the chosen address.
         let owner = self.pick(owners).unwrap_or(1);
         let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
         let first = self.fault(node);
         let second = self.fault(next_node(node));
+
+        // The width of each range is the weight of that kind of round.
         let actions = match self.random.below(18) {
             0 => vec![Action::RollingRestart],
             1 => vec![Action::EtcdStall],
