@@ -65,12 +65,13 @@ fn intended(key: &str) -> Option<&'static str> {
 
     // Other projects have similar prefixes, so only one edit counts as a typo.
     let prefix = simplified(prefix);
-    if ["kubevipio", "vipcastio"].iter().all(|own| distance(&prefix, own) > 1) {
+    if ["kubevipio", "vipcastio", "kubevip", "vipcast"].iter().all(|own| distance(&prefix, own) > 1) {
         return None;
     }
 
     let (edits, closest) = known().map(|known| (edit_count(name, without_prefix(known)), known)).min()?;
-    (edits <= MAX_TYPO_DISTANCE).then_some(closest)
+    // kube-vip has annotations that vipcast does not read, but no other program uses vipcast's prefix.
+    (edits <= MAX_TYPO_DISTANCE || prefix == "vipcastio").then_some(closest)
 }
 
 /// The key of MetalLB that an unknown one resembles.
@@ -108,6 +109,8 @@ mod tests {
             ("kube-vip.io/loadbalancerIP", ADDRESSES),
             ("kubevip.io/load-balancer-ips", ADDRESSES),
             ("vipcast.io/loadbalancerIPs", ADDRESSES),
+            ("kube-vip/loadbalancerIPs", ADDRESSES),
+            ("vipcast.io/selector", NODE_SELECTOR),
             ("vipcast.io/nodeSelector", NODE_SELECTOR),
             ("kube-vip.io/node-selector", NODE_SELECTOR),
         ] {

@@ -26,6 +26,9 @@ fn warning(stored: &str, value: &str) -> Option<String> {
         let intended = intended(&key)?;
         return Some(format!("pool key {} is unknown and has no effect; did you mean {intended}?", shortened(stored)));
     };
+    if let Some(intended) = intended_global(&key) {
+        return Some(format!("pool key {stored} applies to only one namespace; did you mean {intended}?"));
+    }
 
     if values.is_empty() || values.iter().any(|valid| valid.eq_ignore_ascii_case(value)) {
         return None;
@@ -47,6 +50,13 @@ fn valid_values(key: &str) -> Option<&'static [&'static str]> {
         }
     }
     None
+}
+
+/// The global key, if the namespace of a valid key is one edit from `global`. Two edits would include `local`.
+fn intended_global(key: &str) -> Option<String> {
+    let (name, scope) = key.rsplit_once('-')?;
+    let is_scoped = SCOPED.iter().any(|(known, _)| *known == name);
+    (is_scoped && distance(scope, "global") == 1).then(|| format!("{name}-global"))
 }
 
 /// The known key that an unknown one resembles.
@@ -89,12 +99,16 @@ mod tests {
             ("Strict", "yes"),
             ("allow-share-a", "True"),
             ("cidr-a", "10.0.0.0/24"),
+            ("cidr-global", "10.0.2.0/24"),
+            ("cidr-gobal", "10.0.3.0/24"),
+            ("cidr-local", "10.0.4.0/24"),
             ("comment", "ours"),
             ("rnage-b", "10.0.1.1"),
             ("search-order", "descending"),
         ];
         let pool = Pool::new(data.map(|(key, value)| (key.to_owned(), value.to_owned())).into());
         let expected = [
+            "pool key cidr-gobal applies to only one namespace; did you mean cidr-global?",
             "pool key \"rnage-b\" is unknown and has no effect; did you mean range-b?",
             "pool key search-order: \"descending\" is invalid and has no effect; expected asc or desc",
         ];
