@@ -1,6 +1,6 @@
 //! Starts the tasks of the Service controller.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,8 @@ pub(crate) struct ControllerOutputs {
     pub(crate) desired: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
     pub(crate) effects: publish::Receiver<Effects>,
+    /// The Services without an election that no node announces.
+    pub(crate) unannounced: publish::Sender<BTreeSet<ObjectName>>,
     /// The leases that Services need.
     pub(crate) leases: publish::Receiver<Leases>,
     /// The other nodes, if no election reports them.
@@ -113,6 +115,7 @@ pub(crate) fn start(
     let effects = publish::Sender::new(Effects::default());
     let mut outputs = ControllerOutputs {
         effects: effects.subscribe(),
+        unannounced: publish::Sender::default(),
         desired: desired.subscribe(),
         placements: placements.subscribe(),
         leases: leases.subscribe(),
@@ -312,7 +315,7 @@ impl Controller<'_> {
                     Records::new(lease, services),
                 ),
             };
-            tasks.spawn("check of unannounced Services", check.run());
+            tasks.spawn("check of unannounced Services", check.run(outputs.unannounced.clone()));
         }
         if services.writes_status {
             tasks.spawn("Service status writer", writer.write_statuses(reporting));

@@ -1,4 +1,4 @@
-//! Records an Event for a Service that no node announces, for a reason that reconciliation cannot see.
+//! Reports a Service that no node announces, for a reason that reconciliation cannot see.
 //!
 //! This is needed only without an election, where no coordinator knows the state of all nodes.
 
@@ -49,8 +49,8 @@ pub(super) struct UnannouncedCheck {
 }
 
 impl UnannouncedCheck {
-    /// Runs until the process exits.
-    pub(super) async fn run(mut self) {
+    /// Records Events, and publishes the names of the Services for the status. Runs until the process exits.
+    pub(super) async fn run(mut self, unannounced: publish::Sender<BTreeSet<ObjectName>>) {
         // By notice ID, until the Event has expired.
         let mut recorded = Schedule::default();
         loop {
@@ -59,13 +59,16 @@ impl UnannouncedCheck {
             let is_disconnected = self.placements.get_and_update().is_disconnected;
             while recorded.pop_due(now()).is_some() {}
 
-            if self.reporting.records_shared_events() {
-                let mut notices = self.notices(&reconciled, is_disconnected).await;
-                notices.retain(|notice| recorded.get(&notice.id()).is_none());
-                for notice in notices.into_iter().take(MAX_EVENTS) {
-                    recorded.insert(notice.id(), now() + REPEAT_INTERVAL);
-                    self.writer.notice(notice);
-                }
+            let mut notices = self.notices(&reconciled, is_disconnected).await;
+            unannounced.set(notices.keys().cloned().collect());
+            notices.retain(|_, notice| recorded.get(&notice.id()).is_none());
+            for notice in notices.into_values().take(MAX_EVENTS) {
+                recorded.insert(notice.id(), now() + REPEAT_INTERVAL);
+                self.writer.notice(notice);
+            }
+            // No input changes when vipcast starts on another node.
+            if !unannounced.get().is_empty() {
+                continue;
             }
 
             drop(reconciled);
@@ -77,7 +80,12 @@ impl UnannouncedCheck {
         }
     }
 
-    async fn notices(&mut self, reconciled: &Reconciled, is_disconnected: bool) -> Vec<Notice> {
+    async fn notices(&mut self, reconciled: &Reconciled, is_disconnected: bool) -> BTreeMap<ObjectName, Notice> {
+        // If all nodes read each other's Leases, the load on the API would be quadratic.
+        if !self.reporting.records_shared_events() {
+            return BTreeMap::new();
+        }
+
         let mut reasons = BTreeMap::new();
         if is_disconnected && !self.binds_addresses && self.peers_only_with_nodes() {
             let served = reconciled.desired.verdicts.values().filter(|verdict| !verdict.served.is_empty());
@@ -95,10 +103,10 @@ impl UnannouncedCheck {
             }
         }
 
-        let mut notices = Vec::new();
+        let mut notices = BTreeMap::new();
         for (service, reason) in reasons {
             if let Some(verdict) = reconciled.desired.verdicts.get(service) {
-                notices.push(Notice::warning(verdict.subject(), "NotServed", reason));
+                notices.insert(service.clone(), Notice::warning(verdict.subject(), "NotServed", reason));
             }
         }
         notices

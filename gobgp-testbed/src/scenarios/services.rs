@@ -56,6 +56,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         run: Run::Cluster(bgp::local),
     },
     Scenario {
+        name: "80-services-unannounced",
+        description: "Services are reported if their pods' nodes lack vipcast, their options are invalid or all peers \
+             are nodes",
+        run: Run::Cluster(bgp::unannounced),
+    },
+    Scenario {
         name: "80-services-refused",
         description: "invalid annotations are reported in Events and status; other Services are unaffected",
         run: Run::Cluster(bgp::refused),

@@ -151,6 +151,7 @@ impl Channels {
             neighbours: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
             services: services.desired,
             placements: services.placements,
+            unannounced: services.unannounced.subscribe(),
             effects: services.effects,
             condition: conditions.shown,
             for_services: conditions.for_services,

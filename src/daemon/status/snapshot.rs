@@ -1,6 +1,6 @@
 //! A snapshot of everything that the node's components publish. Status and events are derived from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::announcer::ElasticIpStatuses;
@@ -38,6 +38,8 @@ pub(crate) struct Snapshot {
     /// The desired state of the Services.
     pub(crate) services: Arc<DesiredServices>,
     pub(crate) placements: Arc<Placements>,
+    /// The Services without an election that no node announced at the last check.
+    pub(crate) unannounced: Arc<BTreeSet<ObjectName>>,
     pub(crate) condition: Condition,
     /// This node's health for Services, if they are enabled.
     pub(crate) for_services: Condition,
@@ -89,6 +91,7 @@ pub(crate) struct Sources {
     pub(crate) balancers: Arc<[Balancer]>,
     pub(crate) services: publish::Receiver<DesiredServices>,
     pub(crate) placements: publish::Receiver<Placements>,
+    pub(crate) unannounced: publish::Receiver<BTreeSet<ObjectName>>,
     pub(crate) condition: publish::Receiver<Condition>,
     pub(crate) for_services: publish::Receiver<Condition>,
     pub(crate) health: publish::Receiver<Health>,
@@ -114,6 +117,7 @@ impl Sources {
             balancers: self.balancers.clone(),
             services: self.services.get(),
             placements: self.placements.get(),
+            unannounced: self.unannounced.get(),
             condition: copy(&self.condition),
             for_services: copy(&self.for_services),
             health: copy(&self.health),
@@ -202,6 +206,7 @@ impl Snapshot {
             balancers: Arc::default(),
             services: Arc::default(),
             placements: Arc::default(),
+            unannounced: Arc::default(),
             condition: Condition::default(),
             for_services: Condition::default(),
             health: Health::OFF,
@@ -244,6 +249,7 @@ mod tests {
             balancers: Arc::default(),
             services: closed(),
             placements: closed(),
+            unannounced: closed(),
             for_services: condition.clone(),
             condition,
             health: publish::channel(Health::OFF).1,

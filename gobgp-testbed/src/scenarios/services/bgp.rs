@@ -219,6 +219,46 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
     web.delete()
 }
 
+/// Only n1 runs vipcast, and its only peer is n2.
+pub(super) fn unannounced(cluster: &mut Cluster) -> Result<()> {
+    /// Two of vipcast's checks, because the first may precede its lists.
+    const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
+
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+    let status = json!({"addresses": [{"type": "InternalIP", "address": node_address(2)}]});
+    api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "status": status}))?;
+    let invalid =
+        Service::create(&api, "invalid", &[(ADDRESSES, "10.90.0.3"), ("vipcast.io/options", "?")], &json!({}))?;
+    let local = Service::create(&api, "local", &[(ADDRESSES, TWO)], &json!({"externalTrafficPolicy": "Local"}))?;
+    let web = Service::at(&api, "web", ONE)?;
+    for service in [&invalid, &local, &web] {
+        service.set_endpoints("a", &[ready_on("n3")])?;
+    }
+    let spec = spec(cluster, 1, &[])?.plain_peer(node_address(2), NODE_AS);
+    cluster.site.vipcast(1, &spec)?;
+
+    for (service, reason) in [(&web, "all peers are cluster nodes"), (&local, "no vipcast renews a member Lease")] {
+        wait::until(&format!("an Event with {reason:?}"), CHECK_TIMEOUT, || {
+            let events = service.events()?;
+            ensure!(events.iter().any(|event| event.contains(reason)), "the Events are {events:#?}");
+            Ok(())
+        })?;
+    }
+    wait_services_down(cluster.site.node(1)?, &["default/invalid", "default/local"])?;
+
+    local.set_endpoints("a", &[ready_on("n1")])?;
+    wait_services_down(cluster.site.node(1)?, &["default/invalid"])
+}
+
+fn wait_services_down(node: &Host, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("the status to list {expected:?} as down"), TIMEOUT, || {
+        let status = status_document(node)?;
+        ensure!(status.get("services_down") == Some(&json!(expected)), "{status:#}");
+        Ok(())
+    })
+}
+
 pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let api = cluster.api(1)?;

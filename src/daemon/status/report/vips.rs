@@ -65,7 +65,9 @@ impl Report<'_> {
     fn is_down(&self, verdict: &ServiceVerdict) -> bool {
         // A Service that only waits for its address, or is being deleted, has no refusal.
         let is_refused = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
-        let is_unserved = verdict.why_not.is_some() && verdict.is_general;
+        let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
+        let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
+        let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
         // The control plane's leader announces a VIP that it shares, so no placed address has to exist.
         let has_no_owner =
             !verdict.served.is_empty() && self.snapshot.placements.services.get(&verdict.name) == Some(&None);
