@@ -223,9 +223,14 @@ fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) ->
     }
 
     let is_table = matches!(operation, Operation::Status { .. });
+    let is_node_idle = outcome.errors.is_empty() && processes.iter().all(|process| process.status.drain.done);
     for Process { control_socket, status } in &processes {
         let socket = escape(control_socket);
-        let text = describe(operation, status)?;
+        let text = if matches!(operation, Operation::Drain { .. }) && !is_node_idle {
+            drained(status, "this process has stopped serving, but another may still serve")
+        } else {
+            describe(operation, status)?
+        };
         let section = if is_table { format!("{socket}:\n{text}\n") } else { format!("{socket}: {text}") };
         outcome.text.push_str(&section);
     }

@@ -54,6 +54,19 @@ fn a_drain_reaches_every_process_and_names_a_stale_socket() {
 }
 
 #[test]
+fn a_node_is_not_reported_as_idle_until_every_process_has_drained() {
+    for other in [Ok(status("services-only")), Err(Error::Disabled)] {
+        let mut idle = status("fit");
+        idle.drain.done = true;
+        let replies = vec![Reply { socket: "a".into(), result: Ok(idle) }, Reply { socket: "b".into(), result: other }];
+        let mut outcome = Outcome::default();
+        combine(&DRAIN, replies, &mut outcome).unwrap();
+        let expected = "a: n1 is drained: this process has stopped serving, but another may still serve";
+        assert_eq!(outcome.text.lines().next(), Some(expected));
+    }
+}
+
+#[test]
 fn draining_one_process_names_those_that_still_serve() {
     let dir = Dir::new("drain-one");
     let own = process(&dir, "services.sock", "services-only");
