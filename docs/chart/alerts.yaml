@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "vipcast on {{ $labels.instance }} is unreachable"
-          description: 'Check that the node is up, then check the pod and its log: `kubectl -n kube-system get pods -o wide`.'
+          description: 'Check that the node is up, then check the pod and its log: `kubectl get pods -A -o wide`.'
       - alert: VipcastVirtualIPDown
         # For a control-plane VIP, suppressed if the followers report a leader that Prometheus cannot scrape.
         expr: >-

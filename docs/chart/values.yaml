@@ -36,7 +36,7 @@ updateStrategy: {}
 podAnnotations: {}
 podLabels: {}
 
-# Without Services, the pods run only on control-plane nodes, unless you set one of these two.
+# Without Services, the pods run only on control-plane nodes, unless one of these two selects other nodes.
 affinity: {}
 nodeSelector: {}
 tolerations:

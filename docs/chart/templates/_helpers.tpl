@@ -22,6 +22,11 @@
 {{- if and $config.vips (not (include "vipcast.hasServices" .)) (include "vipcast.isEnabled" $health) (not $health.url) }}true{{ end }}
 {{- end }}
 
+{{/* "true" if `nodeSelector` selects by more than the platform, which workers share. */}}
+{{- define "vipcast.selectsNodes" -}}
+{{- if omit (.Values.nodeSelector | default dict) "kubernetes.io/os" "kubernetes.io/arch" }}true{{ end }}
+{{- end }}
+
 {{/* "true" if startup can wait for Node annotations, Node labels or a provider. The control socket opens afterwards. */}}
 {{- define "vipcast.mayWait" -}}
 {{- $config := .Values.config | default dict }}
@@ -47,5 +52,9 @@
 
 {{/* A probe. Takes a list of the built-in fields and the user's. */}}
 {{- define "vipcast.probe" -}}
-{{- toYaml (omit (mergeOverwrite (first .) (last .)) "enabled") }}
+{{- $probe := omit (mergeOverwrite (first .) (last .)) "enabled" }}
+{{- if or $probe.httpGet $probe.tcpSocket $probe.grpc }}
+{{- $probe = omit $probe "exec" }}
+{{- end }}
+{{- toYaml $probe }}
 {{- end }}

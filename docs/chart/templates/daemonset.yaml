@@ -102,7 +102,7 @@ spec:
       {{- if .Values.affinity }}
       affinity:
         {{- toYaml .Values.affinity | nindent 8 }}
-      {{- else if and (include "vipcast.needsAPIServer" .) (not .Values.nodeSelector) }}
+      {{- else if and (include "vipcast.needsAPIServer" .) (not (include "vipcast.selectsNodes" .)) }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -3,6 +3,14 @@
 {{- if not (regexMatch ":[0-9]+$" $http) }}
 {{- fail (printf "podMonitor.enabled needs a port to scrape, but config.control.http is %q; set it to [ADDRESS]:PORT" $http) }}
 {{- end }}
+{{- if regexMatch `^(127\.|\[::1\]:|localhost:)` $http }}
+{{- fail (printf "podMonitor.enabled cannot scrape a loopback address, but config.control.http is %q; set it to :PORT" $http) }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- if eq .name "prometheus_server" }}
+{{- fail "podMonitor.enabled cannot follow prometheus_server in extraEnv; set config.control.http instead" }}
+{{- end }}
+{{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -92,6 +92,11 @@ rules:
   - ""
   resourceNames:
   - {{ ((.Values.config).services).pool | default "kubevip" | base }}
+  {{- range (.Values.config).overrides }}
+  {{- with (.services).pool }}
+  - {{ base . | quote }}
+  {{- end }}
+  {{- end }}
   resources:
   - configmaps
   verbs:

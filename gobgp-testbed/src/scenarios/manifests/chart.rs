@@ -53,10 +53,17 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
         ("config.vipz[0]=192.0.2.75", "vipz"),
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
         ("podMonitor.enabled=true,config.control.http=off", "needs a port to scrape"),
+        ("podMonitor.enabled=true,config.control.http=127.0.0.1:2112", "cannot scrape a loopback address"),
+        ("podMonitor.enabled=true,extraEnv[0].name=prometheus_server", "set config.control.http instead"),
     ] {
         let error = render(host, &chart, values).err().with_context(|| format!("Helm accepted {values}"))?;
         ensure!(error.to_string().contains(expected), "{values}: {error}");
     }
+
+    let objects = render(host, &chart, "config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge")?;
+    let rules = cluster_rules(&objects)?;
+    let pools = json!(["kubevip", "edge"]);
+    ensure!(rules.iter().any(|rule| rule.get("resourceNames") == Some(&pools)), "no rule for both pools: {rules:?}");
 
     check_scheduling(host, &chart)?;
     check_monitoring(host, &chart)?;
@@ -67,7 +74,11 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 /// No pod is scheduled where it could never become ready, and no probe kills one that waits for its configuration.
 fn check_scheduling(host: &Host, chart: &Path) -> Result<()> {
     let liveness = format!("{CONTAINER}/livenessProbe");
+    let command = format!("{liveness}/exec");
     for (values, field, is_expected) in [
+        ("livenessProbe.periodSeconds=5", command.as_str(), true),
+        ("livenessProbe.httpGet.port=2112", command.as_str(), false),
+        (r"config.vips={192.0.2.75},config.services=null,nodeSelector.kubernetes\.io/os=linux", AFFINITY, true),
         ("config.vips={192.0.2.75},config.services=null", AFFINITY, true),
         ("config.vips={192.0.2.75},config.services=null,nodeSelector.role=edge", AFFINITY, false),
         ("config.vips={192.0.2.75}", AFFINITY, false),
