@@ -1,6 +1,8 @@
 //! Scenario 91: `vipcast status --cluster` on a workstation, as a kubectl plugin with the generated permissions.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Output;
@@ -158,6 +160,9 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
     let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
     ensure!(output.status.code() == Some(1) && is_explained, "{output:?}");
 
+    expect_watch(workstation)?;
+    expect_https_proxy(workstation)?;
+
     // Without the API, the plugin discovers the other nodes through one seed node.
     let down = workstation.run(&["--server", &format!("https://{}:1", Net::Management.v4(11))])?;
     ensure!(String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"), "{down:?}");
@@ -165,6 +170,36 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
     workstation
         .wait(&["--node", &seed], &[("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))])
         .map(drop)
+}
+
+fn expect_watch(workstation: &Workstation) -> Result<()> {
+    let watch = workstation.host.spawn("watch", &paths::vipcast()?, |command| {
+        command.env("KUBECONFIG", &workstation.kubeconfig).args(["status", "--cluster", "--watch", "-o", "json"]);
+    })?;
+    wait::until("the second view", TIMEOUT, || {
+        let output = watch.output();
+        let views = serde_json::Deserializer::from_str(&output).into_iter::<Value>().map_while(Result::ok);
+        ensure!(views.filter(|view| view.get("vips").is_some()).count() >= 2, "{output}");
+        Ok(())
+    })
+}
+
+/// The command asks the proxy in `HTTPS_PROXY` for a tunnel to the API server.
+fn expect_https_proxy(workstation: &Workstation) -> Result<()> {
+    let proxy = workstation.host.in_namespace(|| Ok(TcpListener::bind("127.0.0.1:0")?))?;
+    proxy.set_nonblocking(true)?;
+    let url = format!("http://{}", proxy.local_addr()?);
+    let _status = workstation.host.spawn("proxied", &paths::vipcast()?, |command| {
+        command.env("KUBECONFIG", &workstation.kubeconfig).args(["status", "--cluster"]);
+        command.env("HTTPS_PROXY", url).env_remove("NO_PROXY").env_remove("no_proxy");
+    })?;
+
+    let (connection, _) = wait::until("a connection to the proxy", TIMEOUT, || Ok(proxy.accept()?))?;
+    connection.set_read_timeout(Some(TIMEOUT))?;
+    let mut request = String::new();
+    BufReader::new(connection).read_line(&mut request)?;
+    ensure!(request == format!("CONNECT {}:6443 HTTP/1.1\r\n", Net::Management.v4(11)), "the proxy got {request:?}");
+    Ok(())
 }
 
 /// A firewall blocks the leader's status port. Once the leader has a Pod object, the plugin uses the API server's

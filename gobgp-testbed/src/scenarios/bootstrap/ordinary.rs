@@ -79,6 +79,8 @@ fn move_to_helm(site: &Site, cluster: &Kubeadm, service: IpAddr) -> Result<()> {
     let url = format!("http://{service}/hostname");
     wait::until("the Service to answer", TIMEOUT, || site.lab.client.exec("curl", &["-fsS", "--max-time", "5", &url]))?;
 
+    // A worker has only the socket for Services.
+    wait::until("the worker's status", TIMEOUT, || cluster.worker.run("vipcast status"))?;
     guides::follow(&cluster.control_plane, UNINSTALL, "Helm").map(drop)
 }
 
