@@ -23,7 +23,7 @@ Tests:
   churn COUNT                   Open COUNT connections with malformed messages and report vipcast's resource use
 
 Benchmarks (reports go to target/bench/; published results are in docs/benchmarks.md):
-  bench [PART...]               Print the medians of several runs (parts: start, table, idle, services)
+  bench [PART...]               Print the medians of several runs (parts: start, table, idle, services, egress)
   bench scale [PART...] [--size N] [--peer NAME]
                                 Measure the cost of Services by number and by nodes (parts: local, nodes, ecmp, arp, bgp)
   bench failover [--fabric] [--speaker PROGRAM] [--runs N] [--case NAME] [--only NAME]

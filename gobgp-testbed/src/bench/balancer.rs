@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::scale::resident_megabytes;
 use crate::host::Host;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
@@ -158,10 +159,6 @@ fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
 
 fn cpu_time(process: &Process) -> Result<Duration> {
     Ok(process.cpu_by_thread()?.into_values().sum())
-}
-
-fn resident_megabytes(process: &Process) -> Result<f64> {
-    Ok(f64::from(u32::try_from(process.resident_kib()?)?) / 1000.0)
 }
 
 fn median(values: &[f64]) -> f64 {

@@ -185,6 +185,6 @@ fn describe_rest(started: Duration, idle_at: Option<Duration>) -> String {
     }
 }
 
-fn resident_megabytes(process: &Process) -> Result<f64> {
+pub(super) fn resident_megabytes(process: &Process) -> Result<f64> {
     Ok(f64::from(u32::try_from(process.resident_kib()?)?) * 1.024 / 1000.0)
 }
