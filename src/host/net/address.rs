@@ -290,7 +290,7 @@ impl Addresses {
 
     /// The prefix length for a VIP. An IPv4 VIP is a /32 unless the node has an address in the same subnet: as the
     /// primary address it would become the source address, and removing it would remove the secondary addresses too.
-    fn length_on(&self, address: IpAddr, index: u32, all: &AddressList) -> u8 {
+    fn prefix_length_on(&self, address: IpAddr, index: u32, all: &AddressList) -> u8 {
         let length = self.length(address);
         if address.is_ipv6() || length == 32 {
             return length;
@@ -315,7 +315,7 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the interface is missing, or if the kernel rejects
     /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let before = self.listed_for_binding(bindings).await?;
+        let before = self.list_for_binding(bindings).await?;
         let topology = self.topology(bindings, &before).await;
         let admitted = self.admit(bindings, &before).await?;
 
@@ -340,7 +340,7 @@ impl Addresses {
     async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
         let added = bindings.iter().zip(&*outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         let added = added.map(|(binding, _)| binding.address).collect();
-        let after = self.listed_after_binding(&added).await?;
+        let after = self.list_after_binding(&added).await?;
 
         // One deadline for all, because policy routing can make every check time out.
         let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
@@ -354,7 +354,7 @@ impl Addresses {
         Ok(())
     }
 
-    async fn listed_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+    async fn list_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         // The kernel reports an IPv6 address asynchronously, just before it adds the local route.
         let end = clock::now() + NOTIFICATION_TIMEOUT;
         if let Some(&last) = added.last().filter(|last| last.is_ipv6()) {
@@ -364,7 +364,7 @@ impl Addresses {
         if added.iter().all(|address| self.is_in_place(*address, &listed)) {
             return Ok(listed);
         }
-        self.listed_again(added).await
+        self.list_uncached(added).await
     }
 
     /// Whether the address is listed where this process has bound it.
@@ -445,7 +445,7 @@ mod tests {
             ("10.0.0.76", entry(2, 32, true)),
         ];
         let all = BTreeMap::from(all.map(|(own, entries)| (own.parse::<IpAddr>().unwrap(), entries)));
-        let length = |vip: &str| addresses.length_on(vip.parse().unwrap(), 2, &all);
+        let length = |vip: &str| addresses.prefix_length_on(vip.parse().unwrap(), 2, &all);
         let vips = ["10.0.0.75", "10.0.1.75", "10.0.2.75", "10.0.3.75", "10.0.0.76", "2001:db8::75"];
         assert_eq!(vips.map(length), [24, 32, 32, 32, 32, 64]);
     }

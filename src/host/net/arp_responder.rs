@@ -30,6 +30,7 @@ impl ArpResponder {
     pub(crate) fn is_needed(interface: &str) -> bool {
         // The kernel uses the greater of the two values.
         let effective = Self::arp_ignore("all").max(Self::arp_ignore(interface));
+        // In modes 1 and 3 the kernel answers only for an address that is assigned to an interface.
         matches!(effective, Some(1 | 3))
     }
 

@@ -19,7 +19,7 @@ const CTA_ZONE: u16 = 18;
 /// The length of `struct nfgenmsg`, which precedes the attributes.
 const HEADER_LENGTH: usize = 4;
 /// The acknowledgements of this many requests fit into the socket's receive buffer.
-const BATCH: usize = 100;
+const BATCH_SIZE: usize = 100;
 
 /// A tracked connection. The ports are zero if the protocol has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,10 +42,10 @@ fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
     let all = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
     let deletions = socket.dump(all, |entry| {
-        let flow = flow(entry)?;
-        if is_stale(&flow) { deletion(entry) } else { None }
+        let flow = parse_flow(entry)?;
+        if is_stale(&flow) { delete_request(entry) } else { None }
     })?;
-    for batch in deletions.chunks(BATCH) {
+    for batch in deletions.chunks(BATCH_SIZE) {
         for result in socket.requests(batch.to_vec(), 0)? {
             removed(result)?;
         }
@@ -57,7 +57,7 @@ fn message(family: NetfilterProtoFamily, message: ConntrackMessage) -> Netfilter
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message)
 }
 
-fn flow(entry: &[u8]) -> Option<Flow> {
+fn parse_flow(entry: &[u8]) -> Option<Flow> {
     let attributes = NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok);
     let tuples = attributes.filter(|attribute| matches!(attribute.kind(), CTA_TUPLE_ORIG | CTA_TUPLE_REPLY));
     let mut tuples = tuples.filter_map(|attribute| ConntrackAttribute::parse(&attribute).ok());
@@ -125,7 +125,7 @@ impl Direction {
 }
 
 /// The request that deletes exactly this entry. It must have a tuple, or the kernel would flush the table.
-fn deletion(entry: &[u8]) -> Option<NetfilterMessage> {
+fn delete_request(entry: &[u8]) -> Option<NetfilterMessage> {
     let mut key = Vec::new();
     let mut has_tuple = false;
     for attribute in NlasIterator::new(entry.get(HEADER_LENGTH..)?).map_while(Result::ok) {

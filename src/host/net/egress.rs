@@ -79,19 +79,19 @@ impl Egress {
     /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
     pub(crate) fn apply(&mut self, plan: &Plan) -> Applied {
         let mut applied = Applied::default();
-        if let Err(error) = self.forward(plan) {
+        if let Err(error) = self.apply_forwarding(plan) {
             applied.errors.push(error);
         }
 
         // If another process has the tunnel, only the local pods can be served.
         let lacks_tunnel = plan.tunnel_port.is_some() && self.forwarding.is_none();
         let plan = if lacks_tunnel { &plan.without_tunnel() } else { plan };
-        if let Err(error) = self.translate(plan) {
-            applied.errors.push(nftables(error));
+        if let Err(error) = self.apply_nat(plan) {
+            applied.errors.push(nftables_error(error));
             return applied;
         }
 
-        match self.flush(plan) {
+        match self.flush_conntrack(plan) {
             Ok(count) => applied.flushed = count,
             Err(error) => applied.errors.push(error),
         }
@@ -126,7 +126,7 @@ impl Egress {
 
     /// Tests whether the kernel would accept the rules, without installing any.
     pub(crate) fn check() -> Result<(), StepError> {
-        Firewall::check_egress().map_err(nftables)
+        Firewall::check_egress().map_err(nftables_error)
     }
 
     /// Removes the tunnel and the guard of an earlier process, unless a running process uses them.
@@ -142,7 +142,7 @@ impl Egress {
     }
 
     /// The guard comes first, because it keeps the tunnel closed until the table admits packets.
-    fn forward(&mut self, plan: &Plan) -> Result<(), StepError> {
+    fn apply_forwarding(&mut self, plan: &Plan) -> Result<(), StepError> {
         let Some(port) = plan.tunnel_port else {
             if let Some(forwarding) = self.forwarding.take() {
                 forwarding.remove()?;
@@ -158,11 +158,11 @@ impl Egress {
             }
         };
         let forwarding = self.forwarding.insert(forwarding);
-        Firewall::guard_egress(plan, self.mask).map_err(nftables)?;
+        Firewall::guard_egress(plan, self.mask).map_err(nftables_error)?;
         forwarding.tunnel.synchronize(plan, port, self.mask)
     }
 
-    fn translate(&mut self, plan: &Plan) -> io::Result<()> {
+    fn apply_nat(&mut self, plan: &Plan) -> io::Result<()> {
         let mtu = self.forwarding.as_ref().map_or(tunnel::MIN_MTU, |forwarding| forwarding.tunnel.mtu());
         match &mut self.table {
             _ if plan.is_empty() => self.table = None,
@@ -182,7 +182,7 @@ impl Egress {
     }
 
     /// NAT applies only to the first packet of a connection, so existing entries would keep their source address.
-    fn flush(&mut self, plan: &Plan) -> Result<usize, StepError> {
+    fn flush_conntrack(&mut self, plan: &Plan) -> Result<usize, StepError> {
         let mut count = 0;
         if self.flushed.policies != plan.policies {
             count = conntrack::delete(|flow| plan.is_stale(&self.flushed, flow))?;
@@ -221,6 +221,6 @@ impl Drop for Egress {
 const NFTABLES: &str =
     "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for IPVS, nft_fib_inet";
 
-fn nftables(source: io::Error) -> StepError {
+fn nftables_error(source: io::Error) -> StepError {
     StepError::of("install the nftables rules for egress", NFTABLES)(source)
 }

@@ -71,18 +71,18 @@ impl MarkMask {
     }
 
     pub(super) fn egress(self, mark: EgressMark) -> Fwmark {
-        let highest = self.flag() - 1;
+        let highest = self.return_path_flag() - 1;
         self.spread(highest - mark as u32)
     }
 
     /// The mark of the connections that arrived on a slot's network.
     pub(super) fn network(self, slot: u32) -> Fwmark {
-        self.spread(self.flag() | (slot + 1))
+        self.spread(self.return_path_flag() | (slot + 1))
     }
 
     /// The mark of a packet whose other endpoint is also reached through that network.
     pub(super) fn hairpin(self, slot: u32) -> Fwmark {
-        self.spread(self.flag() | self.hairpin_flag() | (slot + 1))
+        self.spread(self.return_path_flag() | self.hairpin_flag() | (slot + 1))
     }
 
     /// Matches both [`Self::network`] and [`Self::hairpin`].
@@ -108,7 +108,7 @@ impl MarkMask {
         1 << self.number_width()
     }
 
-    const fn flag(self) -> u32 {
+    const fn return_path_flag(self) -> u32 {
         self.hairpin_flag() << 1
     }
 

@@ -18,7 +18,7 @@ pub(super) const ARP: u16 = 0x0806;
 /// Packets are truncated to this length, which covers all fields that are used.
 const READ_LENGTH: usize = 64;
 /// The maximum number of packets per read, so that a flood cannot starve other work.
-const BATCH: usize = 64;
+const MAX_READ_BATCH: usize = 64;
 /// The number of addresses that fit in a BPF filter (BPF_MAXINSNS). With more, all ARP packets are received.
 const MAX_FILTER_ADDRESSES: usize = 2000;
 
@@ -235,7 +235,7 @@ pub(super) fn watched(socket: Socket) -> io::Result<AsyncFd<Socket>> {
 pub(super) async fn received(socket: &AsyncFd<Socket>, length: usize) -> io::Result<Vec<Vec<u8>>> {
     let mut ready = socket.readable().await?;
     let mut packets = Vec::new();
-    while packets.len() < BATCH {
+    while packets.len() < MAX_READ_BATCH {
         let mut bytes = vec![0; length];
         match ready.try_io(|socket| socket.get_ref().read(&mut bytes)) {
             Ok(length) => {
@@ -279,17 +279,17 @@ pub(super) const LOAD_WORD: u16 = 0x20;
 pub(super) const IF_EQUAL: u16 = 0x15;
 const IF_ABOVE: u16 = 0x25;
 const IF_AT_LEAST: u16 = 0x35;
-const END: u16 = 0x06;
+const RETURN: u16 = 0x06;
 /// Return instructions that accept or drop the packet.
-pub(super) const ACCEPT: SockFilter = SockFilter::new(END, 0, 0, u32::MAX);
-pub(super) const DROP: SockFilter = SockFilter::new(END, 0, 0, 0);
+pub(super) const ACCEPT: SockFilter = SockFilter::new(RETURN, 0, 0, u32::MAX);
+pub(super) const DROP: SockFilter = SockFilter::new(RETURN, 0, 0, 0);
 
 /// Accepts messages of one type with hop limit 255, which no router has forwarded (RFC 4861 §7.1).
 const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
     /// SKF_NET_OFF: counts from the IPv6 header, where the hop limit is the eighth octet.
-    const HOP_LIMIT: u32 = 0xfff0_0000 + 7;
+    const HOP_LIMIT_OFFSET: u32 = 0xfff0_0000 + 7;
     [
-        SockFilter::new(LOAD_BYTE, 0, 0, HOP_LIMIT),
+        SockFilter::new(LOAD_BYTE, 0, 0, HOP_LIMIT_OFFSET),
         SockFilter::new(IF_EQUAL, 0, 3, 255),
         SockFilter::new(LOAD_BYTE, 0, 0, 0),
         SockFilter::new(IF_EQUAL, 0, 1, icmp_type as u32),
@@ -299,12 +299,12 @@ const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
 }
 
 /// The offset of the sender's IP address in an ARP packet.
-const SENDER: u32 = 14;
+const SENDER_IP_OFFSET: u32 = 14;
 
 /// A filter for ARP packets with a sender address from `first` to `last`.
 const fn sender_range_filter(first: Ipv4Addr, last: Ipv4Addr) -> [SockFilter; 5] {
     [
-        SockFilter::new(LOAD_WORD, 0, 0, SENDER),
+        SockFilter::new(LOAD_WORD, 0, 0, SENDER_IP_OFFSET),
         SockFilter::new(IF_AT_LEAST, 0, 2, first.to_bits()),
         SockFilter::new(IF_ABOVE, 1, 0, last.to_bits()),
         ACCEPT,
@@ -319,7 +319,7 @@ fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
     if ipv4.len() > MAX_FILTER_ADDRESSES {
         return vec![ACCEPT];
     }
-    let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, SENDER)];
+    let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, SENDER_IP_OFFSET)];
     for address in ipv4 {
         filter.extend([SockFilter::new(IF_EQUAL, 0, 1, address.to_bits()), ACCEPT]);
     }

@@ -17,6 +17,7 @@ pub(super) struct AddressEntry {
     /// The position in the kernel's address list.
     pub(super) position: usize,
     pub(super) is_node_address: bool,
+    /// It has the prefix length and flags of a vipcast or kube-vip VIP.
     pub(super) is_vip: bool,
     /// This process bound it.
     pub(super) is_this_process: bool,

@@ -41,8 +41,9 @@ pub(super) fn is_host(message: &AddressMessage) -> bool {
 /// Whether this can be the node's own IP: a global unicast address that is not a VIP of vipcast or kube-vip.
 pub(super) fn is_node_address(message: &AddressMessage) -> bool {
     let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
-    let is_kube_vip_address = is_deprecated && (is_host(message) || has_metric(message));
-    let is_vip = owner_of(message).is_some() || is_kube_vip_address;
+    // kube-vip binds deprecated host addresses. Before Linux 5.18, vipcast's own are known by their metric.
+    let is_unmarked_vip = is_deprecated && (is_host(message) || has_metric(message));
+    let is_vip = owner_of(message).is_some() || is_unmarked_vip;
     !is_vip && address_of(message).is_some_and(is_global)
 }
 
@@ -63,6 +64,8 @@ pub(super) fn is_never_source(message: &AddressMessage) -> bool {
     let is_deprecated = message.header.flags.contains(AddressHeaderFlags::Deprecated);
     match address_of(message) {
         Some(IpAddr::V4(_)) if is_host(message) => {
+            // IPv4 source selection ignores deprecation. A VIP either has host scope, or vipcast has added it after
+            // the node's address, in which case it has vipcast's metric.
             message.header.scope == AddressScope::Host || (is_deprecated && has_metric(message))
         }
         Some(_) => is_deprecated,
@@ -87,8 +90,9 @@ pub(super) fn mark(message: &mut AddressMessage, owner: &Owner, lifetime: u32) {
     message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
     let is_ipv6 = address_of(message).is_some_and(|address| address.is_ipv6());
     if is_ipv6 {
-        // Duplicate address detection would delay a failover, and fail while the previous leader has the address.
+        // A /128 has no neighbors, so it needs no prefix route.
         let no_route = if is_host(message) { AddressFlags::Noprefixroute } else { AddressFlags::empty() };
+        // Duplicate address detection would delay a failover, and fail while the previous leader has the address.
         message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | no_route));
     }
 }

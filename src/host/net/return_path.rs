@@ -116,10 +116,10 @@ impl ReturnPath {
             }
         }
 
-        if let Err(error) = self.route(&slots, &mut errors) {
+        if let Err(error) = self.apply_routing(&slots, &mut errors) {
             errors.push(error);
         }
-        if let Err(error) = self.mark(slots, vips) {
+        if let Err(error) = self.apply_marking(slots, vips) {
             errors.push(Error::of("install the nftables rules", NFTABLES)(error));
         }
         errors
@@ -127,15 +127,15 @@ impl ReturnPath {
 
     /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the
     /// attempt.
-    fn route(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
+    fn apply_routing(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
         let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
-        let mut kernel = Kernel { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
-        routes::synchronize(&mut kernel, networks)?;
-        rules::synchronize(&mut kernel, self.mask, networks)?;
-        valid_mark::synchronize(&mut kernel, networks, &mut self.changed_interfaces)
+        let mut sync = SyncPass { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
+        routes::synchronize(&mut sync, networks)?;
+        rules::synchronize(&mut sync, self.mask, networks)?;
+        valid_mark::synchronize(&mut sync, networks, &mut self.changed_interfaces)
     }
 
-    fn mark(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
+    fn apply_marking(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
         match &mut self.marking {
             _ if networks.is_empty() => self.marking = None,
             Some(known) if known.networks == networks && known.vips == *vips => {}
@@ -155,13 +155,13 @@ impl ReturnPath {
 }
 
 /// One synchronization attempt.
-struct Kernel<'a> {
+struct SyncPass<'a> {
     socket: Socket,
     errors: &'a mut Vec<Error>,
     own: BTreeSet<Slot>,
 }
 
-impl Kernel<'_> {
+impl SyncPass<'_> {
     fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) {
         if let Err(error) = self.socket.request(message, flags, |_| ()) {
             self.errors.push(Error::routing(what)(error));

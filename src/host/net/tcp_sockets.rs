@@ -17,11 +17,11 @@ use super::netlink::Socket;
 const INFO: u16 = 2;
 const CGROUP_ID: u16 = 21;
 /// The offset of `tcpi_data_segs_out` in `struct tcp_info` (Linux 4.6).
-const DATA_SEGMENTS_OUT: usize = 156;
+const DATA_SEGMENTS_OUT_OFFSET: usize = 156;
 /// The multicast groups SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY, as a bit mask.
 const DESTROY_GROUPS: u32 = 0b101;
 /// The offset of `idiag_dport` in a netlink message.
-const REMOTE_PORT: u32 = 22;
+const REMOTE_PORT_OFFSET: u32 = 22;
 
 /// A TCP socket. IPv4-mapped addresses are given as IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl ClosedSockets {
         let mut subscription = TokioSocket::new(NETLINK_SOCK_DIAG)?;
         let socket = subscription.socket_mut();
         SockRef::from(&*socket).attach_filter(&[
-            SockFilter::new(LOAD_HALF, 0, 0, REMOTE_PORT),
+            SockFilter::new(LOAD_HALF, 0, 0, REMOTE_PORT_OFFSET),
             SockFilter::new(IF_EQUAL, 0, 1, port.into()),
             ACCEPT,
             DROP,
@@ -132,7 +132,8 @@ fn parse(payload: &[u8]) -> Option<TcpSocket> {
         match attribute.kind() {
             CGROUP_ID => socket.cgroup = attribute.value().try_into().ok().map(u64::from_ne_bytes),
             INFO => {
-                let segments = attribute.value().get(DATA_SEGMENTS_OUT..DATA_SEGMENTS_OUT + size_of::<u32>());
+                let segments =
+                    attribute.value().get(DATA_SEGMENTS_OUT_OFFSET..DATA_SEGMENTS_OUT_OFFSET + size_of::<u32>());
                 socket.has_sent_data = segments.is_some_and(|count| count.iter().any(|byte| *byte != 0));
             }
             _ => {}

@@ -47,7 +47,7 @@ impl Addresses {
                 binding.gives_way && self.interface_of(binding) == name && !is_bound
             });
             let probed = probed.map(|binding| binding.address).collect();
-            conflicts.extend(self.conflicts(index, probed).await?);
+            conflicts.extend(self.probe_conflicts(index, probed).await?);
             indexes.insert(name, index);
         }
 
@@ -65,7 +65,7 @@ impl Addresses {
     }
 
     /// Probes the link and returns the hosts that answer for these addresses.
-    async fn conflicts(&self, index: u32, addresses: Vec<IpAddr>) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
+    async fn probe_conflicts(&self, index: u32, addresses: Vec<IpAddr>) -> Result<BTreeMap<IpAddr, Vec<Mac>>, Error> {
         if addresses.is_empty() {
             return Ok(BTreeMap::new());
         }

@@ -41,7 +41,7 @@ impl Addresses {
         let placement = if is_relocated {
             topology.place(address, LOOPBACK, host_prefix_length(address))
         } else {
-            topology.place(address, configured, self.length_on(address, configured, all))
+            topology.place(address, configured, self.prefix_length_on(address, configured, all))
         };
 
         // Another running vipcast's address is used as it is. Any other must be safe from source address selection,

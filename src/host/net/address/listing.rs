@@ -77,18 +77,18 @@ impl Addresses {
     }
 
     /// Like [`Self::listed`], but does not rely on notifications.
-    pub(super) async fn listed_again(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+    pub(super) async fn list_uncached(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         locked(&self.cache).take();
         self.listed(addresses).await
     }
 
     /// Binding an address again verifies it, which must also find the changes that the kernel has not reported.
-    pub(super) async fn listed_for_binding(&self, bindings: &[Binding]) -> Result<AddressList, Error> {
+    pub(super) async fn list_for_binding(&self, bindings: &[Binding]) -> Result<AddressList, Error> {
         let addresses: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
         let is_any_bound =
             addresses.iter().any(|&address| self.placement(address).is_some() || self.is_shared(address));
         if is_any_bound {
-            return self.listed_again(&addresses).await;
+            return self.list_uncached(&addresses).await;
         }
         self.listed(&addresses).await
     }

@@ -47,12 +47,12 @@ impl Addresses {
         bindings: &[Binding],
         until: Until,
     ) -> Result<Vec<Result<bool, Error>>, Error> {
-        let Some(anchor) = self.anchor().await? else { return self.bind(bindings).await };
+        let Some(anchor) = self.ensure_anchor().await? else { return self.bind(bindings).await };
         let vrf_ports = self.vrf_ports(bindings).await?;
         let (separate, shared): (Vec<Binding>, Vec<Binding>) =
             bindings.iter().cloned().partition(|binding| vrf_ports.contains(self.interface_of(binding)));
 
-        let mut outcomes = self.route(anchor, &shared, until).await?;
+        let mut outcomes = self.bind_as_routes(anchor, &shared, until).await?;
         if !separate.is_empty() {
             let results = self.bind(&separate).await?;
             let addresses = separate.iter().map(|binding| binding.address);
@@ -101,7 +101,7 @@ impl Addresses {
     }
 
     /// Finds or creates this process's anchor interface. Returns `None` if the kernel refuses to create it.
-    async fn anchor(&self) -> Result<Option<Anchor>, Error> {
+    async fn ensure_anchor(&self) -> Result<Option<Anchor>, Error> {
         let owner = self.owner.number();
         let known = locked(&self.shared).interface;
         let name = Anchor::name(owner);
@@ -142,8 +142,8 @@ impl Addresses {
     }
 
     /// Adds the routes first, and then removes the addresses and the routes of dead processes that they replace.
-    async fn route(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
-        let listed = self.listed_for_binding(bindings).await?;
+    async fn bind_as_routes(&self, anchor: Anchor, bindings: &[Binding], until: Until) -> Result<Outcomes, Error> {
+        let listed = self.list_for_binding(bindings).await?;
         let admitted = self.admit(bindings, &listed).await?;
         let mut outcomes = Outcomes::new();
         let mut interfaces = BTreeMap::new();

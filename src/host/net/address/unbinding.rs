@@ -19,8 +19,8 @@ use crate::host::net::local_route::LocalRoute;
 
 /// How long after the end of a fence an address may take to be bound again. Its connections survive until then.
 const FENCE_GRACE: Duration = Duration::from_secs(3);
-/// How long after its end a fence still explains an unbinding. That waits for the withdrawal, which a dead path
-/// delivers only when it recovers and so ends the fence.
+/// How long after a fence has ended an unbinding is still attributed to it. Unbinding waits for the BGP withdrawal,
+/// which a failed path delivers only when it recovers, and that recovery also ends the fence.
 const FENCE_LAG: Duration = Duration::from_secs(1);
 
 impl Addresses {
@@ -61,7 +61,7 @@ impl Addresses {
         let mut listed = self.listed(&unwanted).await?;
         // An address that stayed by mistake would have two owners, so only a new list proves its absence.
         if !unwanted.iter().all(|address| listed.contains_key(address)) {
-            listed = self.listed_again(&unwanted).await?;
+            listed = self.list_uncached(&unwanted).await?;
         }
 
         // If an entry stays, the connections may belong to the program that owns it.

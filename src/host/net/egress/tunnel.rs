@@ -67,7 +67,7 @@ impl Tunnel {
 
     pub(super) fn synchronize(&mut self, plan: &Plan, port: u16, mask: MarkMask) -> Result<(), StepError> {
         let mut socket = open()?;
-        let (routes, rules) = self.routing(plan, mask);
+        let (routes, rules) = self.desired_routing(plan, mask);
         let hops: BTreeSet<Hop> = routes.values().copied().collect();
         let smallest_mtu = hops.into_iter().filter_map(|hop| path_mtu(&mut socket, hop)).min();
         let mtu = smallest_mtu.unwrap_or(MIN_MTU).max(MIN_MTU);
@@ -111,7 +111,11 @@ impl Tunnel {
     }
 
     /// An address keeps its table while it is forwarded, so that a failover changes no rule.
-    fn routing(&mut self, plan: &Plan, mask: MarkMask) -> (BTreeMap<RouteKey, Hop>, BTreeSet<policy_rules::Rule>) {
+    fn desired_routing(
+        &mut self,
+        plan: &Plan,
+        mask: MarkMask,
+    ) -> (BTreeMap<RouteKey, Hop>, BTreeSet<policy_rules::Rule>) {
         let mut routes = BTreeMap::new();
         let mut rules = BTreeSet::new();
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));

@@ -10,7 +10,7 @@ use rtnetlink::packet_route::route::{
 };
 
 use super::defaults::{DefaultRoute, next_hops};
-use super::{Error, IpVersion, Kernel, Network, PROTOCOL, Slot};
+use super::{Error, IpVersion, Network, PROTOCOL, Slot, SyncPass};
 
 /// The default route that a network's table should have.
 struct DesiredRoute<'a> {
@@ -25,7 +25,7 @@ impl DesiredRoute<'_> {
     }
 }
 
-pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
+pub(super) fn synchronize(sync: &mut SyncPass<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
     for version in IpVersion::ALL {
         let mut missing = Vec::new();
         for (slot, network) in networks {
@@ -34,36 +34,40 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, networks: &[(Slot, Network)])
             }
         }
 
-        for (slot, route) in list(kernel, version)? {
+        for (slot, route) in list(sync, version)? {
             let hops = next_hops(version, &route);
             if let Some(hop) = hops.first()
                 && missing.iter().any(|desired| desired.matches(slot, hop))
             {
                 missing.retain(|desired| !desired.matches(slot, hop));
             } else {
-                remove(kernel, version, slot);
+                remove(sync, version, slot);
             }
         }
 
         for DesiredRoute { slot, network, gateway } in missing {
             let what = format!("add the {version} default route through {} to table {}", network.name, slot.table());
-            kernel.change(what, NewRoute(default(version, slot, network.index, gateway)), NLM_F_CREATE | NLM_F_EXCL);
+            sync.change(
+                what,
+                NewRoute(default_route(version, slot, network.index, gateway)),
+                NLM_F_CREATE | NLM_F_EXCL,
+            );
         }
     }
     Ok(())
 }
 
-fn remove(kernel: &mut Kernel<'_>, version: IpVersion, slot: Slot) {
+fn remove(sync: &mut SyncPass<'_>, version: IpVersion, slot: Slot) {
     let mut route = in_table(version, slot);
     // Match any scope.
     route.header.scope = RouteScope::NoWhere;
     let what = format!("remove the {version} route from table {}", slot.table());
-    kernel.remove_unless_foreign(slot, what, DelRoute(route));
+    sync.remove_unless_foreign(slot, what, DelRoute(route));
 }
 
 /// The routes of all vipcast processes.
-fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteMessage)>, Error> {
-    match kernel.socket.dump(GetRoute(marked(version)), |payload| parse_own_route(version, payload)) {
+fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteMessage)>, Error> {
+    match sync.socket.dump(GetRoute(base_route(version)), |payload| parse_own_route(version, payload)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         result => result.map_err(Error::routing(format!("list the {version} routes"))),
     }
@@ -81,7 +85,7 @@ fn parse_own_route(version: IpVersion, payload: &[u8]) -> Option<(Slot, RouteMes
     Some((Slot::of_table(table)?, route))
 }
 
-fn marked(version: IpVersion) -> RouteMessage {
+fn base_route(version: IpVersion) -> RouteMessage {
     let mut route = RouteMessage::default();
     route.header.address_family = version.family();
     route.header.protocol = RouteProtocol::from(PROTOCOL);
@@ -89,12 +93,12 @@ fn marked(version: IpVersion) -> RouteMessage {
 }
 
 fn in_table(version: IpVersion, slot: Slot) -> RouteMessage {
-    let mut route = marked(version);
+    let mut route = base_route(version);
     route.attributes.push(RouteAttribute::Table(slot.table()));
     route
 }
 
-fn default(version: IpVersion, slot: Slot, index: u32, gateway: Option<IpAddr>) -> RouteMessage {
+fn default_route(version: IpVersion, slot: Slot, index: u32, gateway: Option<IpAddr>) -> RouteMessage {
     let mut route = in_table(version, slot);
     route.header.kind = RouteType::Unicast;
     route.attributes.push(RouteAttribute::Oif(index));

@@ -5,7 +5,7 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule};
 use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::{Error, IpVersion, Kernel, Network, PROTOCOL, Slot};
+use super::{Error, IpVersion, Network, PROTOCOL, Slot, SyncPass};
 use crate::host::net::fwmark::{Fwmark, MarkMask};
 
 /// Identifies one of vipcast's rules. The mark distinguishes it from a rule that a process with another mask has left.
@@ -54,11 +54,11 @@ impl Key {
     }
 }
 
-pub(super) fn synchronize(kernel: &mut Kernel<'_>, mask: MarkMask, networks: &[(Slot, Network)]) -> Result<(), Error> {
+pub(super) fn synchronize(sync: &mut SyncPass<'_>, mask: MarkMask, networks: &[(Slot, Network)]) -> Result<(), Error> {
     for version in IpVersion::ALL {
         let routed = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
         let wanted: Vec<_> = routed.flat_map(|(slot, network)| rules(version, mask, *slot, &network.name)).collect();
-        let present = match list(kernel, version) {
+        let present = match list(sync, version) {
             // A kernel without rules for this version has no leftovers either.
             Err(_) if wanted.is_empty() => continue,
             present => present?,
@@ -70,28 +70,29 @@ pub(super) fn synchronize(kernel: &mut Kernel<'_>, mask: MarkMask, networks: &[(
             }
             let Some(slot) = Slot::of_priority(key.priority) else { continue };
             let what = format!("remove the {version} rule {}", key.priority);
-            kernel.remove_unless_foreign(slot, what, DelRule(key.selector(version)));
+            sync.remove_unless_foreign(slot, what, DelRule(key.selector(version)));
         }
 
         for (_, rule) in wanted.into_iter().filter(|(key, _)| !present.contains(key)) {
-            kernel.add_rule(version, rule);
+            sync.add_rule(version, rule);
         }
     }
     Ok(())
 }
 
 /// The rules of all vipcast processes.
-pub(super) fn list(kernel: &mut Kernel<'_>, version: IpVersion) -> Result<Vec<Key>, Error> {
+pub(super) fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<Key>, Error> {
     let mut filter = RuleMessage::default();
     filter.header.family = version.family();
     let select = |payload: &[u8]| Key::of(&RuleMessage::parse(payload).ok()?);
-    kernel.socket.dump(GetRule(filter), select).map_err(Error::routing(format!("list the {version} policy rules")))
+    sync.socket.dump(GetRule(filter), select).map_err(Error::routing(format!("list the {version} policy rules")))
 }
 
 /// The kernel looks a marked request up twice: to forward it, with the network's interface as `iif`, and in reverse for
 /// `rp_filter`, with the outgoing interface as `iif`. Only the reverse lookup and replies may use the network's table.
 fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(Key, RuleMessage); 4] {
     use RuleAttribute::{Goto, SuppressPrefixLen, Table};
+    // Each slot has four consecutive priorities. The last is only the target of the `goto`.
     let first = slot.first_priority();
     let number = slot.number();
     let rule = |priority, interface: Option<&str>, mark, action, more| {

@@ -6,9 +6,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use crate::host::net::MarkMask;
 
-const SLOTS: u32 = 16;
+const MAX_SLOTS: u32 = 16;
 /// The first routing table and the first rule priority.
-pub(super) const FIRST: u32 = 1180;
+pub(super) const BASE_NUMBER: u32 = 1180;
 const RULES_PER_SLOT: u32 = 4;
 
 /// The numbers of one network.
@@ -17,19 +17,19 @@ pub(in crate::host::net) struct Slot(u32);
 
 impl Slot {
     pub(super) fn of_table(table: u32) -> Option<Self> {
-        table.checked_sub(FIRST).filter(|number| *number < SLOTS).map(Self)
+        table.checked_sub(BASE_NUMBER).filter(|number| *number < MAX_SLOTS).map(Self)
     }
 
     pub(super) fn of_priority(priority: u32) -> Option<Self> {
-        Self::of_table(FIRST + priority.checked_sub(FIRST)? / RULES_PER_SLOT)
+        Self::of_table(BASE_NUMBER + priority.checked_sub(BASE_NUMBER)? / RULES_PER_SLOT)
     }
 
     pub(super) const fn table(self) -> u32 {
-        FIRST + self.0
+        BASE_NUMBER + self.0
     }
 
     pub(super) const fn first_priority(self) -> u32 {
-        FIRST + self.0 * RULES_PER_SLOT
+        BASE_NUMBER + self.0 * RULES_PER_SLOT
     }
 
     pub(in crate::host::net) const fn number(self) -> u32 {
@@ -53,14 +53,14 @@ impl Claim {
 
     /// Claims the first free slot for which `mask` has a mark.
     pub(super) fn first_free(mask: MarkMask) -> io::Result<Self> {
-        let count = mask.networks().min(SLOTS);
+        let count = mask.networks().min(MAX_SLOTS);
         for slot in (0..count).map(Slot) {
             match Self::new(slot) {
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {}
                 result => return result,
             }
         }
-        let remedy = if count < SLOTS { "; add a free bit to --fwmarkMask" } else { "" };
+        let remedy = if count < MAX_SLOTS { "; add a free bit to --fwmarkMask" } else { "" };
         Err(io::Error::other(format!("all {count} are in use on this node{remedy}")))
     }
 

@@ -10,24 +10,24 @@ use rtnetlink::packet_route::rule::RuleAction;
 
 use super::IpVersion::V4;
 use super::rules::{self, Key};
-use super::slot::FIRST;
-use super::{Error, Kernel, Network, Slot};
+use super::slot::BASE_NUMBER;
+use super::{Error, Network, Slot, SyncPass};
 use crate::host::net::interface::set_ipv4_option;
 
-const RECORD_PRIORITY: u32 = FIRST - 1;
+const RECORD_PRIORITY: u32 = BASE_NUMBER - 1;
 
 /// From linux/ip.h.
 const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
 
 /// `changed` remembers the interfaces that had a record, in case another program removes the rule.
 pub(super) fn synchronize(
-    kernel: &mut Kernel<'_>,
+    sync: &mut SyncPass<'_>,
     networks: &[(Slot, Network)],
     changed: &mut BTreeSet<String>,
 ) -> Result<(), Error> {
-    let keys = rules::list(kernel, V4)?;
+    let keys = rules::list(sync, V4)?;
     let (records, in_use): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
-    restore_unused(kernel, &records, &in_use);
+    restore_unused(sync, &records, &in_use);
 
     let known = std::mem::take(changed);
     for (_, Network { name, gateways, .. }) in networks {
@@ -41,27 +41,27 @@ pub(super) fn synchronize(
         // The record precedes the change, so that a crash in between cannot leave the setting on for good.
         let mut is_recorded = records.contains(&record);
         if !is_recorded && (is_off || known.contains(name)) {
-            is_recorded = kernel.add_rule(V4, record.rule(V4, RuleAction::Nop, Vec::new()));
+            is_recorded = sync.add_rule(V4, record.rule(V4, RuleAction::Nop, Vec::new()));
         }
         if is_recorded {
             changed.insert(name.clone());
         }
         if is_recorded && is_off {
-            kernel.change(format!("set src_valid_mark on {name}"), set(name, true), 0);
+            sync.change(format!("set src_valid_mark on {name}"), set(name, true), 0);
         }
     }
     Ok(())
 }
 
 /// Turns the setting off again on the recorded interfaces that no rule uses.
-fn restore_unused(kernel: &mut Kernel<'_>, records: &[Key], in_use: &[Key]) {
+fn restore_unused(sync: &mut SyncPass<'_>, records: &[Key], in_use: &[Key]) {
     for record in records {
         if in_use.iter().any(|key| key.interface == record.interface) {
             continue;
         }
         let Some(name) = &record.interface else { continue };
-        kernel.remove(format!("restore src_valid_mark on {name}"), set(name, false));
-        kernel.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
+        sync.remove(format!("restore src_valid_mark on {name}"), set(name, false));
+        sync.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
     }
 }
 
