@@ -9,13 +9,13 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use crate::host::sockopt::datagram;
 
 /// RFC 5881 §4.
-const SINGLE_HOP: u16 = 3784;
+const SINGLE_HOP_PORT: u16 = 3784;
 /// RFC 5883 §5.
-const MULTIHOP: u16 = 4784;
+const MULTIHOP_PORT: u16 = 4784;
 /// RFC 5881 §4: each session uses one fixed, unique source port from this range.
 const SOURCE_PORTS: RangeInclusive<u16> = 49152..=65535;
 /// The number of random source ports to try. Each is very unlikely to be in use.
-const TRIES: u8 = 32;
+const MAX_BIND_ATTEMPTS: u8 = 32;
 /// DSCP CS6 (internetwork control), which routers use for BFD.
 const TRAFFIC_CLASS: u32 = 0xc0;
 /// RFC 5881 §5, RFC 5082: any forwarded packet has a lower TTL.
@@ -41,8 +41,8 @@ impl HopMode {
 
     const fn port(self) -> u16 {
         match self {
-            Self::Single => SINGLE_HOP,
-            Self::Multihop(_) => MULTIHOP,
+            Self::Single => SINGLE_HOP_PORT,
+            Self::Multihop(_) => MULTIHOP_PORT,
         }
     }
 }
@@ -84,7 +84,7 @@ impl Path {
         }
 
         let mut taken = io::Error::from(io::ErrorKind::AddrInUse);
-        for _ in 0..TRIES {
+        for _ in 0..MAX_BIND_ATTEMPTS {
             match socket.bind(&address(self.local, rand::random_range(SOURCE_PORTS), self.scope)) {
                 Ok(()) => return Ok(Sender { socket, to: address(self.remote, endpoint.port, self.scope) }),
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => taken = error,

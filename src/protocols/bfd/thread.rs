@@ -27,9 +27,9 @@ use crate::protocols::bfd::BfdSettings;
 use crate::wire::bfd::{Packet, State, decode};
 
 /// The maximum number of packets read from one socket between timer checks. Enough for 255 sessions at 10 ms.
-const BURST: usize = 256;
+const MAX_BURST: usize = 256;
 
-/// The pause after a full [`BURST`]. Without it, a flood would let the real-time thread monopolize a CPU.
+/// The pause after a full [`MAX_BURST`]. Without it, a flood would let the real-time thread monopolize a CPU.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 
 /// The poll timeout when no timer is running.
@@ -51,12 +51,12 @@ enum SocketError {
 /// All sessions and their sockets.
 pub(super) struct Thread {
     shared: Arc<Shared>,
-    sessions: BTreeMap<u64, Running>,
+    sessions: BTreeMap<u64, RunningSession>,
     listeners: BTreeMap<Endpoint, Listener>,
 }
 
 /// A session with its sockets.
-struct Running {
+struct RunningSession {
     session: Session,
     path: Path,
     endpoint: Endpoint,
@@ -130,12 +130,12 @@ impl Thread {
         let endpoint = path.endpoint();
         // Packets of two sessions with the same endpoints could not be demultiplexed (RFC 5881 §3).
         if self.sessions.values().any(|other| other.endpoint == endpoint && other.path.remote == path.remote) {
-            refuse(&desired.status, &path);
+            report_duplicate(&desired.status, &path);
             return;
         }
 
         let session = Session::new(self.config(desired.settings));
-        let running = Running { session, path, endpoint, sender: None, status: desired.status };
+        let running = RunningSession { session, path, endpoint, sender: None, status: desired.status };
         self.sessions.insert(number, running);
     }
 
@@ -143,7 +143,7 @@ impl Thread {
     fn shut_down(&mut self, now: Instant, number: u64, status: &publish::Sender<SessionStatus>) {
         if let Some(running) = self.sessions.get_mut(&number) {
             running.session.handle(now, Input::AdminDown);
-            running.act(now, &mut self.listeners);
+            running.run_actions(now, &mut self.listeners);
             return;
         }
 
@@ -175,11 +175,11 @@ impl Thread {
         let mut is_flooded = false;
         let mut received = Vec::new();
         for (endpoint, listener) in &self.listeners {
-            for count in 1..=BURST {
+            for count in 1..=MAX_BURST {
                 // A persistent error will recur in the next iteration.
                 let Ok(datagram) = listener.receive() else { break };
                 received.push((endpoint.clone(), datagram));
-                is_flooded |= count == BURST;
+                is_flooded |= count == MAX_BURST;
             }
         }
 
@@ -193,28 +193,28 @@ impl Thread {
     /// any nonzero Your Discriminator are then checked against it.
     fn handle_datagram(&mut self, now: Instant, endpoint: &Endpoint, datagram: &Datagram) {
         let from: IpAddr = datagram.from.ip();
-        let is_match = |running: &&mut Running| running.endpoint == *endpoint && running.path.remote == from;
+        let is_match = |running: &&mut RunningSession| running.endpoint == *endpoint && running.path.remote == from;
         let Some(running) = self.sessions.values_mut().find(is_match) else { return };
 
         // RFC 5881 §5: a packet from farther away than the peer is discarded.
         let min_ttl = running.path.reach.min_ttl();
         if datagram.hops.is_none_or(|hops| hops < min_ttl) {
             let hops = datagram.hops.map_or_else(|| "unknown".to_owned(), |hops| hops.to_string());
-            return running.ignore(&format!("TTL {hops}, expected {min_ttl} or more"));
+            return running.report_discard(&format!("TTL {hops}, expected {min_ttl} or more"));
         }
 
         let packet = match decode(datagram.bytes()) {
             Ok(packet) => packet,
-            Err(why) => return running.ignore(&why.to_string()),
+            Err(why) => return running.report_discard(&why.to_string()),
         };
 
         match packet.your_discriminator {
             Some(number) if number != running.session.discriminator() => {
-                running.ignore("Your Discriminator matches no session with this peer");
+                running.report_discard("Your Discriminator matches no session with this peer");
             }
             Some(_) | None => {
                 running.session.handle(now, Input::Received(packet));
-                running.act(now, &mut self.listeners);
+                running.run_actions(now, &mut self.listeners);
             }
         }
     }
@@ -222,7 +222,7 @@ impl Thread {
     fn run_timers(&mut self, now: Instant) {
         for running in self.sessions.values_mut() {
             running.session.handle_timeout(now);
-            running.act(now, &mut self.listeners);
+            running.run_actions(now, &mut self.listeners);
         }
     }
 
@@ -247,14 +247,14 @@ impl Thread {
     }
 }
 
-impl Running {
+impl RunningSession {
     /// Whether AdminDown has been signaled long enough to remove the session.
     fn is_finished(&self, now: Instant) -> bool {
         self.session.remove_at().is_some_and(|at| now >= at)
     }
 
     /// Executes the session's actions and publishes its status.
-    fn act(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
+    fn run_actions(&mut self, now: Instant, listeners: &mut BTreeMap<Endpoint, Listener>) {
         let mut changes = Vec::new();
         let mut last_send = None;
         while let Some(action) = self.session.poll_action() {
@@ -330,7 +330,7 @@ impl Running {
     }
 
     /// Reports the first discarded packet since the last state change.
-    fn ignore(&self, why: &str) {
+    fn report_discard(&self, why: &str) {
         self.status.update_if(|status| {
             let is_first = status.ignored.is_none();
             if is_first {
@@ -342,7 +342,7 @@ impl Running {
 }
 
 /// Reports that another session already uses these endpoints.
-fn refuse(status: &publish::Sender<SessionStatus>, path: &Path) {
+fn report_duplicate(status: &publish::Sender<SessionStatus>, path: &Path) {
     let error = format!(
         "another peer already uses BFD between {} and {}; enable BFD for only one of them",
         path.local, path.remote

@@ -139,7 +139,7 @@ impl Sessions {
     /// Adds one declared peer. Nothing changes on error.
     fn add(&mut self, peer: &DeclaredPeer, may_restart: bool) -> Result<(), Rejection> {
         let options = SessionOptions::of(peer);
-        let settings = checked(peer, &options, &self.config)?;
+        let settings = validated_settings(peer, &options, &self.config)?;
         let key = settings.key();
         let existing = self.config.peers.iter().find(|session| session.key() == key).cloned();
         let problem = match existing {
@@ -189,7 +189,11 @@ impl Sessions {
 }
 
 /// The validated settings of a declared peer, with the derived ones filled in.
-fn checked(peer: &DeclaredPeer, options: &SessionOptions, config: &SpeakerConfig) -> Result<PeerSettings, Error> {
+fn validated_settings(
+    peer: &DeclaredPeer,
+    options: &SessionOptions,
+    config: &SpeakerConfig,
+) -> Result<PeerSettings, Error> {
     let mut settings = peer.settings.clone();
     // The VRF then also applies to the route lookup that selects the source address.
     if let (LocalEnd::Any, Some(vrf)) = (&settings.source, &peer.vrf) {

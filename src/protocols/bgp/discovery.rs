@@ -27,11 +27,11 @@ const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two advertisements.
 const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
 /// The identifier of echo requests, followed by their sequence numbers.
-const ECHO: u16 = 0x7670;
-const TO_ROUTERS: u16 = 1;
-const TO_NODES: u16 = 2;
+const ECHO_ID: u16 = 0x7670;
+const SEQ_ROUTERS: u16 = 1;
+const SEQ_NODES: u16 = 2;
 /// The maximum number of messages read at once, so that a flood cannot starve other work.
-const BATCH: usize = 64;
+const MAX_READ_BATCH: usize = 64;
 
 /// Why the router of an unnumbered peer is not found; the text fits after "connect: ".
 #[derive(Debug, thiserror::Error)]
@@ -136,7 +136,7 @@ impl DiscoveryTask {
 
     async fn run(mut self, mut request_rx: mpsc::Receiver<Reply>) {
         loop {
-            self.act(now());
+            self.run_timers(now());
             let deadline = self.lookup.next_deadline().into_iter().chain([self.advertise_at]).min();
             tokio::select! {
                 answer = request_rx.recv() => match answer {
@@ -206,8 +206,8 @@ impl DiscoveryTask {
 
             let response = match ndp::decode(datagram.bytes(), datagram.hops) {
                 Some(Message::RouterAdvertisement { lifetime }) => Response::Advertisement { lifetime },
-                Some(Message::EchoReply { identifier: ECHO, sequence: TO_ROUTERS }) => Response::RouterEcho,
-                Some(Message::EchoReply { identifier: ECHO, sequence: TO_NODES }) => Response::NodeEcho,
+                Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_ROUTERS }) => Response::RouterEcho,
+                Some(Message::EchoReply { identifier: ECHO_ID, sequence: SEQ_NODES }) => Response::NodeEcho,
                 Some(Message::RouterSolicitation) => {
                     self.advertise_soon(now);
                     continue;
@@ -225,7 +225,7 @@ impl DiscoveryTask {
         self.advertise_at = self.advertise_at.min(soon.max(now));
     }
 
-    fn act(&mut self, now: Instant) {
+    fn run_timers(&mut self, now: Instant) {
         if now >= self.advertise_at {
             self.advertise_at = now + ADVERTISE_INTERVAL;
             self.advertised_at = Some(now);
@@ -237,8 +237,8 @@ impl DiscoveryTask {
 
         if self.lookup.poll_probe(now) {
             self.send(&ndp::router_solicitation(), ndp::ALL_ROUTERS);
-            self.send(&ndp::echo_request(ECHO, TO_ROUTERS), ndp::ALL_ROUTERS);
-            self.send(&ndp::echo_request(ECHO, TO_NODES), ndp::ALL_NODES);
+            self.send(&ndp::echo_request(ECHO_ID, SEQ_ROUTERS), ndp::ALL_ROUTERS);
+            self.send(&ndp::echo_request(ECHO_ID, SEQ_NODES), ndp::ALL_NODES);
         }
 
         if let Some(found) = self.lookup.outcome(now)
@@ -264,7 +264,7 @@ impl IcmpSocket {
         let Some(open) = open else { return std::future::pending().await };
         let mut ready = open.socket.readable().await?;
         let mut datagrams = Vec::new();
-        while datagrams.len() < BATCH {
+        while datagrams.len() < MAX_READ_BATCH {
             match ready.try_io(|socket| datagram::receive(socket.get_ref(), false)) {
                 Ok(datagram) => datagrams.push(datagram?),
                 Err(_would_block) => break,

@@ -69,7 +69,7 @@ impl PeerQueue {
     fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
         let is_from_peer = match &self.peer.host {
             PeerHost::Address(address) => *address == remote.ip(),
-            PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scope(remote, name),
+            PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scoped_to(remote, name),
         };
 
         if !is_from_peer {
@@ -79,7 +79,7 @@ impl PeerQueue {
         match &self.source {
             LocalEnd::Any => true,
             LocalEnd::Address(address) => *address == local.ip(),
-            LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scope(remote, name),
+            LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scoped_to(remote, name),
             LocalEnd::Interface(name) => sockopt::local_addresses().is_ok_and(|all| {
                 all.iter().any(|own| own.address == local.ip() && own.interface == primary_name(name))
             }),
@@ -87,7 +87,7 @@ impl PeerQueue {
     }
 }
 
-fn is_scope(remote: SocketAddr, name: &str) -> bool {
+fn is_scoped_to(remote: SocketAddr, name: &str) -> bool {
     match remote {
         SocketAddr::V4(_) => false,
         SocketAddr::V6(v6) => socket::interface_index(name).is_ok_and(|index| index == v6.scope_id()),
@@ -218,12 +218,12 @@ impl Listener {
             self.listen_at(desired.iter().filter(|(at, _)| new.contains(at)))
         };
 
-        let result = bound.and_then(|bound| self.activate(bound, keyed_addresses(before), &desired));
+        let result = bound.and_then(|bound| self.activate(bound, md5_addresses(before), &desired));
         match &result {
             Ok(()) => self.close(&gone).await,
             Err(_) => {
                 self.close(&new).await;
-                if let Err(error) = self.set_keys(&previous, &keyed_addresses(after)) {
+                if let Err(error) = self.set_keys(&previous, &md5_addresses(after)) {
                     tracing::error!(
                         reason = %error,
                         event = "bgp_listener_keys_failed",
@@ -334,7 +334,7 @@ fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
 }
 
 /// The peer addresses that have a TCP-MD5 key on the listener.
-fn keyed_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
+fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
     let keyed = config.peers.iter().filter(|peer| peer.accepts_incoming() && peer.password.is_some());
     keyed.filter_map(|peer| if let PeerHost::Address(address) = peer.host { Some(address) } else { None }).collect()
 }

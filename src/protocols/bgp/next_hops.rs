@@ -25,13 +25,13 @@ pub struct OwnAddresses {
 
 impl OwnAddresses {
     /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
-    /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
+    /// container bridge. `interface` is the bound interface, if any; `is_eligible` selects eligible next hops.
     pub(crate) fn collect(
         local: IpAddr,
         peer: IpAddr,
         interface: Option<&str>,
         host: &HostAddresses,
-        may_be: impl Fn(IpAddr) -> bool,
+        is_eligible: impl Fn(IpAddr) -> bool,
     ) -> Self {
         let mut own: Vec<IpNetwork> = Vec::new();
         for (name, networks) in host.iter() {
@@ -46,7 +46,7 @@ impl OwnAddresses {
         }
 
         let others = own.iter().map(IpNetwork::ip).filter(|other| other.is_ipv4() != local.is_ipv4());
-        let beside = others.filter(|other| !is_link_local(*other)).find(|other| may_be(*other));
+        let beside = others.filter(|other| !is_link_local(*other)).find(|other| is_eligible(*other));
         Self { session: local, beside, link_local: link_local_beside(local, peer, &own) }
     }
 

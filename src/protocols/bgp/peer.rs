@@ -60,7 +60,7 @@ use crate::base::time::Instant;
 use crate::host::net::primary_name;
 use crate::protocols::bfd::Service;
 use crate::wire::bgp::Outgoing;
-use admission::arrival;
+use admission::next_incoming;
 use attempt::{Attempt, PasswordProbe};
 use bfd::Bfd;
 use conflict::Conflict;
@@ -216,7 +216,7 @@ impl Peer {
     }
 
     async fn wait(&mut self) {
-        let admits = self.admits(clock::now());
+        let can_admit = self.can_admit(clock::now());
         let deadline = self.next_deadline();
         let (side, event) = tokio::select! {
             biased;
@@ -243,7 +243,9 @@ impl Peer {
                 return self.on_probe_result(clock::now(), answer);
             }
             attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
-            stream = arrival(&mut self.context.incoming), if admits => return self.admit(clock::now(), stream),
+            stream = next_incoming(&mut self.context.incoming), if can_admit => {
+                return self.admit(clock::now(), stream);
+            }
             event = self.links.outgoing.event() => (Side::Outgoing, event),
             event = self.links.incoming.event() => (Side::Incoming, event),
             // Queue the next batch of UPDATEs only after other events and tasks have run.
@@ -258,7 +260,7 @@ impl Peer {
             Link::Live(live) if live.closing.is_none() && live.connection.has_room(0) => {
                 live.adj_out.as_ref().is_some_and(|adj| !adj.is_drained())
             }
-            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => false,
+            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
         })
     }
 
@@ -292,7 +294,7 @@ impl Peer {
             return;
         }
         match &self.discovery {
-            Some(discovery) => self.links.outgoing = Link::Finding(discovery.find()),
+            Some(discovery) => self.links.outgoing = Link::Discovering(discovery.find()),
             None => self.connect(now),
         }
     }
@@ -371,14 +373,14 @@ impl Peer {
         let is_vip = self.is_vip();
         let settings = &self.settings;
         let allows_loopback = self.allows_loopback_next_hop(side);
-        let may_be = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
+        let is_eligible = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
         let interface = match &settings.source {
             LocalEnd::Interface(name) => Some(primary_name(name)),
             LocalEnd::Any | LocalEnd::Address(_) => None,
         };
         let local = self.links[side].local()?.ip();
         let peer = self.target.peer.ip();
-        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), may_be);
+        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
         Some(NextHops::choose(&own, settings, negotiated))
     }
 
@@ -410,7 +412,7 @@ impl Peer {
     fn drop_link(&mut self, side: Side) {
         match &self.links[side] {
             Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
-            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
+            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
         }
     }
 

@@ -189,7 +189,7 @@ impl Target {
         };
 
         let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
-        let mut others: Vec<_> = addresses.into_iter().filter(|local| self.may_use(local, is_vip)).collect();
+        let mut others: Vec<_> = addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
         // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
         others.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
         let reaches = |local: &LocalAddress| self.route_from(Some(local.address)).is_ok();
@@ -199,7 +199,7 @@ impl Target {
         }
     }
 
-    fn may_use(&self, local: &LocalAddress, is_vip: &dyn Fn(IpAddr) -> bool) -> bool {
+    fn is_usable_source(&self, local: &LocalAddress, is_vip: &dyn Fn(IpAddr) -> bool) -> bool {
         let scope = match local.address {
             IpAddr::V4(v4) => !v4.is_loopback(),
             IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),

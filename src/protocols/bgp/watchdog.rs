@@ -31,7 +31,7 @@ pub const GRACE: Duration = Duration::from_millis(100);
 
 /// The capacity of the registration queue. It exceeds the number of peers, as all may connect before the thread runs.
 /// If the thread stops, the queue fills and new sessions are rejected rather than left unguarded.
-const NEW_CONNECTIONS: usize = 1024;
+const REGISTRATION_QUEUE: usize = 1024;
 
 /// A handle to the watchdog thread, which exits once all handles and guards are dropped.
 #[derive(Clone, Debug)]
@@ -75,7 +75,7 @@ impl Watchdog {
     /// # Errors
     /// Fails if a descriptor or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
-        let (connections, new) = sync_channel(NEW_CONNECTIONS);
+        let (connections, new) = sync_channel(REGISTRATION_QUEUE);
         let wakeup = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
         let worker = WatchdogThread { new, connections: Vec::new(), wakeup: wakeup.clone() };
         thread::Builder::new().name("watchdog".into()).spawn(|| worker.run())?;

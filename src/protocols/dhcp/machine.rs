@@ -231,7 +231,7 @@ impl Machine {
                 let first = self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting);
                 self.begin(first, now);
             }
-            (ClientState::Selecting(Some((_, offer))), _) => self.consider(offer, now),
+            (ClientState::Selecting(Some((_, offer))), _) => self.probe_or_request(offer, now),
             (ClientState::Probing(_), _) => {}
             (ClientState::Settling(lease), _) => self.begin(ClientState::Confirming(lease), now),
             (ClientState::Bound(lease), _) if now < lease.t1 => self.begin(ClientState::Checking(lease), now),
@@ -286,7 +286,7 @@ impl Machine {
     pub(super) fn handle_reply(&mut self, Reply { server, kind }: Reply, now: Instant) {
         let (address, chosen_server) = match &self.state {
             ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
-            ClientState::Declining(_) | ClientState::Releasing(_) => return self.finish_notification(now),
+            ClientState::Declining(_) | ClientState::Releasing(_) => return self.finish_decline_or_release(now),
             ClientState::Selecting(_) => (None, None),
             ClientState::Rebooting(address) | ClientState::Rebinding(Lease { address, .. }) => (Some(*address), None),
             ClientState::Verifying(offer, _) | ClientState::Requesting { offer, .. } => {
@@ -325,7 +325,7 @@ impl Machine {
                 self.exchange.refusal = Some(text);
                 if is_first_refusal {
                     self.deadline = self.deadline.min(now + self.collect_time());
-                    self.read_back(now);
+                    self.query_renewal(now);
                 }
             }
             (ReplyKind::Ack(_), None) | (ReplyKind::Empty(_), _) => {}
@@ -373,7 +373,7 @@ impl Machine {
         }
     }
 
-    fn consider(&mut self, offer: Offer, now: Instant) {
+    fn probe_or_request(&mut self, offer: Offer, now: Instant) {
         if self.known == Some(offer.address) {
             self.begin(ClientState::Requesting { offer, conflict: false }, now);
         } else {
@@ -388,7 +388,7 @@ impl Machine {
             return self.fail(Failure::Unstable, now);
         }
         match offer {
-            Some(offer) => self.consider(offer, now),
+            Some(offer) => self.probe_or_request(offer, now),
             None => self.begin(ClientState::Selecting(None), now),
         }
     }
@@ -405,7 +405,7 @@ impl Machine {
         self.exchange = Exchange { started: now, transmissions: 0, refusal: None };
         self.transmit(now);
         if !self.is_v6 {
-            self.finish_notification(now);
+            self.finish_decline_or_release(now);
         }
     }
 
@@ -427,7 +427,7 @@ impl Machine {
 
         self.actions.push_back(Action::Send(request, now.saturating_since(self.exchange.started)));
         if self.exchange.transmissions > 0 {
-            self.read_back(now);
+            self.query_renewal(now);
         }
 
         // The jitter factor is between 0.75 and 1; this centres it on 1.
@@ -439,7 +439,7 @@ impl Machine {
 
     /// A DHCPv4 server unicasts the reply to a renewal to the VIP, which may be on another node. The reply to
     /// INIT-REBOOT is broadcast, so this node can learn from it that the renewal succeeded.
-    fn read_back(&mut self, now: Instant) {
+    fn query_renewal(&mut self, now: Instant) {
         if !self.is_v6
             && let ClientState::Renewing(lease) | ClientState::Rebinding(lease) = &self.state
         {
@@ -449,7 +449,7 @@ impl Machine {
     }
 
     /// Ends a decline or a release, which only DHCPv6 servers acknowledge.
-    fn finish_notification(&mut self, now: Instant) {
+    fn finish_decline_or_release(&mut self, now: Instant) {
         if let ClientState::Declining(offer) = &self.state {
             self.fail(Failure::Declined(offer.address), now);
         } else if let ClientState::Releasing(lease) = &self.state {

@@ -7,7 +7,7 @@ use super::{Config, SEND_HOLD_WITHOUT_HOLD};
 use crate::wire::bgp::{Capability, Family, Notification, Open, Session, error};
 
 /// KEEPALIVEs are never sent more often than this (RFC 4271 §4.4), jitter included.
-pub(super) const SHORTEST_KEEPALIVE: Duration = Duration::from_secs(1);
+pub(super) const MIN_KEEPALIVE: Duration = Duration::from_secs(1);
 
 /// The session parameters negotiated in the OPEN exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ impl Config {
         Ok(Negotiated {
             hold_time,
             // RFC 4271 §4.4: at most a third of the Hold Time.
-            keepalive: hold_time.map(|hold| (hold / 3).min(self.keepalive).max(SHORTEST_KEEPALIVE)),
+            keepalive: hold_time.map(|hold| (hold / 3).min(self.keepalive).max(MIN_KEEPALIVE)),
             families,
             extended_next_hop: self.offers_extended_next_hop()
                 && open.capabilities.contains(&Capability::ExtendedNextHop),

@@ -35,7 +35,7 @@ pub struct Peering {
 
 /// The result of collision detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Resolution {
     /// Keep both connections for now.
     Both,
     /// Keep only this connection.
@@ -75,10 +75,10 @@ impl Peering {
     /// Delivers an event to the state machine of one connection.
     pub fn handle(&mut self, now: Instant, side: Side, input: Input) {
         if let Input::Received(Message::Open(open)) = &input {
-            match self.verdict(side, open) {
-                Verdict::Both => {}
-                Verdict::Only(kept) if kept == side => self.yield_side(now, side.other()),
-                Verdict::Only(_) => return self.yield_side(now, side),
+            match self.resolve_collision(side, open) {
+                Resolution::Both => {}
+                Resolution::Only(kept) if kept == side => self.yield_side(now, side.other()),
+                Resolution::Only(_) => return self.yield_side(now, side),
             }
         }
 
@@ -89,7 +89,7 @@ impl Peering {
         }
 
         // Do not connect while the incoming connection is in use. The retry timer resumes when it closes.
-        if input == Input::Start && self.is_held(side) {
+        if input == Input::Start && self.is_suspended(side) {
             return;
         }
         self.step(now, side, |fsm| fsm.handle(now, input));
@@ -98,7 +98,7 @@ impl Peering {
     /// Processes expired timers. Has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         for side in Side::ALL {
-            if !self.is_held(side) {
+            if !self.is_suspended(side) {
                 self.step(now, side, |fsm| fsm.handle_timeout(now));
             }
         }
@@ -107,7 +107,7 @@ impl Peering {
     /// When [`Self::handle_timeout`] is due next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let running = Side::ALL.into_iter().filter(|side| !self.is_held(*side));
+        let running = Side::ALL.into_iter().filter(|side| !self.is_suspended(*side));
         running.filter_map(|side| self.machines[side].next_deadline()).min()
     }
 
@@ -171,26 +171,26 @@ impl Peering {
     }
 
     /// Runs collision detection for a received OPEN. An unacceptable OPEN does not affect the other connection.
-    fn verdict(&self, side: Side, open: &Open) -> Verdict {
+    fn resolve_collision(&self, side: Side, open: &Open) -> Resolution {
         if self.side(side).name() != StateName::OpenSent || self.config.negotiate(open).is_err() {
-            return Verdict::Both;
+            return Resolution::Both;
         }
 
         let preferred = self.preferred(open);
         match self.side(side.other()) {
-            SessionState::Idle { .. } | SessionState::Active => Verdict::Both,
+            SessionState::Idle { .. } | SessionState::Active => Resolution::Both,
             // The other side is not connected yet. Cancelling it avoids a collision.
-            SessionState::Connect { .. } => Verdict::Only(side),
+            SessionState::Connect { .. } => Resolution::Only(side),
             // The RFC allows resolution in OpenSent once the peer's identifier is known. Resolve only in favour of the
             // connection that received the OPEN, because the other may never receive one.
-            SessionState::OpenSent { .. } if preferred == side => Verdict::Only(side),
-            SessionState::OpenSent { .. } => Verdict::Both,
-            SessionState::OpenConfirm { .. } => Verdict::Only(preferred),
+            SessionState::OpenSent { .. } if preferred == side => Resolution::Only(side),
+            SessionState::OpenSent { .. } => Resolution::Both,
+            SessionState::OpenConfirm { .. } => Resolution::Only(preferred),
             // Both connections predate the session, as later ones are rejected. The peer may have chosen this one
             // before reaching Established, or may be about to close it. Closing it now could lose both connections, so
             // wait for the peer's KEEPALIVE or Cease.
-            SessionState::Established { .. } if preferred == side => Verdict::Both,
-            SessionState::Established { .. } => Verdict::Only(side.other()),
+            SessionState::Established { .. } if preferred == side => Resolution::Both,
+            SessionState::Established { .. } => Resolution::Only(side.other()),
         }
     }
 
@@ -207,7 +207,7 @@ impl Peering {
     }
 
     /// Whether outgoing attempts are suspended because the incoming connection is in use.
-    fn is_held(&self, side: Side) -> bool {
+    fn is_suspended(&self, side: Side) -> bool {
         side == Side::Outgoing
             && self.side(Side::Outgoing).name() == StateName::Idle
             && self.side(Side::Incoming).name() >= StateName::OpenConfirm
@@ -216,7 +216,7 @@ impl Peering {
     fn step(&mut self, now: Instant, side: Side, input: impl FnOnce(&mut Fsm)) {
         let was_stable =
             matches!(self.side(side), SessionState::Established { since, .. } if now - *since >= STABLE_AFTER);
-        let was_held = self.is_held(Side::Outgoing);
+        let was_suspended = self.is_suspended(Side::Outgoing);
         input(&mut self.machines[side]);
         self.collect(side);
         if was_stable && self.side(side).name() != StateName::Established {
@@ -225,7 +225,7 @@ impl Peering {
 
         // The router may have opened the lost session, but only this node retries promptly.
         self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
-        if was_held && !self.is_held(Side::Outgoing) {
+        if was_suspended && !self.is_suspended(Side::Outgoing) {
             // Process a retry that became due while attempts were suspended.
             self.machines.outgoing.handle_timeout(now);
             self.collect(Side::Outgoing);

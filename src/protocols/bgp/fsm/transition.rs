@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::negotiation::SHORTEST_KEEPALIVE;
+use super::negotiation::MIN_KEEPALIVE;
 use super::{
     Action, CONNECT_TIMEOUT, Close, Fsm, Input, Negotiated, OPEN_TIMEOUT, RECOVERY_INTERVAL, RECOVERY_PERIOD, Reason,
     Reset, STABLE_AFTER, SessionState, Side, StateName, Timers,
@@ -277,7 +277,7 @@ impl Fsm {
     }
 
     fn next_keepalive(&mut self, now: Instant, negotiated: &Negotiated) -> Option<Instant> {
-        negotiated.keepalive.map(|interval| now + self.jitter.of(interval).max(SHORTEST_KEEPALIVE))
+        negotiated.keepalive.map(|interval| now + self.jitter.of(interval).max(MIN_KEEPALIVE))
     }
 
     /// Closes the session with a Cease and stays in Idle.

@@ -17,7 +17,7 @@ use crate::protocols::bgp::watchdog::Guard;
 use crate::wire::bgp::{Notification, error};
 
 /// Waits for the next incoming connection. Never completes if the peer has no open queue.
-pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) -> TcpStream {
+pub(super) async fn next_incoming(incoming: &mut Option<mpsc::Receiver<TcpStream>>) -> TcpStream {
     if let Some(queue) = incoming
         && let Some(stream) = queue.recv().await
     {
@@ -28,7 +28,7 @@ pub(super) async fn arrival(incoming: &mut Option<mpsc::Receiver<TcpStream>>) ->
 
 impl Peer {
     /// Whether an incoming connection can be handled now. Otherwise it stays queued.
-    pub(super) fn admits(&mut self, now: Instant) -> bool {
+    pub(super) fn can_admit(&mut self, now: Instant) -> bool {
         // `waits_for_bfd` schedules the refresh again if it is still needed.
         if let Some(bfd) = &mut self.bfd {
             bfd.cancel_refresh();
@@ -100,7 +100,7 @@ impl Peer {
             return Ok(());
         }
         let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
-        self.found_at(address);
+        self.set_discovered_address(address);
         match self.blocked_by_bfd() {
             Some(why) => Err(io::Error::other(why)),
             None => Ok(()),

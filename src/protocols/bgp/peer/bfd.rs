@@ -419,13 +419,13 @@ mod tests {
         for (source, path, why) in [(vip, None, no_end), (own, Some(own), no_packets)] {
             peer.target.source = LocalEnd::Address(source);
             let now = clock::now();
-            assert!(!peer.admits(now));
+            assert!(!peer.can_admit(now));
             assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
             assert_eq!((local(&peer), &statuses.get()[&key].last_error), (path, &Some(why)));
         }
         // A stop cancels the path refresh.
         peer.on_stop_request(false);
-        assert!(!peer.admits(clock::now()));
+        assert!(!peer.can_admit(clock::now()));
         assert_eq!(peer.bfd.as_ref().unwrap().next_deadline(), None);
     }
 

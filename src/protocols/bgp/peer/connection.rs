@@ -31,8 +31,8 @@ pub(super) struct Connection {
 /// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadOutcome {
-    Some,
-    Nothing,
+    Data,
+    NoData,
     Eof,
 }
 
@@ -109,7 +109,7 @@ impl Connection {
     }
 
     /// Reads once, bypassing the runtime's readiness state, which may be stale.
-    pub(super) fn read_arrived(&mut self) -> io::Result<ReadOutcome> {
+    pub(super) fn read_now(&mut self) -> io::Result<ReadOutcome> {
         let mut chunk = [0; READ_CHUNK];
         let result = rustix::net::recv(&self.stream, &mut chunk, RecvFlags::DONTWAIT);
         self.handle_read(result.map(|(n, _)| n).map_err(io::Error::from), &chunk)
@@ -120,9 +120,9 @@ impl Connection {
             Ok(0) => Ok(ReadOutcome::Eof),
             Ok(n) => {
                 self.inbox.push(chunk.get(..n).unwrap_or_default());
-                Ok(ReadOutcome::Some)
+                Ok(ReadOutcome::Data)
             }
-            Err(e) if is_transient(&e) => Ok(ReadOutcome::Nothing),
+            Err(e) if is_transient(&e) => Ok(ReadOutcome::NoData),
             Err(e) => Err(e),
         }
     }

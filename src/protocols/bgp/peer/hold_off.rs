@@ -6,14 +6,14 @@ use crate::base::time::Instant;
 
 /// The bounds of the hold-off, which otherwise equals the time since the speaker was first seen. The longest covers the
 /// usual Graceful Restart time and connect retry time, both 120 s.
-const SHORTEST: Duration = Duration::from_secs(10);
-const LONGEST: Duration = Duration::from_secs(150);
+const MIN_HOLD_OFF: Duration = Duration::from_secs(10);
+const MAX_HOLD_OFF: Duration = Duration::from_secs(150);
 
 /// The result of a search for another speaker's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SearchResult {
     None,
-    /// A speaker that may be vipcast's predecessor, for which no time must be lost.
+    /// A speaker that may be vipcast's predecessor. It causes no hold-off, which would delay the takeover.
     Speaker,
     /// A routing daemon, which reconnects after a restart.
     RoutingDaemon,
@@ -47,7 +47,7 @@ impl HoldOff {
     /// Starts the hold-off for a speaker that has no connection at the moment.
     pub(super) fn start(&mut self, now: Instant) {
         let first_seen = *self.first_seen.get_or_insert(now);
-        self.until = Some(now + (now - first_seen).clamp(SHORTEST, LONGEST));
+        self.until = Some(now + (now - first_seen).clamp(MIN_HOLD_OFF, MAX_HOLD_OFF));
     }
 
     /// Records a Cease, Connection Collision Resolution. For up to `stale_for`, the router's other session may be an

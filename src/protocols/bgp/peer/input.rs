@@ -23,9 +23,9 @@ impl Peer {
     pub(super) fn on_event(&mut self, side: Side, event: Event) {
         let now = clock::now();
         match event {
-            Event::Found(Ok(address)) => self.found(now, address),
+            Event::Found(Ok(address)) => self.on_discovered(now, address),
             Event::Found(Err(error)) => self.fsm.handle(now, side, Input::Down(error.to_string())),
-            Event::Dialed(Ok(())) => self.connected(now),
+            Event::Dialed(Ok(())) => self.on_connected(now),
             Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
             Event::Readable => self.read(now, side),
             Event::Writable => {}
@@ -34,13 +34,13 @@ impl Peer {
     }
 
     /// Connects to the discovered router of an unnumbered peer, whose address may have changed.
-    fn found(&mut self, now: Instant, address: Ipv6Addr) {
+    fn on_discovered(&mut self, now: Instant, address: Ipv6Addr) {
         self.links.outgoing = Link::None;
-        self.found_at(address);
+        self.set_discovered_address(address);
         self.connect(now);
     }
 
-    pub(super) fn found_at(&mut self, address: Ipv6Addr) {
+    pub(super) fn set_discovered_address(&mut self, address: Ipv6Addr) {
         if self.target.peer.ip() != IpAddr::V6(address) {
             let peer = self.settings.key();
             let description = self.settings.description();
@@ -50,7 +50,7 @@ impl Peer {
         self.context.report.update(|status| status.found = Some(address));
     }
 
-    fn connected(&mut self, now: Instant) {
+    fn on_connected(&mut self, now: Instant) {
         let Link::Dialing(stream) = std::mem::take(&mut self.links.outgoing) else { return };
         let connection = Connection::new(stream);
         match self.register(&connection) {
@@ -99,7 +99,7 @@ impl Peer {
         for side in Side::ALL {
             let is_due = self.fsm.next_deadline().is_some_and(|at| now >= at);
             if is_due && let Link::Live(live) = &mut self.links[side] {
-                let read = live.connection.read_arrived();
+                let read = live.connection.read_now();
                 self.handle_read(now, side, read);
             }
         }
@@ -113,16 +113,16 @@ impl Peer {
         let Link::Dialing(stream) = &self.links.outgoing else { return };
         // A socket has a peer address only once the handshake is complete.
         if now >= *deadline && stream.peer_addr().is_ok() {
-            self.connected(now);
+            self.on_connected(now);
         }
     }
 
     fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {
         let Link::Live(live) = &mut self.links[side] else { return };
         match read {
-            Ok(ReadOutcome::Some) if live.closing.is_some() => live.connection.discard(),
-            Ok(ReadOutcome::Some) => self.handle_messages(now, side),
-            Ok(ReadOutcome::Nothing) => {}
+            Ok(ReadOutcome::Data) if live.closing.is_some() => live.connection.discard(),
+            Ok(ReadOutcome::Data) => self.handle_messages(now, side),
+            Ok(ReadOutcome::NoData) => {}
             Ok(ReadOutcome::Eof) => self.on_connection_lost(now, side, "the peer closed the connection"),
             Err(error) => self.on_socket_error(now, side, "read", &error),
         }

@@ -12,16 +12,16 @@ use crate::protocols::bgp::adj_out::AdjOut;
 use crate::protocols::bgp::discovery::{self, Search};
 use crate::protocols::bgp::watchdog::Guard;
 
-/// The initial interval for polling TCP acknowledgements. It doubles up to [`LONGEST_POLL`].
-const FIRST_POLL: Duration = Duration::from_millis(1);
-const LONGEST_POLL: Duration = Duration::from_millis(5);
+/// The initial interval for polling TCP acknowledgements. It doubles up to [`MAX_POLL_INTERVAL`].
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub(super) enum Link {
     #[default]
     None,
     /// Router discovery for an unnumbered peer is in progress.
-    Finding(Search),
+    Discovering(Search),
     /// An outgoing connection attempt is in progress.
     Dialing(TcpStream),
     Live(Box<Live>),
@@ -54,7 +54,7 @@ pub(super) struct Delivery {
 impl Delivery {
     /// Restarts polling after an update is queued.
     pub(super) fn expect(&mut self) {
-        *self = Self { poll_at: None, wait: FIRST_POLL };
+        *self = Self { poll_at: None, wait: MIN_POLL_INTERVAL };
     }
 }
 
@@ -73,7 +73,7 @@ impl Link {
     pub(super) async fn event(&mut self) -> Event {
         match self {
             Self::None => std::future::pending().await,
-            Self::Finding(search) => Event::Found(search.outcome().await),
+            Self::Discovering(search) => Event::Found(search.outcome().await),
             Self::Dialing(stream) => Event::Dialed(outcome(stream).await),
             Self::Live(live) => match live.connection.ready().await {
                 Ok(ready) if ready.is_readable() || ready.is_error() => Event::Readable,
@@ -114,7 +114,7 @@ impl Link {
         match self {
             Self::Live(live) if live.closing.is_some() => true,
             Self::Live(live) => live.adj_out.as_ref().is_none_or(|adj| adj.outstanding().is_empty()),
-            Self::None | Self::Finding(_) | Self::Dialing(_) => true,
+            Self::None | Self::Discovering(_) | Self::Dialing(_) => true,
         }
     }
 
@@ -179,7 +179,7 @@ impl Live {
             Err(_) => false,
         };
         self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.wait) } else { None };
-        self.delivery.wait = (self.delivery.wait * 2).min(LONGEST_POLL);
+        self.delivery.wait = (self.delivery.wait * 2).min(MAX_POLL_INTERVAL);
         if is_delivered {
             self.arm();
         }

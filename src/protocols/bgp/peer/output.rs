@@ -151,7 +151,7 @@ impl Peer {
         let why = match &self.links[side] {
             Link::Live(live) if live.guard.fired() => WATCHDOG,
             Link::Live(live) if live.is_expired(now) => EXPIRED,
-            Link::Live(_) | Link::Finding(_) | Link::Dialing(_) | Link::None => return,
+            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => return,
         };
         let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
         self.reset_link(side);

@@ -84,7 +84,7 @@ impl Supervisor {
         draining: publish::Receiver<bool>,
     ) -> Result<Self, Error> {
         let watchdog = Watchdog::start().map_err(Error::Watchdog)?;
-        let statuses = config.peers.iter().map(|peer| (peer.key(), unknown(peer))).collect();
+        let statuses = config.peers.iter().map(|peer| (peer.key(), initial_status(peer))).collect();
         let mut supervisor = Self {
             flags: config.clone(),
             declared: Vec::new(),
@@ -107,12 +107,12 @@ impl Supervisor {
             tasks: JoinSet::new(),
         };
 
-        supervisor.bfd = supervisor.service_for(&config)?;
+        supervisor.bfd = supervisor.bfd_service_for(&config)?;
         Ok(supervisor)
     }
 
     /// Returns the running BFD service, or starts one if any peer uses BFD.
-    fn service_for(&self, config: &SpeakerConfig) -> Result<Option<bfd::Service>, Error> {
+    fn bfd_service_for(&self, config: &SpeakerConfig) -> Result<Option<bfd::Service>, Error> {
         if self.bfd.is_some() {
             return Ok(self.bfd.clone());
         }
@@ -219,7 +219,7 @@ impl Supervisor {
         }
 
         self.statuses.update(|statuses| {
-            let status = statuses.entry(settings.key()).or_insert_with(|| unknown(&settings));
+            let status = statuses.entry(settings.key()).or_insert_with(|| initial_status(&settings));
             status.has_password = settings.password.is_some();
             status.bfd = None;
             if let Some(why) = denied {
@@ -310,7 +310,7 @@ impl Supervisor {
         let before = self.config.get();
         let mut sessions = self.sessions.merged(flags.clone(), &self.declared, self.declared_restart.is_some());
         let after = sessions.config.clone();
-        let service = self.service_for(&after)?;
+        let service = self.bfd_service_for(&after)?;
         let bfd = std::mem::replace(&mut self.bfd, service);
         if let Err(error) = self.prepare_new(&before, &mut sessions).await {
             self.bfd = bfd;
@@ -459,7 +459,7 @@ pub(super) fn with_passwords(config: SpeakerConfig, passwords: &Passwords) -> Sp
     SpeakerConfig { peers, ..config }
 }
 
-fn unknown(peer: &PeerSettings) -> PeerStatus {
+fn initial_status(peer: &PeerSettings) -> PeerStatus {
     PeerStatus::unknown(now(), peer.password.is_some())
 }
 

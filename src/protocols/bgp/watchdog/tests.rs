@@ -98,7 +98,7 @@ fn connections_that_announce_nothing_do_not_fill_the_queue() {
     let (ours, _peer) = loopback();
     let deadline = clock::now() + TIMEOUT;
     let mut guards = Vec::new();
-    while guards.len() < 3 * NEW_CONNECTIONS {
+    while guards.len() < 3 * REGISTRATION_QUEUE {
         match watchdog.guard(&ours) {
             Ok(guard) => guards.push(guard),
             Err(_) => thread::yield_now(),
