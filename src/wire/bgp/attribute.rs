@@ -52,7 +52,7 @@ pub(super) struct Attribute<'a> {
 
 /// The handling of an attribute error, in increasing order of severity (RFC 7606 §2).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum AttributeError {
     /// Attribute discard.
     Discard(String),
     /// Treat-as-withdraw.
@@ -69,7 +69,7 @@ enum ErrorHandling {
 }
 
 /// The name, required Optional and Transitive flags, and error handling of a recognized attribute.
-const fn known(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
+const fn spec_of(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
     use ErrorHandling::{Discard, Withdraw};
     Some(match code {
         ORIGIN => ("ORIGIN", WELL_KNOWN, Withdraw),
@@ -97,7 +97,7 @@ const fn known(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
 
 /// The name of an attribute in logs: `LOCAL_PREF (5)`, `attribute 77`.
 pub(super) fn label(code: u8) -> String {
-    match known(code) {
+    match spec_of(code) {
         Some((name, ..)) => format!("{name} ({code})"),
         None => format!("attribute {code}"),
     }
@@ -115,43 +115,43 @@ impl<'a> Attribute<'a> {
     }
 
     /// Builds a NOTIFICATION with this attribute as its data.
-    pub(super) fn quoted(&self, error: (u8, u8)) -> Notification {
+    pub(super) fn to_notification(self, error: (u8, u8)) -> Notification {
         Notification::with_data(error, self.raw.to_vec())
     }
 
     /// Validates the flags and value. For the two multiprotocol attributes, only the flags are checked here.
-    pub(super) fn check(&self, session: &Session) -> Result<(), Flaw> {
-        let Some((_, flags, remedy)) = known(self.code) else { return self.check_unknown() };
+    pub(super) fn check(&self, session: &Session) -> Result<(), AttributeError> {
+        let Some((_, flags, remedy)) = spec_of(self.code) else { return self.check_unknown() };
         let name = label(self.code);
-        if let Some(reason) = self.unwanted(session) {
-            return Err(Flaw::Discard(format!("{name} {reason}")));
+        if let Some(reason) = self.discard_reason(session) {
+            return Err(AttributeError::Discard(format!("{name} {reason}")));
         }
 
         // RFC 7606 §3(c). The Partial bit is not checked.
         if self.flags & OPTIONAL_TRANSITIVE != flags {
-            return Err(Flaw::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
+            return Err(AttributeError::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
         }
         if self.is_well_formed(session) {
             return Ok(());
         }
         let text = format!("{name} is malformed, {} octets: {}", self.value.len(), Hex(self.value));
         Err(match remedy {
-            ErrorHandling::Discard => Flaw::Discard(text),
-            ErrorHandling::Withdraw => Flaw::Withdraw(text),
+            ErrorHandling::Discard => AttributeError::Discard(text),
+            ErrorHandling::Withdraw => AttributeError::Withdraw(text),
         })
     }
 
     /// An unrecognized well-known attribute is an error (RFC 4271 §6.3). Unrecognized optional attributes are ignored,
     /// because routes are never propagated.
-    fn check_unknown(&self) -> Result<(), Flaw> {
+    fn check_unknown(&self) -> Result<(), AttributeError> {
         if self.flags & OPTIONAL == 0 {
-            return Err(Flaw::Reset(self.quoted(error::UNRECOGNIZED_WELL_KNOWN)));
+            return Err(AttributeError::Reset(self.to_notification(error::UNRECOGNIZED_WELL_KNOWN)));
         }
         Ok(())
     }
 
     /// Returns the reason if this session must discard the attribute regardless of its value.
-    fn unwanted(&self, session: &Session) -> Option<&'static str> {
+    fn discard_reason(&self, session: &Session) -> Option<&'static str> {
         match self.code {
             // RFC 7606 §7.5, §7.9, §7.10
             LOCAL_PREF | ORIGINATOR_ID | CLUSTER_LIST if !session.ibgp => Some("is not allowed from an external peer"),
@@ -227,7 +227,7 @@ pub(super) const fn encoded_len(len: usize) -> usize {
 
 /// Appends a recognized attribute with its flags, using Extended Length if needed.
 pub(super) fn push(out: &mut Vec<u8>, code: u8, value: &[u8]) {
-    let flags = known(code).map_or(OPTIONAL, |(_, flags, _)| flags);
+    let flags = spec_of(code).map_or(OPTIONAL, |(_, flags, _)| flags);
     match u8::try_from(value.len()) {
         Ok(len) => out.extend([flags, code, len]),
         Err(_) => {

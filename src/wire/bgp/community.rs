@@ -94,13 +94,13 @@ impl fmt::Display for Community {
                 Some((name, _)) => f.write_str(name),
                 None => write!(f, "{}:{}", number >> 16, number & 0xffff),
             },
-            Self::Extended(octets) => extended(octets, f),
+            Self::Extended(octets) => fmt_extended(octets, f),
             Self::Large { asn, first, second } => write!(f, "{asn}:{first}:{second}"),
         }
     }
 }
 
-fn extended(octets: [u8; 8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn fmt_extended(octets: [u8; 8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let [kind, role, a, b, c, d, e, g] = octets;
     let named = [ROUTE_TARGET, ROUTE_ORIGIN].into_iter().find(|(_, known)| *known == role);
     match (kind, named) {
@@ -160,15 +160,17 @@ impl FromStr for Community {
         }
         let parts: Vec<&str> = text.split(':').collect();
         match *parts.as_slice() {
-            ["ext", digits] => raw_extended(digits).ok_or(CommunityError::Digits),
-            ["rt", admin, number] => administered(ROUTE_TARGET.1, admin, number).ok_or(CommunityError::Extended),
+            ["ext", digits] => parse_raw_extended(digits).ok_or(CommunityError::Digits),
+            ["rt", admin, number] => parse_extended(ROUTE_TARGET.1, admin, number).ok_or(CommunityError::Extended),
             ["soo" | "origin", admin, number] => {
-                administered(ROUTE_ORIGIN.1, admin, number).ok_or(CommunityError::Extended)
+                parse_extended(ROUTE_ORIGIN.1, admin, number).ok_or(CommunityError::Extended)
             }
             ["rt" | "soo" | "origin", ..] => Err(CommunityError::Extended),
-            [high, low] if is_number(high) && is_number(low) => standard(high, low).ok_or(CommunityError::Standard),
+            [high, low] if is_number(high) && is_number(low) => {
+                parse_standard(high, low).ok_or(CommunityError::Standard)
+            }
             [asn, first, second] if [asn, first, second].into_iter().all(is_number) => {
-                large(asn, first, second).ok_or(CommunityError::Large)
+                parse_large(asn, first, second).ok_or(CommunityError::Large)
             }
             _ => Err(CommunityError::Shape),
         }
@@ -184,15 +186,15 @@ fn number<N: FromStr>(text: &str) -> Option<N> {
     if is_number(text) { text.parse().ok() } else { None }
 }
 
-fn standard(high: &str, low: &str) -> Option<Community> {
+fn parse_standard(high: &str, low: &str) -> Option<Community> {
     Some(Community::Standard(u32::from(number::<u16>(high)?) << 16 | u32::from(number::<u16>(low)?)))
 }
 
-fn large(asn: &str, first: &str, second: &str) -> Option<Community> {
+fn parse_large(asn: &str, first: &str, second: &str) -> Option<Community> {
     Some(Community::Large { asn: number(asn)?, first: number(first)?, second: number(second)? })
 }
 
-fn raw_extended(digits: &str) -> Option<Community> {
+fn parse_raw_extended(digits: &str) -> Option<Community> {
     let is_hex = digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit());
     if !is_hex {
         return None;
@@ -202,7 +204,7 @@ fn raw_extended(digits: &str) -> Option<Community> {
 }
 
 /// Parses an extended community. The Global Administrator's format determines the size of the Local Administrator.
-fn administered(role: u8, admin: &str, text: &str) -> Option<Community> {
+fn parse_extended(role: u8, admin: &str, text: &str) -> Option<Community> {
     if let Ok(address) = admin.parse::<Ipv4Addr>() {
         return with_long_administrator(IPV4_ADDRESS, role, address.octets(), text);
     }

@@ -58,7 +58,7 @@ impl MessageType {
     }
 
     /// RFC 4271 §6.1, RFC 2918 §3: a ROUTE-REFRESH may be longer, with the filters of RFC 5291.
-    const fn may_have(self, len: usize) -> bool {
+    const fn is_valid_length(self, len: usize) -> bool {
         match self {
             Self::Open => len >= 29,
             Self::Update | Self::RouteRefresh => len >= 23,
@@ -98,7 +98,7 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
     let Some(kind) = MessageType::from_octet(octet) else {
         return Err(Notification::with_data(error::BAD_MESSAGE_TYPE, vec![octet]));
     };
-    if !kind.may_have(len) {
+    if !kind.is_valid_length(len) {
         return Err(bad_length(declared));
     }
     Ok((buf.len() >= len).then_some(len))

@@ -43,7 +43,7 @@ pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
         return Err(Notification::plain(error::BAD_IDENTIFIER));
     }
 
-    let capabilities = parameters(reader)?;
+    let capabilities = decode_parameters(reader)?;
     let asn = four_octet_as(&capabilities).unwrap_or_else(|| u32::from(asn));
     // RFC 7607 §2 forbids the zero in the capability too.
     if asn == 0 {
@@ -64,7 +64,7 @@ fn four_octet_as(capabilities: &[Capability]) -> Option<u32> {
 }
 
 /// Decodes the Optional Parameters, starting at their length field.
-fn parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
+fn decode_parameters(reader: Reader<'_>) -> Result<Vec<Capability>, Notification> {
     let malformed = || Notification::plain(error::OPEN_UNSPECIFIC);
     let ParameterList { list, is_extended } = parameter_list(reader).ok_or_else(malformed)?;
     let mut capabilities = Vec::new();

@@ -2,7 +2,7 @@
 
 use ipnetwork::IpNetwork;
 
-use super::attribute::{self, Attribute, Flaw};
+use super::attribute::{self, Attribute, AttributeError};
 use super::notification::error;
 use super::{Communities, Community, Family, NextHop, Notification, Outcome, ReceivedUpdate, Route, Session, Update};
 use super::{header, multiprotocol, open, prefix};
@@ -49,22 +49,22 @@ impl Scan {
         while !reader.is_empty() {
             let Some(attribute) = Attribute::take(&mut reader) else {
                 // RFC 7606 §4: the Total Path Attribute Length still locates the NLRI.
-                self.withdraw("the attribute list is truncated".to_owned());
+                self.treat_as_withdraw("the attribute list is truncated".to_owned());
                 return Ok(());
             };
             if self.has_seen(attribute.code) {
-                self.duplicate(attribute.code)?;
+                self.handle_duplicate(attribute.code)?;
                 continue;
             }
             self.mark_seen(attribute.code);
 
             match attribute.check(session) {
                 Ok(()) => {}
-                Err(Flaw::Discard(text)) => self.discard(text),
-                Err(Flaw::Withdraw(text)) => self.withdraw(text),
-                Err(Flaw::Reset(notification)) => return Err(notification),
+                Err(AttributeError::Discard(text)) => self.discard(text),
+                Err(AttributeError::Withdraw(text)) => self.treat_as_withdraw(text),
+                Err(AttributeError::Reset(notification)) => return Err(notification),
             }
-            self.multiprotocol(&attribute)?;
+            self.read_multiprotocol(&attribute)?;
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl Scan {
     }
 
     /// RFC 7606 §3(g): the first occurrence is used, but duplicate multiprotocol NLRI is ambiguous and fatal.
-    fn duplicate(&mut self, code: u8) -> Result<(), Notification> {
+    fn handle_duplicate(&mut self, code: u8) -> Result<(), Notification> {
         if matches!(code, attribute::MP_REACH_NLRI | attribute::MP_UNREACH_NLRI) {
             return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
         }
@@ -88,15 +88,15 @@ impl Scan {
         Ok(())
     }
 
-    fn multiprotocol(&mut self, attribute: &Attribute<'_>) -> Result<(), Notification> {
-        let unreadable = |_: multiprotocol::Malformed| attribute.quoted(error::OPTIONAL_ATTRIBUTE);
+    fn read_multiprotocol(&mut self, attribute: &Attribute<'_>) -> Result<(), Notification> {
+        let unreadable = |_: multiprotocol::Malformed| attribute.to_notification(error::OPTIONAL_ATTRIBUTE);
         match attribute.code {
             attribute::MP_REACH_NLRI => {
                 if let Some(reach) = multiprotocol::decode_reach(attribute.value).map_err(unreadable)? {
                     self.has_supported_reach = true;
                     self.announced += reach.count;
                     if reach.martian {
-                        self.withdraw(format!("{} has no usable next hop", attribute::label(attribute.code)));
+                        self.treat_as_withdraw(format!("{} has no usable next hop", attribute::label(attribute.code)));
                     }
                 }
             }
@@ -115,15 +115,15 @@ impl Scan {
         }
     }
 
-    fn withdraw(&mut self, text: String) {
+    fn treat_as_withdraw(&mut self, text: String) {
         if !matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
             self.outcome = Outcome::TreatAsWithdraw(text);
         }
     }
 
     fn finish(mut self, has_nlri: bool, session: &Session) -> Result<ReceivedUpdate, Notification> {
-        if let Some(code) = self.missing(has_nlri, session) {
-            self.withdraw(format!("{} is missing", attribute::label(code)));
+        if let Some(code) = self.missing_attribute(has_nlri, session) {
+            self.treat_as_withdraw(format!("{} is missing", attribute::label(code)));
         }
         // RFC 7606 §5.2: without reachable NLRI, the routes to treat as withdrawn cannot be identified.
         let reaches = has_nlri || self.has_seen(attribute::MP_REACH_NLRI);
@@ -134,7 +134,7 @@ impl Scan {
     }
 
     /// The first mandatory attribute that is not there (RFC 4271 §5, RFC 4760 §3, RFC 7606 §3(d)).
-    fn missing(&self, has_nlri: bool, session: &Session) -> Option<u8> {
+    fn missing_attribute(&self, has_nlri: bool, session: &Session) -> Option<u8> {
         let has_routes = has_nlri || self.has_supported_reach;
         let attributes = [
             (attribute::ORIGIN, has_routes),
@@ -157,7 +157,7 @@ pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
 /// Encodes `update` for several prefixes of one family.
 pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     match update {
-        Update::Announce(route) => announce(route, prefixes, session),
+        Update::Announce(route) => encode_announcement(route, prefixes, session),
         Update::Withdraw(IpNetwork::V4(_)) => body(&encode_prefixes(prefixes), &[], &[]),
         Update::Withdraw(IpNetwork::V6(_)) => unreach(Family::Ipv6Unicast, prefixes),
         Update::EndOfRib(Family::Ipv4Unicast) => body(&[], &[], &[]),
@@ -166,7 +166,7 @@ pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Sess
 }
 
 /// Attributes in the order of their codes (RFC 4271 §5), but MP_REACH_NLRI before them all (RFC 7606 §5.1).
-fn announce(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
+fn encode_announcement(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     let mut attributes = Vec::with_capacity(96);
     // Only an IPv4 route with an IPv4 next hop uses NEXT_HOP and the NLRI field. All others use MP_REACH_NLRI.
     let ipv4_next_hop = match (route.prefix, route.next_hop) {

@@ -44,6 +44,7 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
     let options = message.opts_mut();
     options.insert(DhcpOption::ClientId(duid(client)));
     options.insert(DhcpOption::IANA(association));
+    // RFC 8415 §21.9: in hundredths of a second.
     options.insert(DhcpOption::ElapsedTime(u16::try_from(elapsed.as_millis() / 10).unwrap_or(u16::MAX)));
 
     if let Some(server) = server {
