@@ -66,7 +66,7 @@ pub(crate) struct BackendStatus {
 }
 
 impl BackendStatus {
-    /// The VIPs about which `earlier` says something else. One may be listed several times.
+    /// The VIPs whose state differs in `earlier`. One may be listed several times.
     fn changed_vips<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a Vip> {
         self.outstanding
             .changed_keys(&earlier.outstanding)

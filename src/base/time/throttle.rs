@@ -17,7 +17,7 @@ impl LogThrottle {
     pub(crate) fn should_log(&mut self, now: Instant, reason: &str) -> bool {
         let is_due = match &self.0 {
             None => true,
-            Some((at, logged)) => now >= *at + REPEAT_INTERVAL && !is_same(logged, reason),
+            Some((at, logged)) => now >= *at + REPEAT_INTERVAL && !eq_ignoring_digits(logged, reason),
         };
         if is_due {
             self.0 = Some((now, reason.to_owned()));
@@ -33,7 +33,7 @@ impl LogThrottle {
     }
 }
 
-fn is_same(one: &str, other: &str) -> bool {
+fn eq_ignoring_digits(one: &str, other: &str) -> bool {
     fn without_digits(text: &str) -> impl Iterator<Item = char> + '_ {
         text.chars().filter(|c| !c.is_ascii_digit())
     }

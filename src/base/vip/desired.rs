@@ -135,17 +135,17 @@ fn strongest<'a>(facts: &Facts, claims: impl Iterator<Item = &'a Claim>, now: In
     let mut best: Option<(&Claim, Grant)> = None;
     for claim in claims.filter(|claim| !claim.via.is_routes()) {
         let grant = facts.grant(&claim.nodes);
-        if grant.is_active(now) && best.is_none_or(|(_, known)| strength(known) < strength(grant)) {
+        if grant.is_active(now) && best.is_none_or(|(_, best_grant)| strength(best_grant) < strength(grant)) {
             best = Some((claim, grant));
         }
     }
 
     let (claim, grant) = best?;
-    granted(claim, grant)
+    apply_grant(claim, grant)
 }
 
 /// What `grant` allows for `claim`.
-fn granted(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
+fn apply_grant(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
     match grant {
         Grant::Advertise { until, term, tenure, preference } => {
             let deadline = match until {

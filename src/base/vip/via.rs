@@ -39,7 +39,7 @@ impl Via {
 /// A route that covers a claimed address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// The address is cut to this length. The route exists while any claim yields it.
+    /// The address is masked to this length. The route exists while any claim yields it.
     pub(crate) prefix_length: u8,
     /// The peers that receive it, or `None` for all.
     pub(crate) peers: Option<Arc<BTreeSet<PeerName>>>,
@@ -54,8 +54,8 @@ pub(crate) struct Route {
 impl Route {
     /// The prefix that covers `vip`. A length beyond that of the address yields the host route.
     pub(crate) fn prefix(&self, vip: Vip) -> IpNetwork {
-        let cut = IpNetwork::new(vip.address(), self.prefix_length);
-        let prefix = cut.and_then(|cut| IpNetwork::new(cut.network(), self.prefix_length));
+        let unmasked = IpNetwork::new(vip.address(), self.prefix_length);
+        let prefix = unmasked.and_then(|unmasked| IpNetwork::new(unmasked.network(), self.prefix_length));
         prefix.unwrap_or_else(|_| vip.network())
     }
 
