@@ -17,7 +17,7 @@ use crate::settings::hooks::{Hooks, HttpCall};
 
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
 /// What is percent-encoded in a placeholder's value. Addresses stay as they are.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
+const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
 
 /// Why the files of an HTTP hook cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -103,8 +103,10 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
 }
 
 fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
-    let target =
-        http.url.target.expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODED).to_string());
+    let target = http
+        .url
+        .target
+        .expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODE_SET).to_string());
     let body = body(http, call, node);
     if !body.is_empty() {
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));

@@ -50,8 +50,8 @@ impl Scrape {
         let gauge = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
                 // kube-vip's label sets are not always unique, so keep the highest value.
-                let one = gauge.with_label_values(&labels);
-                one.set(one.get().max(value));
+                let series = gauge.with_label_values(&labels);
+                series.set(series.get().max(value));
             }
             self.0.register(Box::new(gauge))
         });
@@ -169,8 +169,9 @@ fn add_features(scrape: &Scrape, status: &NodeStatus) {
 }
 
 fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
-    let pods = features.egress.iter().take(MAX_SERIES).map(|one| {
-        (vec![one.service.clone(), one.address.clone().unwrap_or_default(), one.state.clone()], count(one.pods))
+    let pods = features.egress.iter().take(MAX_SERIES).map(|egress| {
+        let labels = vec![egress.service.clone(), egress.address.clone().unwrap_or_default(), egress.state.clone()];
+        (labels, count(egress.pods))
     });
     let help = "Number of pods whose egress this node handles, by Service, address and state.";
     scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);

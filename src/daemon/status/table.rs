@@ -16,7 +16,7 @@ const MAX_EVENTS: usize = 12;
 /// Renders the output of `vipcast status`.
 pub(crate) fn render(status: &NodeStatus) -> String {
     let mut text = Text::default();
-    head(&mut text, status);
+    add_header(&mut text, status);
     text.rows(
         &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
         status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
@@ -54,7 +54,7 @@ fn balancers(text: &mut Text, balancers: &[Balancer]) {
     text.remarks(servers.filter_map(|server| Some(format!("{}: {}", server.address, server.reason.as_ref()?))));
 }
 
-fn head(text: &mut Text, status: &NodeStatus) {
+fn add_header(text: &mut Text, status: &NodeStatus) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
 
@@ -271,7 +271,7 @@ fn peer_remarks(text: &mut Text, peer: &Peer) {
 
     if let Some(bfd) = &peer.bfd {
         if let Some(reason) = &bfd.last_failure {
-            remarks.push(format!("BFD failed {}, last: {reason}", times(bfd.failures)));
+            remarks.push(format!("BFD failed {}, last: {reason}", format_occurrences(bfd.failures)));
         }
         if let Some(error) = &bfd.trouble {
             remarks.push(format!("BFD: {error}"));
@@ -298,11 +298,11 @@ fn events(text: &mut Text, events: &[Event]) {
     for event in shown {
         // Omit the date to save space. The header shows the current one.
         let time = event.at.time.split_once('T').map_or(event.at.time.as_str(), |(_, time)| time);
-        text.hanging(&format!("  {} ", time.trim_end_matches('Z')), &event.text);
+        text.wrap_hanging(&format!("  {} ", time.trim_end_matches('Z')), &event.text);
     }
 }
 
-fn times(count: u64) -> String {
+fn format_occurrences(count: u64) -> String {
     if count == 1 { "once".to_owned() } else { format!("{count} times") }
 }
 
@@ -353,7 +353,7 @@ impl Text {
 
     /// Adds a value with a label of at most eight characters.
     pub(crate) fn field(&mut self, name: &str, value: &str) {
-        self.hanging(&format!("{name:8}"), value);
+        self.wrap_hanging(&format!("{name:8}"), value);
     }
 
     /// Adds wrapped text, indenting continuation lines by two more spaces.
@@ -369,7 +369,7 @@ impl Text {
     }
 
     /// Adds wrapped text after `head`, with a hanging indent.
-    fn hanging(&mut self, head: &str, sentence: &str) {
+    fn wrap_hanging(&mut self, head: &str, sentence: &str) {
         self.wrap(head, &" ".repeat(head.chars().count()), sentence);
     }
 
