@@ -25,7 +25,7 @@ use super::url::{self, BaseUrl};
 use super::{RequestError, SetupError};
 use crate::base::publish;
 
-const AGENT: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT_VALUE: &str = concat!("vipcast/", env!("CARGO_PKG_VERSION"));
 
 /// Which server a client connects to, and how.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ impl Client {
         let (mut head, body) = request.into_parts();
         let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
         head.uri = format!("{}{path}", transport.base).parse()?;
-        head.headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(USER_AGENT_VALUE));
 
         let Some(auth) = &transport.auth else { return transport.send(head, body, &Secrets::default()).await };
         let secrets = auth.secrets(None).await?;

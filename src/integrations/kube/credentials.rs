@@ -65,9 +65,9 @@ pub(super) struct Credentials {
 /// The default kubeconfig.
 pub(super) const KUBEADM: &str = "/etc/kubernetes/admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
-const RANCHER: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
+const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
-const IN_HOME: &str = ".kube/config";
+const HOME_KUBECONFIG: &str = ".kube/config";
 /// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
 const SUPER_ADMIN: &str = "super-admin.conf";
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -135,8 +135,8 @@ fn alternative(path: &Path) -> Option<PathBuf> {
     }
 
     // A container may have no home directory.
-    let in_home = [files::home_dir().unwrap_or_default().join(IN_HOME), Path::new("/").join(IN_HOME)];
-    let mut candidates = RANCHER.map(PathBuf::from).into_iter().chain(in_home);
+    let in_home = [files::home_dir().unwrap_or_default().join(HOME_KUBECONFIG), Path::new("/").join(HOME_KUBECONFIG)];
+    let mut candidates = RANCHER_KUBECONFIGS.map(PathBuf::from).into_iter().chain(in_home);
     candidates.find(|candidate| candidate.is_file())
 }
 

@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a denied access review is cached.
-const DENIED_FOR: Duration = Duration::from_secs(60);
+const DENIAL_CACHE_TTL: Duration = Duration::from_secs(60);
 /// The source component of the Events.
 const COMPONENT: &str = "vipcast";
 
@@ -229,7 +229,7 @@ impl Permissions {
     async fn can_create(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
         match self.0.get(namespace) {
             Some(Access::Allowed) => return Ok(true),
-            Some(Access::Denied { since }) if now() < *since + DENIED_FOR => return Ok(false),
+            Some(Access::Denied { since }) if now() < *since + DENIAL_CACHE_TTL => return Ok(false),
             Some(_) | None => {}
         }
 

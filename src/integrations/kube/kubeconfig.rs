@@ -225,19 +225,19 @@ pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<
     };
 
     let cluster = find(files, |document| &document.clusters, &context.cluster.0);
-    let Some(cluster) = cluster.and_then(Found::into_cluster) else { return Ok(None) };
+    let Some(cluster) = cluster.and_then(LocatedEntry::into_cluster) else { return Ok(None) };
     let user = find(files, |document| &document.users, &context.user.0);
-    let user = user.map(Found::into_user).unwrap_or_default();
+    let user = user.map(LocatedEntry::into_user).unwrap_or_default();
     Ok(Some(CurrentContext { cluster, user, namespace: context.namespace, console: Console::None }))
 }
 
 /// An entry, and the directory that its paths are relative to.
-struct Found<'a> {
+struct LocatedEntry<'a> {
     entry: &'a Entry,
     directory: &'a Path,
 }
 
-impl Found<'_> {
+impl LocatedEntry<'_> {
     /// Returns `None` if the entry sets no field.
     fn into_cluster(self) -> Option<Cluster> {
         let mut cluster = self.entry.cluster.as_deref()?.clone();
@@ -264,11 +264,11 @@ impl Found<'_> {
 }
 
 /// The first entry with this name in one of a document's lists.
-fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<Found<'a>> {
+fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<LocatedEntry<'a>> {
     files.iter().find_map(|file| {
         let mut entries = file.documents.iter().flat_map(list).flatten().flatten();
         let entry = entries.find(|entry| entry.name.0 == name)?;
-        Some(Found { entry, directory: file.path.parent().unwrap_or(file.path) })
+        Some(LocatedEntry { entry, directory: file.path.parent().unwrap_or(file.path) })
     })
 }
 

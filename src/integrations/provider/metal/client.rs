@@ -22,7 +22,7 @@ const PER_PAGE: usize = 250;
 /// Guards against endless pagination. No real project has this many pages.
 const MAX_PAGES: u32 = 200;
 /// The header that the token goes in.
-const HEADER: &str = "x-auth-token";
+const TOKEN_HEADER: &str = "x-auth-token";
 
 /// For each address, its assignment, if any, or the lookup error.
 pub(crate) type Lookups = BTreeMap<IpAddr, Result<Option<Assignment>, LookupError>>;
@@ -276,7 +276,7 @@ impl Metal {
             return Ok(client.clone());
         }
         let MetalConfig { api, authority, token, .. } = &self.config;
-        let created = JsonClient::new(api, authority.clone(), HEADER, token)
+        let created = JsonClient::new(api, authority.clone(), TOKEN_HEADER, token)
             .await
             .map_err(|error| request_error(operation, &error))?;
         Ok(self.client.insert(created).clone())

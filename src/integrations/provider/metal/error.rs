@@ -38,7 +38,7 @@ pub enum Retry {
 
 /// The body of an error response.
 #[derive(Default, Deserialize)]
-struct Explanation {
+struct ErrorBody {
     error: Option<String>,
     errors: Option<Vec<String>>,
 }
@@ -106,7 +106,7 @@ impl MetalError {
 
 /// Formats the status and message on one line. The token is redacted before truncation could split it.
 fn summarize(status: u16, body: &[u8], token: &str) -> String {
-    let Explanation { error, errors } = serde_json::from_slice(body).unwrap_or_default();
+    let ErrorBody { error, errors } = serde_json::from_slice(body).unwrap_or_default();
     let all: Vec<String> = error.into_iter().chain(errors.into_iter().flatten()).collect();
     let all = all.join("; ");
     let all = if token.is_empty() { all } else { all.replace(token, "[REDACTED]") };
