@@ -46,9 +46,9 @@ pub struct ConnectivityTracker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Up,
-    /// Disconnected, which is reported from `counts_from`.
+    /// Disconnected, which is reported from `grace_until`.
     Down {
-        counts_from: Instant,
+        grace_until: Instant,
         reason: String,
     },
 }
@@ -59,7 +59,7 @@ impl ConnectivityTracker {
     /// Starts the grace period.
     #[must_use]
     pub fn new(now: Instant) -> Self {
-        let phase = Phase::Down { counts_from: now + STARTUP_GRACE, reason: NO_SESSION.to_owned() };
+        let phase = Phase::Down { grace_until: now + STARTUP_GRACE, reason: NO_SESSION.to_owned() };
         Self { phase, was_connected: false }
     }
 
@@ -71,13 +71,13 @@ impl ConnectivityTracker {
         self.phase = match (&self.phase, sessions) {
             (_, Sessions::Established) => Phase::Up,
             (Phase::Up, Sessions::None) => {
-                Phase::Down { counts_from: now + SESSION_LOSS_GRACE, reason: NO_SESSION.to_owned() }
+                Phase::Down { grace_until: now + SESSION_LOSS_GRACE, reason: NO_SESSION.to_owned() }
             }
             // Keep the original reason when the session over a dead link times out.
             (Phase::Down { .. }, Sessions::None) => return,
-            (Phase::Up, Sessions::LinkDown(reason)) => Phase::Down { counts_from: now, reason: reason.clone() },
-            (Phase::Down { counts_from, .. }, Sessions::LinkDown(reason)) => {
-                Phase::Down { counts_from: now.min(*counts_from), reason: reason.clone() }
+            (Phase::Up, Sessions::LinkDown(reason)) => Phase::Down { grace_until: now, reason: reason.clone() },
+            (Phase::Down { grace_until, .. }, Sessions::LinkDown(reason)) => {
+                Phase::Down { grace_until: now.min(*grace_until), reason: reason.clone() }
             }
         };
     }
@@ -86,7 +86,7 @@ impl ConnectivityTracker {
     #[must_use]
     pub(crate) fn connectivity(&self, now: Instant) -> Connectivity {
         match &self.phase {
-            Phase::Down { counts_from, reason } if now >= *counts_from => Connectivity::Disconnected(reason.clone()),
+            Phase::Down { grace_until, reason } if now >= *grace_until => Connectivity::Disconnected(reason.clone()),
             Phase::Down { .. } if !self.was_connected => Connectivity::Starting,
             Phase::Down { .. } | Phase::Up => Connectivity::Connected,
         }
@@ -96,7 +96,7 @@ impl ConnectivityTracker {
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.phase {
-            Phase::Down { counts_from, .. } if now < counts_from => Some(counts_from),
+            Phase::Down { grace_until, .. } if now < grace_until => Some(grace_until),
             Phase::Down { .. } | Phase::Up => None,
         }
     }

@@ -48,10 +48,10 @@ pub struct ServingTracker {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    Able,
-    /// Failing, which is reported from `counts_from`.
+    Healthy,
+    /// Failing, which is reported from `grace_until`.
     Failing {
-        counts_from: Instant,
+        grace_until: Instant,
         ability: Ability,
     },
     /// It failed, and serves nothing now.
@@ -63,7 +63,7 @@ enum Phase {
 
 impl Default for ServingTracker {
     fn default() -> Self {
-        Self { phase: Phase::Able, penalty: INITIAL_PENALTY }
+        Self { phase: Phase::Healthy, penalty: INITIAL_PENALTY }
     }
 }
 
@@ -80,25 +80,25 @@ impl ServingTracker {
             Coverage::Partial(reason) => Ability::Degraded(reason),
             Coverage::Failed(reason) => Ability::Unable(reason),
         };
-        let counts_from = match &self.phase {
-            Phase::Able => now + FAILURE_GRACE,
-            Phase::Failing { counts_from, .. } => *counts_from,
+        let grace_until = match &self.phase {
+            Phase::Healthy => now + FAILURE_GRACE,
+            Phase::Failing { grace_until, .. } => *grace_until,
             // A node that has failed recently gets no second grace period.
             Phase::Failed { .. } => now,
         };
-        self.phase = Phase::Failing { counts_from, ability };
+        self.phase = Phase::Failing { grace_until, ability };
     }
 
     fn become_idle(&mut self, now: Instant) {
         match &self.phase {
-            Phase::Failing { counts_from, ability: Ability::Degraded(reason) | Ability::Unable(reason) }
-                if now >= *counts_from =>
+            Phase::Failing { grace_until, ability: Ability::Degraded(reason) | Ability::Unable(reason) }
+                if now >= *grace_until =>
             {
                 self.phase = Phase::Failed { until: now + self.penalty, reason: reason.clone() };
                 self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
             Phase::Failed { until, .. } if now < *until => {}
-            Phase::Able | Phase::Failing { .. } | Phase::Failed { .. } => self.phase = Phase::Able,
+            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => self.phase = Phase::Healthy,
         }
     }
 
@@ -106,9 +106,9 @@ impl ServingTracker {
     #[must_use]
     pub(crate) fn ability_at(&self, now: Instant) -> Ability {
         match &self.phase {
-            Phase::Failing { counts_from, ability } if now >= *counts_from => ability.clone(),
+            Phase::Failing { grace_until, ability } if now >= *grace_until => ability.clone(),
             Phase::Failed { until, reason } if now < *until => Ability::Degraded(format!("{reason} (recent failure)")),
-            Phase::Able | Phase::Failing { .. } | Phase::Failed { .. } => Ability::Able,
+            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => Ability::Able,
         }
     }
 
@@ -116,8 +116,8 @@ impl ServingTracker {
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.phase {
-            Phase::Failing { counts_from: at, .. } | Phase::Failed { until: at, .. } => Some(at).filter(|at| now < *at),
-            Phase::Able => None,
+            Phase::Failing { grace_until: at, .. } | Phase::Failed { until: at, .. } => Some(at).filter(|at| now < *at),
+            Phase::Healthy => None,
         }
     }
 }
