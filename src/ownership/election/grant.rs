@@ -9,7 +9,7 @@ use crate::base::time::{Instant, Until};
 use crate::base::vip::{Grant, Leftovers, NodeHealth, Preference, Tenure};
 
 /// The prepend count of last-resort routes. It exceeds the difference in path length between two nodes of a fabric.
-const LAST_RESORT: u8 = 6;
+const LAST_RESORT_PREPENDS: u8 = 6;
 
 /// The node's settings and state for converting leadership into a grant.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ pub(crate) const fn without_election(health: NodeHealth, fail_open: bool) -> Gra
         NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
             Preference { med: None, local_pref: None, prepend: 0 }
         }
-        NodeHealth::Unhealthy if fail_open => Preference::worst(LAST_RESORT),
+        NodeHealth::Unhealthy if fail_open => Preference::worst(LAST_RESORT_PREPENDS),
         NodeHealth::Unhealthy | NodeHealth::Drained => return Grant::Withdraw(Leftovers::Remove),
     };
     // There is no former holder to take an address from.

@@ -8,15 +8,15 @@ use super::types::Holding;
 use crate::base::time::Instant;
 
 /// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
-const MOVES: usize = 3;
+const FLAP_THRESHOLD: usize = 3;
 const WINDOW: Duration = Duration::from_secs(45);
 /// The longest that a leader waits for its predecessor to stop advertising. A third holder would make the predecessor
 /// withdraw before routers have switched.
-pub(super) const SETTLE: Duration = Duration::from_millis(1500);
+pub(super) const MAX_SETTLE_TIME: Duration = Duration::from_millis(1500);
 /// A renewal that takes this long shows that the lease store has stalled, which fails the health check on every node.
-pub(super) const STALL: Duration = Duration::from_secs(2);
+pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// After this long, a request has timed out or failed. A store that is merely slow answers sooner.
-const OUTAGE: Duration = Duration::from_secs(3);
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// How long after a stall the leader's health check gets to recover.
 const RECOVERY: Duration = Duration::from_secs(5);
 
@@ -27,7 +27,7 @@ pub(super) struct Damping {
     moves: VecDeque<Instant>,
     /// When the time to recover from a stall of the lease store ends.
     recovered_at: Option<Instant>,
-    /// Whether the last write took [`STALL`] or longer.
+    /// Whether the last write took [`STALL_THRESHOLD`] or longer.
     was_slow: bool,
     /// When the time to recover from a fault that the other candidates had too ends.
     pub(super) grace_until: Option<Instant>,
@@ -38,15 +38,15 @@ impl Damping {
         let before = self.holder.replace(holder.to_owned());
         if before.is_some_and(|before| before != holder) {
             self.moves.push_back(now);
-            self.moves.drain(..self.moves.len().saturating_sub(MOVES));
+            self.moves.drain(..self.moves.len().saturating_sub(FLAP_THRESHOLD));
         }
     }
 
     /// Records how long a successful write was awaited.
     pub(super) fn record_write(&mut self, now: Instant, waited: Duration) {
-        let is_slow = waited >= STALL;
+        let is_slow = waited >= STALL_THRESHOLD;
         // A store that is slow all the time must not postpone a handover for ever.
-        if waited >= OUTAGE || (is_slow && !self.was_slow) {
+        if waited >= OUTAGE_THRESHOLD || (is_slow && !self.was_slow) {
             self.recovered_at = Some(now + RECOVERY);
         }
         self.was_slow = is_slow;
@@ -55,7 +55,7 @@ impl Damping {
     /// From when the leader may hand over.
     pub(super) fn movable_at(&self, held: &Holding) -> Instant {
         let is_recent = |first_move: &Instant| held.taken_at < *first_move + WINDOW;
-        let is_flapping = self.moves.len() == MOVES && self.moves.front().is_some_and(is_recent);
+        let is_flapping = self.moves.len() == FLAP_THRESHOLD && self.moves.front().is_some_and(is_recent);
         if is_flapping { held.taken_at + DWELL } else { held.settled_at }
     }
 

@@ -35,7 +35,7 @@ impl Origin {
 }
 
 /// How long a lease resumed after a crash must be held before it can be resumed again.
-const RESUMED_FOR: Duration = Duration::from_secs(60);
+const MIN_RESUME_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The fields common to all records that this process writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -100,7 +100,7 @@ impl Author {
         if held.announced {
             record.annotations.remove(UNSERVED);
         }
-        if at.now >= held.taken_at + RESUMED_FOR {
+        if at.now >= held.taken_at + MIN_RESUME_INTERVAL {
             record.annotations.remove(RESUMED);
         }
 

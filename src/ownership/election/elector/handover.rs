@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::damping::STALL;
+use super::damping::STALL_THRESHOLD;
 use super::types::{Event, Holding, Loss, Moment, Write, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
@@ -206,7 +206,7 @@ impl Elector {
         // A stalled store fails the health check on every node, and the candidates cannot report it.
         let has_fault = self.shutdown == Shutdown::Running
             && matches!(self.health, NodeHealth::Unhealthy | NodeHealth::Disconnected);
-        if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL) {
+        if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL_THRESHOLD) {
             return None;
         }
         if now < self.offer_at(held)? {

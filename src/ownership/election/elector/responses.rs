@@ -309,7 +309,7 @@ impl Elector {
                 held.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
                 if matches!(origin, Origin::Offer { .. }) {
                     held.ack_pending = true;
-                    held.settled_at = now + damping::SETTLE;
+                    held.settled_at = now + damping::MAX_SETTLE_TIME;
                 }
             }
             (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(before)) => {
