@@ -12,7 +12,7 @@ const HORIZON: Duration = Duration::from_millis(3500);
 /// Ownership is extended when this much is left, so that the address lifetime is refreshed in time.
 const MARGIN: Duration = Duration::from_millis(2500);
 /// A request that takes longer than this counts as failing.
-const SLOW: Duration = Duration::from_millis(500);
+const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// How a node attracts traffic, which decides how it learns of a successor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -67,7 +67,7 @@ impl StoreHealth {
 
     /// From when the store counts as failing, unless a request succeeds.
     pub(crate) fn fails_at(&self) -> Option<Instant> {
-        self.waiting_since.map(|since| since + SLOW)
+        self.waiting_since.map(|since| since + SLOW_REQUEST_THRESHOLD)
     }
 
     pub(crate) fn is_failing(&self, now: Instant) -> bool {

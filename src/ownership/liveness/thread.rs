@@ -25,8 +25,8 @@ use crate::host::net::neighbors::{self, NextHop};
 use crate::host::sockopt::scheduling::set_realtime_priority;
 
 /// The maximum number of packets read between timer checks.
-const BURST: usize = 256;
-/// The pause after a full [`BURST`], so that a flood cannot monopolize a CPU.
+const MAX_READ_BATCH: usize = 256;
+/// The pause after a full [`MAX_READ_BATCH`], so that a flood cannot monopolize a CPU.
 const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 /// How long the thread waits for several acknowledgements at once. It is a tenth of the shortest interval.
 const COLLECTION_TIME: Duration = Duration::from_millis(2);
@@ -154,7 +154,7 @@ impl Thread {
     /// Reads packets until all `heartbeats` are acknowledged or none is waiting. Returns how many are not.
     fn receive_acknowledgements(&mut self, heartbeats: &[Request]) -> usize {
         let mut buffer = [0; BUFFER_SIZE];
-        for _ in 0..BURST {
+        for _ in 0..MAX_READ_BATCH {
             if self.count_unacknowledged(heartbeats) == 0 {
                 break;
             }
@@ -197,7 +197,7 @@ impl Thread {
 
     fn receive(&mut self) {
         let mut buffer = [0; BUFFER_SIZE];
-        for _ in 0..BURST {
+        for _ in 0..MAX_READ_BATCH {
             let Some((length, pair)) = self.sockets.receive(&mut buffer) else { return };
             self.handle(buffer.get(..length).unwrap_or_default(), pair);
         }

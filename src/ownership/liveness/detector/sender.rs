@@ -11,7 +11,7 @@ use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
 const ABSENT_AFTER: Duration = Duration::from_secs(5);
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of heartbeats per interval while an acknowledgement is missing. It makes false suspicions rare.
-const BURST: u32 = 5;
+const BURST_HEARTBEATS: u32 = 5;
 
 /// The newest heartbeat that was acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +76,7 @@ impl Sender {
 
     /// The next heartbeat of a burst, which starts half an interval after a miss and ends with the promise.
     fn retry_at(&self, sent: Instant) -> Option<Instant> {
-        let retry_at = self.burst_at()?.max(sent + self.interval / BURST);
+        let retry_at = self.burst_at()?.max(sent + self.interval / BURST_HEARTBEATS);
         (retry_at < self.expires_at()?).then_some(retry_at)
     }
 

@@ -10,7 +10,7 @@ use crate::ownership::liveness::evidence::{Opinion, Silence};
 use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
 
 /// The number of queries per interval just after a promise has expired, when those of the others are about to.
-const BURST: u32 = 5;
+const BURST_QUERIES: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Watcher {
@@ -126,7 +126,7 @@ impl Watcher {
         let suspicion = self.suspicion.as_ref()?;
         let Some(last) = suspicion.queried_at else { return Some(suspicion.silent_from) };
         let is_in_burst = last < suspicion.silent_from + self.interval * SUSPECTED;
-        let pause = if is_in_burst { self.interval / BURST } else { self.interval };
+        let pause = if is_in_burst { self.interval / BURST_QUERIES } else { self.interval };
         Some(last + pause)
     }
 
