@@ -100,7 +100,7 @@ struct Displaced<'a> {
 }
 
 /// A unit that may stay on its node.
-struct Stay<'a> {
+struct CurrentPlacement<'a> {
     node: &'a Node,
     hints: UnitHints<'a>,
     /// The number of its demands.
@@ -170,7 +170,7 @@ impl<'a> Chooser<'a> {
         if let Some(current) = current
             && eligible.iter().any(|(node, _)| *node == current)
         {
-            let stay = Stay { node: current, hints, size: unit.len(), newcomers };
+            let stay = CurrentPlacement { node: current, hints, size: unit.len(), newcomers };
             eligible.retain(|(node, member)| self.is_improvement(node, member, &stay, &mut choice));
             if eligible.is_empty() {
                 return choice;
@@ -184,7 +184,13 @@ impl<'a> Chooser<'a> {
     }
 
     /// Whether `node` justifies moving a unit whose node is as healthy. Notes in `choice` what could change that.
-    fn is_improvement(&self, node: &Node, member: &Member, stay: &Stay<'_>, choice: &mut Choice<'_>) -> bool {
+    fn is_improvement(
+        &self,
+        node: &Node,
+        member: &Member,
+        stay: &CurrentPlacement<'_>,
+        choice: &mut Choice<'_>,
+    ) -> bool {
         if node == stay.node || !member.report.profile.suspected.is_empty() {
             return false;
         }

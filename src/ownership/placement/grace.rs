@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 
 /// A member gets no more time once this node has renewed this often since the member last did. An API that is always
 /// slow, or fails every other request, would otherwise keep a dead owner in place forever.
-const RENEWALS: usize = 5;
+const MAX_MISSED_RENEWALS: usize = 5;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Grace {
@@ -32,7 +32,7 @@ impl Grace {
         if self.renewals.back().is_none_or(|last| sent >= *last + self.retry_period) {
             self.renewals.push_back(sent);
         }
-        if self.renewals.len() > RENEWALS {
+        if self.renewals.len() > MAX_MISSED_RENEWALS {
             self.renewals.pop_front();
         }
     }
@@ -45,7 +45,7 @@ impl Grace {
     /// When the grace period ends for a member that has not changed since `silent_since`.
     pub(crate) fn end_for(&self, silent_since: Instant) -> Instant {
         match self.renewals.front() {
-            Some(oldest) if self.renewals.len() == RENEWALS && silent_since < *oldest => *oldest,
+            Some(oldest) if self.renewals.len() == MAX_MISSED_RENEWALS && silent_since < *oldest => *oldest,
             Some(_) | None => self.until,
         }
     }

@@ -7,7 +7,7 @@ use crate::base::time::Instant;
 use crate::ownership::election::record::Version;
 
 /// How long a working watch may take to report a change that the API has confirmed.
-const DELAY: Duration = Duration::from_millis(200);
+const MAX_WATCH_LAG: Duration = Duration::from_millis(200);
 
 /// Checks that the watch reports the change to a member Lease that a revocation has made.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl WatchCheck {
 
     /// Notes that the command succeeded or conflicted. Either way, the version is outdated.
     pub(crate) fn confirm(&mut self, now: Instant) {
-        self.due = self.revoked.as_ref().map(|_| now + DELAY);
+        self.due = self.revoked.as_ref().map(|_| now + MAX_WATCH_LAG);
     }
 
     pub(crate) const fn deadline(&self) -> Option<Instant> {

@@ -12,14 +12,14 @@ use super::super::roster::Member;
 use super::{Planner, Round, SPREAD_WINDOW};
 
 /// How long an address stays on a node that is no longer eligible if there is no other. Reports may be under way.
-const GRACE: Duration = Duration::from_secs(1);
+const INELIGIBLE_GRACE: Duration = Duration::from_secs(1);
 
 /// Why an address that is requested has no target node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Untargeted {
     /// Its owner is suspect or has no carrier, and keeps it.
     Pinned,
-    /// No node is eligible, so it is released after [`GRACE`].
+    /// No node is eligible, so it is released after [`INELIGIBLE_GRACE`].
     Ineligible,
 }
 
@@ -226,7 +226,7 @@ impl Planner {
                 Some(Untargeted::Ineligible) => {
                     let since = ineligible_since.unwrap_or(now);
                     self.ineligible_since.insert(address, since);
-                    self.is_due(now, address, since + GRACE)
+                    self.is_due(now, address, since + INELIGIBLE_GRACE)
                 }
                 // No Service requests it any more.
                 None => true,

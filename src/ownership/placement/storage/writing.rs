@@ -13,7 +13,7 @@ use crate::ownership::election::record::Version;
 /// it.
 pub(crate) const SLOTS: usize = SHARDS * 3;
 /// How many shards one command writes merely to shorten the head. A revocation or a change may have to wait for them.
-const BATCH: usize = 8;
+const COMPACTION_BATCH: usize = 8;
 
 /// How a plan is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl PlanStore {
         let mut count: usize = others.iter().map(|(_, addresses)| addresses.len()).sum();
         let may_shorten = is_unchanged && self.is_head_full;
         for (index, addresses) in others {
-            let is_worthwhile = may_shorten && chosen.len() < BATCH && count > self.limits.recent / 2;
+            let is_worthwhile = may_shorten && chosen.len() < COMPACTION_BATCH && count > self.limits.recent / 2;
             if size <= self.limits.budget && !is_worthwhile {
                 break;
             }
