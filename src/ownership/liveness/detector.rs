@@ -153,7 +153,7 @@ impl Detector {
 
         let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
         if has_new_loss && is_idle && self.probing.path() == Path::Works {
-            self.probing.doubt(now);
+            self.probing.suspect_path(now);
         }
     }
 
@@ -263,7 +263,7 @@ impl Detector {
     fn check_acknowledgements(&mut self, now: Instant) {
         let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
         if self.was_acknowledged && !is_acknowledged && !self.senders.is_empty() {
-            self.probing.doubt(now);
+            self.probing.suspect_path(now);
         }
         self.was_acknowledged = is_acknowledged;
     }
@@ -274,7 +274,7 @@ impl Detector {
         for (leader, watcher) in &mut self.watchers {
             if watcher.suspect(now) {
                 // The fault may be in this node's own path.
-                self.probing.doubt(now);
+                self.probing.suspect_path(now);
                 // A successor without an uplink must not become the next leader.
                 if self.uplink.is_remote(*leader) {
                     self.uplink.suspect(now);

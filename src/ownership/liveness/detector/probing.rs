@@ -59,7 +59,7 @@ pub(super) enum Schedule {
 
 /// A suspicion that this node's own path is dead.
 #[derive(Clone, Copy, Debug)]
-struct Doubt {
+struct PathSuspicion {
     since: Instant,
     /// The number of probes since then that nobody has answered.
     failures: u8,
@@ -68,7 +68,7 @@ struct Doubt {
 #[derive(Debug)]
 pub(super) struct Probing {
     interval: Duration,
-    doubt: Option<Doubt>,
+    suspicion: Option<PathSuspicion>,
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
     has_witness: bool,
@@ -86,7 +86,7 @@ impl Probing {
     pub(super) const fn new(interval: Duration) -> Self {
         Self {
             interval,
-            doubt: None,
+            suspicion: None,
             misses: BTreeMap::new(),
             has_witness: false,
             had_witness: false,
@@ -97,14 +97,14 @@ impl Probing {
         }
     }
 
-    pub(super) fn doubt(&mut self, now: Instant) {
-        self.doubt.get_or_insert(Doubt { since: now, failures: 0 });
+    pub(super) fn suspect_path(&mut self, now: Instant) {
+        self.suspicion.get_or_insert(PathSuspicion { since: now, failures: 0 });
         self.quick_left = QUICK_PROBES;
     }
 
-    /// Records that a request sent at `sent` was answered. That ends a doubt, unless the request predates it.
+    /// Records that a request sent at `sent` was answered. That ends a suspicion, unless the request predates it.
     pub(super) fn record_answer(&mut self, sent: Instant) {
-        self.doubt = self.doubt.filter(|doubt| sent + STAMP_RESOLUTION <= doubt.since);
+        self.suspicion = self.suspicion.filter(|suspicion| sent + STAMP_RESOLUTION <= suspicion.since);
     }
 
     /// Starts a probe if one is due. `leaders` are the hosts of suspected leaders.
@@ -136,7 +136,7 @@ impl Probing {
 
         // Peers only test this node's own path, so they are left out if just a leader is in question.
         let mut hosts = leaders;
-        if self.doubt.is_some() || hosts.is_empty() {
+        if self.suspicion.is_some() || hosts.is_empty() {
             hosts.extend(peers);
         }
         Schedule::Start(Probe { started: now, hosts, timeout: self.interval / 2, is_urgent })
@@ -144,7 +144,7 @@ impl Probing {
 
     /// The time between the starts of two probes.
     fn pause(&self) -> Duration {
-        let is_suspicious = self.doubt.is_some() || !self.misses.is_empty();
+        let is_suspicious = self.suspicion.is_some() || !self.misses.is_empty();
         let is_witness_failing = self.had_witness && (1..WITNESS_PROBES).contains(&self.witness_misses);
         if is_suspicious && self.quick_left > 0 {
             self.interval * 4 / 5
@@ -173,11 +173,13 @@ impl Probing {
             self.record_answer(result.started);
             return;
         }
-        match &mut self.doubt {
-            Some(doubt) if doubt.since <= result.started => doubt.failures = doubt.failures.saturating_add(1),
+        match &mut self.suspicion {
+            Some(suspicion) if suspicion.since <= result.started => {
+                suspicion.failures = suspicion.failures.saturating_add(1);
+            }
             // A silent leader must not be blamed for this node's own link.
             None if self.has_witness && !self.misses.is_empty() => {
-                self.doubt = Some(Doubt { since: result.started, failures: 1 });
+                self.suspicion = Some(PathSuspicion { since: result.started, failures: 1 });
             }
             Some(_) | None => {}
         }
@@ -202,9 +204,9 @@ impl Probing {
     }
 
     pub(super) const fn path(&self) -> Path {
-        match self.doubt {
+        match self.suspicion {
             None => Path::Works,
-            Some(doubt) if doubt.failures < DEAD_AFTER => Path::Checking,
+            Some(suspicion) if suspicion.failures < DEAD_AFTER => Path::Checking,
             Some(_) => Path::Dead,
         }
     }
