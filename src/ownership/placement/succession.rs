@@ -19,7 +19,7 @@ use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{Contact, Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
 pub(crate) use cells::{Assigner, Cell, CellReport, FormerPeers, requested_cell};
 pub(crate) use takeover::Addresses;
-use takeover::{Heir, Situation, Takeover, VacantOwner};
+use takeover::{ClusterView, Successor, Takeover, VacantOwner};
 
 /// An owner whose addresses this node takes while the API is down.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,9 +84,9 @@ impl TakeoverInputs<'_> {
         self.roster.get(node).map(|member| &member.report.profile)
     }
 
-    fn heir(&self, node: &str, profile: &Profile) -> Heir {
+    fn successor(&self, node: &str, profile: &Profile) -> Successor {
         let labels = self.inventory.get(node).map(|node| node.labels.clone());
-        Heir { name: node.into(), profile: profile.clone(), labels }
+        Successor { name: node.into(), profile: profile.clone(), labels }
     }
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Succession {
 /// Orders the candidates for successors; lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    is_doubtful: bool,
+    is_implausible: bool,
     /// How many of the owner's addresses the candidate can serve.
     servable: Reverse<usize>,
     penalty: Penalty,
@@ -125,12 +125,12 @@ pub(crate) fn candidates<'a>(
         let report = &member.report;
         let Some(contact) = &report.contact else { continue };
         let is_available = report.state != MemberState::Revoked && report.profile.is_available();
-        if **name == *node || !is_available || !is_near(profile, contact) {
+        if **name == *node || !is_available || !is_on_link(profile, contact) {
             continue;
         }
 
         let rank = Rank {
-            is_doubtful: !member.is_plausible,
+            is_implausible: !member.is_plausible,
             servable: Reverse(can_serve(name, &report.profile)),
             penalty: report.profile.penalty(),
             precedes_owner: **name < *node,
@@ -143,7 +143,7 @@ pub(crate) fn candidates<'a>(
 }
 
 /// Whether `contact` is on a link on which the node with `profile` announces.
-fn is_near(profile: &Profile, contact: &Contact) -> bool {
+fn is_on_link(profile: &Profile, contact: &Contact) -> bool {
     let ip = contact.address.ip();
     match profile.interface.as_str() {
         "" => true,
@@ -210,8 +210,8 @@ impl Succession {
         }
 
         let before = self.interim().clone();
-        let situation = self.situation(&inputs);
-        self.takeover.update(situation, inputs.addresses);
+        let view = self.cluster_view(&inputs);
+        self.takeover.update(view, inputs.addresses);
         self.count_addresses(&before);
 
         if self.replaced.is_empty() {
@@ -221,13 +221,13 @@ impl Succession {
         }
     }
 
-    fn situation(&self, inputs: &TakeoverInputs<'_>) -> Situation {
+    fn cluster_view(&self, inputs: &TakeoverInputs<'_>) -> ClusterView {
         let mut vacant = BTreeMap::new();
         for (owner, vacancy) in &self.vacancies {
             let links = inputs.profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
             let senior = vacancy.senior.as_ref().and_then(|node| {
                 let profile = inputs.profile_of(node)?;
-                Some(inputs.heir(node, profile))
+                Some(inputs.successor(node, profile))
             });
             vacant.insert(owner.clone(), VacantOwner { links, senior, is_host_silent: vacancy.is_host_silent });
         }
@@ -239,8 +239,8 @@ impl Succession {
             }
         }
 
-        let own = inputs.heir(inputs.node, inputs.profile);
-        Situation { own, is_entitled: inputs.is_entitled, vacant, resumed }
+        let own = inputs.successor(inputs.node, inputs.profile);
+        ClusterView { own, is_entitled: inputs.is_entitled, vacant, resumed }
     }
 
     /// Updates the replaced owners by the addresses that have changed since `before`.

@@ -65,7 +65,7 @@ pub(crate) fn requested_cell(now: Instant, node: &str, roster: &Roster) -> Optio
 
 /// A member as the assignment sees it.
 #[derive(Clone, Copy, Debug)]
-struct Seat<'a> {
+struct CellMember<'a> {
     node: &'a str,
     contact: &'a Contact,
     cell: Option<Cell>,
@@ -87,15 +87,15 @@ impl Assigner {
         }
         self.next_at = Some(now + period / 2);
 
-        let mut networks: BTreeMap<Option<(IpAddr, u8)>, Vec<Seat<'_>>> = BTreeMap::new();
+        let mut networks: BTreeMap<Option<(IpAddr, u8)>, Vec<CellMember<'_>>> = BTreeMap::new();
         for (node, member) in roster.alive(now) {
             let report = &member.report;
             if let Some(contact) = &report.contact
-                && takes_part(report)
+                && is_assignable(report)
             {
                 let cell = self.pending.get(&**node).copied().or(report.cell());
-                let seats = networks.entry(network(report, contact)).or_default();
-                seats.push(Seat { node, contact, cell });
+                let nodes = networks.entry(network(report, contact)).or_default();
+                nodes.push(CellMember { node, contact, cell });
             }
         }
 
@@ -104,12 +104,12 @@ impl Assigner {
         let mut used: BTreeSet<Cell> = reported.chain(self.pending.values().copied()).collect();
 
         self.pending.clear();
-        for seats in networks.values() {
-            for (cell, members) in divide(seats, &mut used) {
-                for seat in members {
-                    let current = roster.get(seat.node).and_then(|member| member.report.cell());
+        for nodes in networks.values() {
+            for (cell, members) in divide(nodes, &mut used) {
+                for assigned in members {
+                    let current = roster.get(assigned.node).and_then(|member| member.report.cell());
                     if current != Some(cell) {
-                        self.pending.insert(seat.node.to_owned(), cell);
+                        self.pending.insert(assigned.node.to_owned(), cell);
                     }
                 }
             }
@@ -127,7 +127,7 @@ impl Assigner {
 }
 
 /// Whether the member counts towards a cell. A fault does not exclude it, because all nodes may share that.
-fn takes_part(report: &Report) -> bool {
+fn is_assignable(report: &Report) -> bool {
     let is_retiring = report.profile.is_leaving() || report.profile.impairments.contains(&Impairment::Drained);
     report.cell.is_some() && !is_retiring
 }
@@ -142,13 +142,13 @@ fn network(report: &Report, contact: &Contact) -> Option<(IpAddr, u8)> {
 }
 
 /// The cells of the members of one network. It moves as few as it can, because a move changes successors.
-fn divide<'a>(seats: &[Seat<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, Vec<Seat<'a>>> {
-    let mut cells: BTreeMap<Cell, Vec<Seat<'a>>> = BTreeMap::new();
+fn divide<'a>(nodes: &[CellMember<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, Vec<CellMember<'a>>> {
+    let mut cells: BTreeMap<Cell, Vec<CellMember<'a>>> = BTreeMap::new();
     let mut unassigned = Vec::new();
-    for seat in seats {
-        match seat.cell {
-            Some(cell) => cells.entry(cell).or_default().push(*seat),
-            None => unassigned.push(*seat),
+    for member in nodes {
+        match member.cell {
+            Some(cell) => cells.entry(cell).or_default().push(*member),
+            None => unassigned.push(*member),
         }
     }
 
@@ -157,10 +157,10 @@ fn divide<'a>(seats: &[Seat<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, V
     for (_, members) in cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest) {
         unassigned.extend(members);
     }
-    for seat in unassigned {
+    for member in unassigned {
         let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
         let cell = smallest.unwrap_or_else(|| allocate(used));
-        cells.entry(cell).or_default().push(seat);
+        cells.entry(cell).or_default().push(member);
     }
 
     let oversized: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
@@ -168,9 +168,9 @@ fn divide<'a>(seats: &[Seat<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, V
         let new_cells = (1..members.len().div_ceil(SPLIT_SIZE)).map(|_| allocate(used));
         let parts: Vec<Cell> = std::iter::once(cell).chain(new_cells).collect();
         // A rack fails as a whole, so its nodes are dealt out over the parts.
-        members.sort_by_key(|seat| (seat.contact.rack(), seat.node));
-        for (seat, part) in members.into_iter().zip(parts.iter().cycle()) {
-            cells.entry(*part).or_default().push(seat);
+        members.sort_by_key(|member| (member.contact.rack(), member.node));
+        for (member, part) in members.into_iter().zip(parts.iter().cycle()) {
+            cells.entry(*part).or_default().push(member);
         }
     }
     cells

@@ -22,7 +22,7 @@ pub(crate) struct Addresses {
 
 /// A node that may inherit addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Heir {
+pub(super) struct Successor {
     pub(super) name: Node,
     pub(super) profile: Profile,
     pub(super) labels: Option<BTreeMap<String, String>>,
@@ -32,14 +32,14 @@ pub(super) struct Heir {
 pub(super) struct VacantOwner {
     pub(super) links: Vec<Attachment>,
     /// The live successor that ranks before this node.
-    pub(super) senior: Option<Heir>,
+    pub(super) senior: Option<Successor>,
     pub(super) is_host_silent: bool,
 }
 
 /// The inputs that concern all addresses. Neither a heartbeat nor a renewal on time changes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Situation {
-    pub(super) own: Heir,
+pub(super) struct ClusterView {
+    pub(super) own: Successor,
     /// Whether this node can carry out its duties.
     pub(super) is_entitled: bool,
     pub(super) vacant: BTreeMap<Node, VacantOwner>,
@@ -50,7 +50,7 @@ pub(super) struct Situation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Takeover {
     /// The inputs of the last update.
-    situation: Option<Situation>,
+    view: Option<ClusterView>,
     addresses: Addresses,
     interim: Map<IpAddr, Interim>,
 }
@@ -60,19 +60,19 @@ impl Takeover {
         &self.interim
     }
 
-    pub(super) fn update(&mut self, situation: Situation, addresses: Addresses) {
-        for address in self.affected(&situation, &addresses) {
-            let taken = situation.take(address, &addresses);
-            let interim = taken.or_else(|| situation.keep(address, self.interim.get(&address)?, &addresses));
+    pub(super) fn update(&mut self, view: ClusterView, addresses: Addresses) {
+        for address in self.affected(&view, &addresses) {
+            let taken = view.take(address, &addresses);
+            let interim = taken.or_else(|| view.keep(address, self.interim.get(&address)?, &addresses));
             self.interim.put(address, interim);
         }
-        self.situation = Some(situation);
+        self.view = Some(view);
         self.addresses = addresses;
     }
 
     /// The addresses whose result may differ from that of the last update.
-    fn affected(&self, situation: &Situation, addresses: &Addresses) -> BTreeSet<IpAddr> {
-        if self.situation.as_ref() != Some(situation) {
+    fn affected(&self, view: &ClusterView, addresses: &Addresses) -> BTreeSet<IpAddr> {
+        if self.view.as_ref() != Some(view) {
             return addresses.entries.keys().chain(self.interim.keys()).copied().collect();
         }
         let entries = addresses.entries.changed_keys(&self.addresses.entries);
@@ -82,7 +82,7 @@ impl Takeover {
     }
 }
 
-impl Situation {
+impl ClusterView {
     /// Takes the address if its owner is vacant, and this node is the first live successor that can serve it.
     fn take(&self, address: IpAddr, addresses: &Addresses) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
@@ -99,8 +99,9 @@ impl Situation {
 
     fn inherits(&self, demand: &Demand, owner: &VacantOwner) -> bool {
         let is_on_a_lan = || owner.links.iter().any(|link| link.contains(demand.address));
-        let can_serve = |heir: &Heir| {
-            let candidate = Candidate { name: &heir.name, profile: &heir.profile, labels: heir.labels.as_ref() };
+        let can_serve = |successor: &Successor| {
+            let candidate =
+                Candidate { name: &successor.name, profile: &successor.profile, labels: successor.labels.as_ref() };
             candidate.obstacle(demand, is_on_a_lan).is_none()
         };
         demand.local_problem.is_none() && can_serve(&self.own) && !owner.senior.as_ref().is_some_and(can_serve)

@@ -7,10 +7,10 @@ use super::*;
 fn review(members: &mut BTreeMap<String, Option<Cell>>) -> usize {
     let contact = Contact::new(String::new(), "10.0.0.1:7470".parse().unwrap(), Key([0; 32]));
     let before = members.clone();
-    let seats: Vec<_> = before.iter().map(|(node, cell)| Seat { node, contact: &contact, cell: *cell }).collect();
-    for (cell, seats) in divide(&seats, &mut before.values().flatten().copied().collect()) {
-        assert!((MIN_SIZE.min(before.len())..=MAX_SIZE).contains(&seats.len()), "{seats:?}");
-        members.extend(seats.iter().map(|seat| (seat.node.to_owned(), Some(cell))));
+    let nodes: Vec<_> = before.iter().map(|(node, cell)| CellMember { node, contact: &contact, cell: *cell }).collect();
+    for (cell, nodes) in divide(&nodes, &mut before.values().flatten().copied().collect()) {
+        assert!((MIN_SIZE.min(before.len())..=MAX_SIZE).contains(&nodes.len()), "{nodes:?}");
+        members.extend(nodes.iter().map(|member| (member.node.to_owned(), Some(cell))));
     }
     assert!(members.values().all(Option::is_some));
     before.iter().filter(|(node, cell)| members[*node] != **cell).count()

@@ -6,10 +6,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::ownership::placement::tests::{address, demand};
 
-fn situation(vacant: &[&str]) -> Situation {
+fn view(vacant: &[&str]) -> ClusterView {
     let owner = VacantOwner { links: Vec::new(), senior: None, is_host_silent: true };
-    Situation {
-        own: Heir { name: "n0".into(), profile: Profile::default(), labels: None },
+    ClusterView {
+        own: Successor { name: "n0".into(), profile: Profile::default(), labels: None },
         is_entitled: true,
         vacant: vacant.iter().map(|name| ((*name).into(), owner.clone())).collect(),
         resumed: BTreeSet::new(),
@@ -32,19 +32,19 @@ fn owned_by_n1(count: usize) -> Addresses {
 fn one_change_among_thousands_of_addresses_affects_one() {
     let mut addresses = owned_by_n1(2000);
     let mut takeover = Takeover::default();
-    takeover.update(situation(&["n1"]), addresses.clone());
+    takeover.update(view(&["n1"]), addresses.clone());
     assert_eq!(takeover.interim().len(), 2000);
-    assert_eq!(takeover.affected(&situation(&["n1"]), &addresses).len(), 0);
+    assert_eq!(takeover.affected(&view(&["n1"]), &addresses).len(), 0);
 
     addresses.demands.remove(&address(7));
-    assert_eq!(takeover.affected(&situation(&["n1"]), &addresses), [address(7)].into());
+    assert_eq!(takeover.affected(&view(&["n1"]), &addresses), [address(7)].into());
 }
 
 #[test]
 fn updates_agree_with_an_evaluation_of_all_addresses() {
     let mut random = StdRng::seed_from_u64(1);
     let mut addresses = owned_by_n1(20);
-    let mut current = situation(&["n1"]);
+    let mut current = view(&["n1"]);
     let mut takeover = Takeover::default();
     for _ in 0..1000 {
         let index = random.random_range(0..20);
@@ -52,7 +52,7 @@ fn updates_agree_with_an_evaluation_of_all_addresses() {
         let is_present = random.random_bool(0.7);
         let phase = if random.random() { Phase::Settled } else { Phase::Starting { since: 1 } };
         match random.random_range(0..12) {
-            0 => current = situation(&[node]),
+            0 => current = view(&[node]),
             1 => current.resumed = [node.into()].into(),
             2..=6 => {
                 addresses.entries.put(address(index), is_present.then(|| entry(node, phase)));
