@@ -114,7 +114,7 @@ impl Site {
         Ok(host)
     }
 
-    /// An additional host on the data network, created on first use. Later scenarios get the same host for this number,
+    /// An additional host on the data network, created on first use. Later calls get the same host for this number,
     /// whatever name they pass, because a second one would have duplicate addresses.
     ///
     /// # Errors
@@ -128,7 +128,16 @@ impl Site {
         Ok(host)
     }
 
-    /// Adds a node until the next reset. It replaces an earlier scenario's host with the same address.
+    /// Removes the hosts of [`Site::host`], so that the next scenario can use their names and addresses.
+    pub(crate) fn remove_additional_hosts(&mut self) {
+        for host in std::mem::take(&mut self.other_hosts).into_values() {
+            // The kernel deletes a namespace's links later, and the host would answer until then. This fails only if
+            // the scenario has removed the link.
+            let _ = host.ip(&format!("link del {}", Net::Data.device()));
+        }
+    }
+
+    /// Adds a node until the next reset. It replaces an additional host with the same address.
     ///
     /// # Errors
     /// If the lab is full or a network command fails.

@@ -130,11 +130,13 @@ impl Environment {
             Run::Site(run) => {
                 let site = self.site().context(SetupFailed)?;
                 site.reset().context(SetupFailed)?;
+                site.remove_additional_hosts();
                 run(site)
             }
             Run::Cluster(run) => {
                 let cluster = self.cluster().context(SetupFailed)?;
                 cluster.reset().context(SetupFailed)?;
+                cluster.site.remove_additional_hosts();
                 run(cluster)
             }
         }
