@@ -97,6 +97,8 @@ fn contender_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Resu
     }
 
     for contest in &mut *contests {
+        // If the signal interrupts a renewal, client-go's release fails with a conflict.
+        wait_renewal(cluster, contest)?;
         let terminated = contest.term_contender()?;
         let took = contest.wait_vipcast_leads(terminated)?.saturating_sub(terminated);
         contest.print_timing("SIGTERM to the contender -> vipcast leads", took);
@@ -104,6 +106,17 @@ fn contender_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Resu
         contest.wait_route()?;
     }
     Ok(())
+}
+
+/// Waits until the holder has just renewed the lease, and has had time to read the response.
+fn wait_renewal(cluster: &Cluster, contest: &Contest) -> Result<()> {
+    let ages = Duration::from_millis(300)..Duration::from_millis(700);
+    wait::until("a recent renewal", TIMEOUT, || {
+        let renewed = contest.lease(cluster)?.time("renewTime")?;
+        let age = clock::wall().saturating_sub(renewed);
+        ensure!(ages.contains(&age), "the last one was {age:?} ago");
+        Ok(())
+    })
 }
 
 /// The leading vipcast is killed. The contender waits for the lease to expire.
