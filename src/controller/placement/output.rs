@@ -59,7 +59,7 @@ struct KeyedInputs {
 /// The inputs in which a change affects all addresses and Services.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Context {
-    regime: Regime,
+    mode: RenderMode,
     profile: Option<Profile>,
     /// Without an election: the other nodes that this one can yield to.
     healthier: Vec<(Node, Profile)>,
@@ -67,7 +67,7 @@ struct Context {
 
 /// What decides where addresses are served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Regime {
+enum RenderMode {
     /// The Services are not listed yet.
     #[default]
     Incomplete,
@@ -77,7 +77,7 @@ enum Regime {
     Plan {
         is_known: bool,
         /// Whether another node still follows the leases.
-        has_laggard: bool,
+        has_lease_follower: bool,
     },
 }
 
@@ -90,7 +90,7 @@ struct Dirty {
 }
 
 /// The inputs of one rendering, in the form in which they are compared with those of the last.
-struct Frame<'a> {
+struct RenderPass<'a> {
     keyed: KeyedInputs,
     context: Context,
     inventory: &'a Inventory,
@@ -99,7 +99,7 @@ struct Frame<'a> {
     is_placed: &'a dyn Fn(&Nodes) -> bool,
 }
 
-impl Frame<'_> {
+impl RenderPass<'_> {
     /// Renders the keys that are affected by changes since the last rendering of `output`, and returns their number.
     fn render(self, output: &mut Output) -> usize {
         let Dirty { addresses, services, leases } = self.dirty(output);
@@ -173,7 +173,7 @@ impl Renderer<'_> {
         output.placements.conflicts = self.conflicts(&context);
 
         let Self { inventory, agent, is_placed, .. } = *self;
-        Frame { keyed: self.keyed_inputs(), context, inventory, agent, is_placed }.render(output);
+        RenderPass { keyed: self.keyed_inputs(), context, inventory, agent, is_placed }.render(output);
     }
 
     fn keyed_inputs(&self) -> KeyedInputs {
@@ -187,24 +187,24 @@ impl Renderer<'_> {
     }
 
     fn context(&self) -> Context {
-        let regime = self.regime();
-        let healthier = if regime == Regime::Ecmp { self.healthier_nodes() } else { Vec::new() };
-        Context { regime, profile: self.profile.cloned(), healthier }
+        let mode = self.mode();
+        let healthier = if mode == RenderMode::Ecmp { self.healthier_nodes() } else { Vec::new() };
+        Context { mode, profile: self.profile.cloned(), healthier }
     }
 
-    fn regime(&self) -> Regime {
+    fn mode(&self) -> RenderMode {
         if self.reconciled.desired.is_incomplete {
-            return Regime::Incomplete;
+            return RenderMode::Incomplete;
         }
         if self.agent.settings().strategy.is_none() {
-            return Regime::Ecmp;
+            return RenderMode::Ecmp;
         }
         if self.agent.mode() == PlacementMode::Leases {
-            return Regime::Leases;
+            return RenderMode::Leases;
         }
         let mut members = self.agent.roster().alive(self.now);
-        let has_laggard = members.any(|(_, member)| member.report.progress.follows_leases.is_some());
-        Regime::Plan { is_known: self.agent.plan().is_some(), has_laggard }
+        let has_lease_follower = members.any(|(_, member)| member.report.progress.follows_leases.is_some());
+        RenderMode::Plan { is_known: self.agent.plan().is_some(), has_lease_follower }
     }
 
     fn healthier_nodes(&self) -> Vec<(Node, Profile)> {
@@ -224,7 +224,7 @@ impl Renderer<'_> {
 
     /// The address conflicts that members report.
     fn conflicts(&self, context: &Context) -> Map<IpAddr, String> {
-        if !matches!(context.regime, Regime::Plan { .. }) {
+        if !matches!(context.mode, RenderMode::Plan { .. }) {
             return Map::new();
         }
         self.agent.roster().alive(self.now).flat_map(|(_, member)| member.report.progress.conflicts.clone()).collect()

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::Frame;
+use super::RenderPass;
 use crate::base::vip::{Claim, Nodes, Owner};
 use crate::controller::ServiceVerdict;
 use crate::ownership::placement::demand::Demand;
@@ -17,7 +17,7 @@ struct Withheld {
     is_general: bool,
 }
 
-impl Frame<'_> {
+impl RenderPass<'_> {
     pub(super) fn is_withheld(&self, claim: &Claim) -> bool {
         let Owner::Service(name) = &claim.owner else { return false };
         let Some(verdict) = self.keyed.reconciled.desired.verdicts.get(name) else { return false };

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Frame, Regime};
+use super::{RenderMode, RenderPass};
 use crate::base::vip::{Assignment, Claim, Nodes, Owner, Role, Via, Vip};
 use crate::controller::ServiceVerdict;
 use crate::ownership::placement::demand::Demand;
@@ -17,7 +17,7 @@ pub(super) struct ServiceOwner {
     pub(super) term: u64,
 }
 
-impl Frame<'_> {
+impl RenderPass<'_> {
     /// A claim for each placed Service that has this address.
     pub(super) fn placed_claims(&self, address: IpAddr, assignment: impl Fn(&Demand) -> Assignment) -> Vec<Claim> {
         let mut claims = Vec::new();
@@ -79,6 +79,7 @@ impl Frame<'_> {
 
     /// Replaces what this node alone concluded about a Service with what the plan says. Returns its owner.
     pub(super) fn apply_plan(&self, verdict: &mut ServiceVerdict) -> Option<ServiceOwner> {
+        // The steps below need the addresses with a conflict too, so `served` includes them until the end.
         verdict.served = self.demanded_addresses(verdict);
         let is_outdated = self.keyed.reconciled.outdated.contains(&verdict.name);
         verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict);
@@ -119,7 +120,7 @@ impl Frame<'_> {
             return;
         }
 
-        let has_plan = matches!(self.context.regime, Regime::Plan { is_known: true, .. });
+        let has_plan = matches!(self.context.mode, RenderMode::Plan { is_known: true, .. });
         let lacks_entry = verdict.served.iter().any(|address| self.entry(*address).is_none());
         verdict.why_not = (has_plan && lacks_entry).then(|| UNPLACED.to_owned());
     }

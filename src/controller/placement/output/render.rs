@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::planned::ServiceOwner;
-use super::{Frame, Regime};
+use super::{RenderMode, RenderPass};
 use crate::base::vip::{Claim, Nodes, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
 use crate::ownership::placement::demand::Demand;
@@ -22,21 +22,21 @@ pub(super) struct RenderedService {
     pub(super) owner: Option<ServiceOwner>,
 }
 
-impl Frame<'_> {
+impl RenderPass<'_> {
     /// The claims for one address.
     pub(super) fn claims(&self, address: IpAddr) -> Option<Arc<[Claim]>> {
         let reconciled = self.keyed.reconciled.desired.claims.get(&Vip::new(address));
         let mut claims = reconciled.map(|claims| claims.to_vec()).unwrap_or_default();
-        match self.context.regime {
-            Regime::Incomplete => {}
-            Regime::Ecmp => claims.retain(|claim| !self.is_withheld(claim)),
+        match self.context.mode {
+            RenderMode::Incomplete => {}
+            RenderMode::Ecmp => claims.retain(|claim| !self.is_withheld(claim)),
             // An address that this node had by the plan stays for the overlap.
-            Regime::Leases => {
+            RenderMode::Leases => {
                 if let Some(duty) = self.keyed.duties.get(&address) {
                     claims.extend(self.placed_claims(address, |_| self.agent.assignment(*duty)));
                 }
             }
-            Regime::Plan { .. } => {
+            RenderMode::Plan { .. } => {
                 claims.retain(|claim| !(self.is_placed)(&claim.nodes));
                 claims.extend(self.placed_claims(address, |demand| self.assignment(demand)));
             }
@@ -54,19 +54,19 @@ impl Frame<'_> {
     pub(super) fn service(&self, name: &ObjectName) -> Option<RenderedService> {
         let verdict = self.keyed.reconciled.desired.verdicts.get(name)?;
         let mut service = RenderedService { verdict: verdict.clone(), is_placed: false, owner: None };
-        match self.context.regime {
-            Regime::Ecmp if verdict.nodes == Nodes::All => self.apply_withholding(&mut service.verdict),
+        match self.context.mode {
+            RenderMode::Ecmp if verdict.nodes == Nodes::All => self.apply_withholding(&mut service.verdict),
             // The coordinator alone reports on placed Services, and on those without an address.
-            Regime::Plan { .. } if (self.is_placed)(&verdict.nodes) => {
+            RenderMode::Plan { .. } if (self.is_placed)(&verdict.nodes) => {
                 let placed = Arc::make_mut(&mut service.verdict);
                 placed.nodes = self.coordinator();
                 service.owner = self.apply_plan(placed);
                 service.is_placed = true;
             }
-            Regime::Plan { .. } if verdict.nodes == Nodes::All && verdict.addresses.is_empty() => {
+            RenderMode::Plan { .. } if verdict.nodes == Nodes::All && verdict.addresses.is_empty() => {
                 Arc::make_mut(&mut service.verdict).nodes = self.coordinator();
             }
-            Regime::Incomplete | Regime::Ecmp | Regime::Leases | Regime::Plan { .. } => {}
+            RenderMode::Incomplete | RenderMode::Ecmp | RenderMode::Leases | RenderMode::Plan { .. } => {}
         }
         Some(service)
     }
@@ -74,16 +74,18 @@ impl Frame<'_> {
     /// The node that the plan names for an address, unless the address is being released.
     pub(super) fn address_owner(&self, address: IpAddr) -> Option<Node> {
         let entry = self.entry(address)?;
-        let is_owned = matches!(self.context.regime, Regime::Plan { .. }) && entry.destination().is_some();
+        let is_owned = matches!(self.context.mode, RenderMode::Plan { .. }) && entry.destination().is_some();
         is_owned.then(|| entry.owner.clone())
     }
 
     /// Whether this node takes part in the election for a lease that Services need.
     pub(super) fn keeps_lease(&self, lease: &ObjectName) -> bool {
-        match self.context.regime {
+        match self.context.mode {
             // A node that has not seen the plan yet would acquire a released lease, and serve its addresses.
-            Regime::Plan { has_laggard, .. } => has_laggard || !(self.is_placed)(&Nodes::Holder(lease.clone())),
-            Regime::Incomplete | Regime::Ecmp | Regime::Leases => true,
+            RenderMode::Plan { has_lease_follower, .. } => {
+                has_lease_follower || !(self.is_placed)(&Nodes::Holder(lease.clone()))
+            }
+            RenderMode::Incomplete | RenderMode::Ecmp | RenderMode::Leases => true,
         }
     }
 

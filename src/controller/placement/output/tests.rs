@@ -17,7 +17,7 @@ use crate::ownership::placement::plan::Phase;
 use crate::ownership::placement::storage::StorageLimits;
 use crate::settings::Election;
 
-const PLAN: Regime = Regime::Plan { is_known: true, has_laggard: false };
+const PLAN: RenderMode = RenderMode::Plan { is_known: true, has_lease_follower: false };
 
 struct Inputs {
     keyed: KeyedInputs,
@@ -27,7 +27,7 @@ struct Inputs {
 }
 
 impl Inputs {
-    fn new(regime: Regime) -> Self {
+    fn new(mode: RenderMode) -> Self {
         let agent = Agent::new(AgentSettings {
             lease: config(Election::One).lease.unwrap(),
             node: "n1".to_owned(),
@@ -38,19 +38,19 @@ impl Inputs {
             has_holdover: false,
             limits: StorageLimits::DEFAULT,
         });
-        let context = Context { regime, profile: Some(Profile::default()), healthier: Vec::new() };
+        let context = Context { mode, profile: Some(Profile::default()), healthier: Vec::new() };
         Self { keyed: KeyedInputs::default(), context, inventory: Inventory::new(), agent }
     }
 
     fn render(&self, output: &mut Output) -> usize {
-        let frame = Frame {
+        let pass = RenderPass {
             keyed: self.keyed.clone(),
             context: self.context.clone(),
             inventory: &self.inventory,
             agent: &self.agent,
             is_placed: &|nodes| nodes.lease().is_some(),
         };
-        frame.render(output)
+        pass.render(output)
     }
 
     /// Changes the input that `kind` selects. `key` selects the Service or address, and `value` its new state.
@@ -85,11 +85,11 @@ impl Inputs {
                 let labels = [("rack".to_owned(), if is_present { "a" } else { "b" }.to_owned())].into();
                 self.inventory.insert(node, NodeInfo { labels, is_ready: key > 2, ..NodeInfo::default() });
             }
-            _ if self.context.regime == Regime::Ecmp => {
+            _ if self.context.mode == RenderMode::Ecmp => {
                 self.context.healthier = Vec::from_iter(is_present.then(|| ("n2".into(), Profile::default())));
             }
-            _ if key == 1 => self.context.regime = Regime::Leases,
-            _ => self.context.regime = Regime::Plan { is_known: is_present, has_laggard: key == 2 },
+            _ if key == 1 => self.context.mode = RenderMode::Leases,
+            _ => self.context.mode = RenderMode::Plan { is_known: is_present, has_lease_follower: key == 2 },
         }
         self.keyed.reconciled = cache.reconcile(&host());
     }
@@ -114,7 +114,7 @@ proptest! {
         steps in prop::collection::vec((0..15_u8, 1..=4_u8, 0..6_u8), 70),
     ) {
         let mut cache = services(if is_elected { Election::Each } else { Election::None }, &[], &[]);
-        let mut inputs = Inputs::new(if is_elected { PLAN } else { Regime::Ecmp });
+        let mut inputs = Inputs::new(if is_elected { PLAN } else { RenderMode::Ecmp });
         let mut output = Output::default();
         for (kind, key, value) in steps {
             inputs.change(&mut cache, kind, key, value);
@@ -131,8 +131,8 @@ proptest! {
 #[test]
 fn a_change_renders_only_its_address_and_its_service() {
     let address = IpAddr::from([10, 1, 0, 7]);
-    for regime in [Regime::Ecmp, PLAN] {
-        let mut inputs = Inputs::new(regime);
+    for mode in [RenderMode::Ecmp, PLAN] {
+        let mut inputs = Inputs::new(mode);
         inputs.keyed.reconciled = numbered_services(1000);
         inputs.inventory.insert("n2".to_owned(), NodeInfo::default());
         let mut output = Output::default();
