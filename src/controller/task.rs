@@ -137,7 +137,7 @@ pub(crate) fn start(
     let reconciled = controller.reconcile(tasks, initial, pool.clone(), &outputs.placements);
 
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
-    controller.fulfil_needs(tasks, &reconciled, &outputs, reporter);
+    controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
     let lease = services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease);
     controller.write(tasks, pool, notices, &reconciled, &outputs, &lease);
@@ -241,7 +241,7 @@ impl Controller<'_> {
 
     /// Starts the port filter, and the tasks for egress, conntrack flushes and VLANs. They sleep until a Service
     /// requests one.
-    fn fulfil_needs(
+    fn spawn_feature_tasks(
         &self,
         tasks: &mut Tasks,
         reconciled: &publish::Receiver<Reconciled>,

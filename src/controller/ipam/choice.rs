@@ -113,7 +113,7 @@ pub(super) fn choose(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'
             check_request(model, applicant, used, requested, &kept)?;
             Ok(requested.clone())
         }
-        RequestedAddresses::Any if stays => Ok(completed(model, applicant, used, kept)),
+        RequestedAddresses::Any if stays => Ok(add_missing_families(model, applicant, used, kept)),
         RequestedAddresses::Any => allocate(model, applicant, used),
     }
 }
@@ -153,7 +153,12 @@ fn check_admission(pool: &AddressPool, applicant: Applicant<'_>) -> Result<(), P
 }
 
 /// Adds the missing families to the addresses that a Service keeps, as far as their pool has them.
-fn completed(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>, mut kept: Vec<IpAddr>) -> Vec<IpAddr> {
+fn add_missing_families(
+    model: &Model,
+    applicant: Applicant<'_>,
+    used: &Occupancy<'_>,
+    mut kept: Vec<IpAddr>,
+) -> Vec<IpAddr> {
     let Some(pool) = kept.first().and_then(|address| model.pool_of(*address)) else { return kept };
     if check_admission(pool, applicant).is_err() {
         return kept;
@@ -172,7 +177,7 @@ fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Re
         let pool = model.pools.iter().find(|pool| pool.name == *name);
         let pool = pool.ok_or_else(|| PoolError::Unknown { named: name.to_string() })?;
         check_admission(pool, applicant)?;
-        return allocate_from(&[pool], applicant, used).ok_or_else(|| shortage(&[pool], applicant, used));
+        return allocate_from(&[pool], applicant, used).ok_or_else(|| exhaustion_error(&[pool], applicant, used));
     }
 
     let mut candidates: Vec<&AddressPool> = model.pools.iter().filter(|pool| pool.auto_assign).collect();
@@ -181,7 +186,7 @@ fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Re
     candidates.sort_by_key(|pool| rank(pool));
     let mut tiers = candidates.chunk_by(|one, other| one.scope.is_some() == other.scope.is_some());
     let allocated = tiers.find_map(|tier| allocate_from(tier, applicant, used));
-    allocated.ok_or_else(|| shortage(&candidates, applicant, used))
+    allocated.ok_or_else(|| exhaustion_error(&candidates, applicant, used))
 }
 
 /// The order in which pools are tried.
@@ -222,7 +227,7 @@ fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupa
 }
 
 /// Why none of `pools` has addresses for a Service.
-fn shortage(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> PoolError {
+fn exhaustion_error(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> PoolError {
     let Some(pool) = pools.first() else { return PoolError::NoCandidate };
     let key = pool.name.to_string();
     for &is_v6 in applicant.families() {

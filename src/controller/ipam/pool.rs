@@ -127,9 +127,9 @@ impl Pool {
             // In order of preference: the held address, the one in the status, a shared one, and a free one.
             let mut held = held.iter().copied().filter(|address| address.is_ipv6() == is_v6);
             let mut chosen = held.find(|address| is_update || is_in_pool(*address));
-            chosen = chosen.or_else(|| former(wanted, taken, is_in_pool));
+            chosen = chosen.or_else(|| find_in_status(wanted, taken, is_in_pool));
             if self.may_share(namespace) {
-                chosen = chosen.or_else(|| shared(is_compatible, taken, is_in_pool));
+                chosen = chosen.or_else(|| find_shareable(is_compatible, taken, is_in_pool));
             }
 
             let key = pool.name.to_string();
@@ -218,7 +218,7 @@ impl Pool {
     /// The ranges in the value of a `cidr-` or `range-` key.
     fn parse(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
         let skips_ends = self.is_on("skip-end-ips-in-cidr", "true");
-        let read = |entry: &str| if entry.contains('/') { cidr(entry, skips_ends) } else { range(entry) };
+        let read = |entry: &str| if entry.contains('/') { parse_cidr(entry, skips_ends) } else { parse_range(entry) };
         entries(text).into_iter().map(|entry| read(&entry).ok_or(InvalidRange(entry))).collect()
     }
 }
@@ -230,12 +230,16 @@ pub(crate) fn is_pool_key(key: &str) -> bool {
 }
 
 /// A free address in the status. The annotation may have been lost when the Service was replaced.
-fn former(wanted: &ServiceRequest, taken: &AddressUsers, is_in_pool: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+fn find_in_status(
+    wanted: &ServiceRequest,
+    taken: &AddressUsers,
+    is_in_pool: impl Fn(IpAddr) -> bool,
+) -> Option<IpAddr> {
     wanted.ingress.iter().copied().find(|address| is_in_pool(*address) && !taken.contains_key(address))
 }
 
 /// An address that the Service can share with others.
-fn shared(
+fn find_shareable(
     is_compatible: impl Fn(&ServiceRequest) -> bool,
     taken: &AddressUsers,
     is_in_pool: impl Fn(IpAddr) -> bool,
@@ -259,7 +263,7 @@ fn entries(text: &str) -> Vec<String> {
 }
 
 /// Parses a CIDR. For IPv4, `skips_ends` excludes the first and the last address.
-fn cidr(text: &str, skips_ends: bool) -> Option<Range> {
+fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
     let (address_text, length) = text.split_once('/')?;
     let base = address_text.parse::<IpAddr>().ok()?;
     let length = length.parse::<u32>().ok()?;
@@ -278,7 +282,7 @@ fn cidr(text: &str, skips_ends: bool) -> Option<Range> {
     Some((address(first, is_v6), address(last, is_v6)))
 }
 
-fn range(text: &str) -> Option<Range> {
+fn parse_range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.trim().parse().ok()?;
     let last: IpAddr = last.trim().parse().ok()?;

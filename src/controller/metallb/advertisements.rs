@@ -20,7 +20,7 @@ const HOST_V6: u8 = 128;
 pub(super) type Aliases = BTreeMap<String, Community>;
 
 /// What selectors choose from.
-pub(super) struct Universe<'a> {
+pub(super) struct Candidates<'a> {
     pub(super) pools: &'a BTreeMap<PoolId, Labels>,
     /// The eligible nodes.
     pub(super) nodes: Vec<(&'a String, Labels)>,
@@ -58,10 +58,10 @@ impl Selection {
         Some(selected.map(|(name, _)| name).chain(&self.pools).cloned().collect())
     }
 
-    fn resolve(&self, universe: &Universe<'_>) -> Coverage {
-        let selected = universe.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
+    fn resolve(&self, candidates: &Candidates<'_>) -> Coverage {
+        let selected = candidates.nodes.iter().filter(|(_, labels)| self.nodes.matches(labels));
         Coverage {
-            pools: self.pools(universe.pools),
+            pools: self.pools(candidates.pools),
             services: self.services.clone(),
             nodes: selected.map(|(name, _)| (*name).clone()).collect(),
         }
@@ -69,14 +69,14 @@ impl Selection {
 }
 
 /// A valid L2Advertisement.
-pub(super) struct L2Form {
+pub(super) struct ParsedL2 {
     selection: Selection,
     interfaces: BTreeSet<String>,
     /// Each selector with its weight.
     preferences: Vec<(Selector, u32)>,
 }
 
-impl L2Form {
+impl ParsedL2 {
     pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
         let spec: L2Spec = schema::read(&object.spec, warnings)?;
         let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
@@ -87,11 +87,11 @@ impl L2Form {
         Ok(Self { selection, interfaces: spec.interfaces.into_iter().collect(), preferences })
     }
 
-    pub(super) fn resolve(&self, universe: &Universe<'_>) -> L2Advertisement {
-        let coverage = self.selection.resolve(universe);
+    pub(super) fn resolve(&self, candidates: &Candidates<'_>) -> L2Advertisement {
+        let coverage = self.selection.resolve(candidates);
         let mut weights = BTreeMap::new();
         for (selector, weight) in &self.preferences {
-            for (name, labels) in &universe.nodes {
+            for (name, labels) in &candidates.nodes {
                 if coverage.nodes.contains(*name) && selector.matches(Some(labels)) {
                     *weights.entry((*name).clone()).or_default() += weight;
                 }
@@ -102,13 +102,13 @@ impl L2Form {
 }
 
 /// A valid BGPAdvertisement.
-pub(super) struct BgpForm {
+pub(super) struct ParsedBgp {
     selection: Selection,
     /// Its coverage is empty.
     advertisement: BgpAdvertisement,
 }
 
-impl BgpForm {
+impl ParsedBgp {
     pub(super) fn parse(
         object: &Object,
         aliases: &Aliases,
@@ -122,8 +122,8 @@ impl BgpForm {
         };
         let advertisement = BgpAdvertisement {
             coverage: Coverage::default(),
-            length_v4: length("aggregationLength", spec.length_v4, HOST_V4)?,
-            length_v6: length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
+            length_v4: aggregation_length("aggregationLength", spec.length_v4, HOST_V4)?,
+            length_v6: aggregation_length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
             peers: (!spec.peers.is_empty()).then(|| Arc::new(spec.peers.into_iter().map(Arc::from).collect())),
             communities: communities(&spec.communities, aliases)?,
             local_pref: (local_pref > 0).then_some(local_pref),
@@ -176,17 +176,17 @@ impl BgpForm {
         pool.ranges.iter().find(|range| !has_block_of(range, if range.0.is_ipv4() { length_v4 } else { length_v6 }))
     }
 
-    pub(super) fn resolve(&self, universe: &Universe<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
-        let mut coverage = self.selection.resolve(universe);
+    pub(super) fn resolve(&self, candidates: &Candidates<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
+        let mut coverage = self.selection.resolve(candidates);
         for pool in pools.iter().filter(|pool| self.exceeded_range(pool).is_some()) {
-            let covered = coverage.pools.get_or_insert_with(|| universe.pools.keys().cloned().collect());
+            let covered = coverage.pools.get_or_insert_with(|| candidates.pools.keys().cloned().collect());
             covered.remove(&pool.name);
         }
         BgpAdvertisement { coverage, ..self.advertisement.clone() }
     }
 }
 
-fn length(field: &str, given: Option<i64>, host: u8) -> Result<u8, Invalid> {
+fn aggregation_length(field: &str, given: Option<i64>, host: u8) -> Result<u8, Invalid> {
     let Some(given) = given else { return Ok(host) };
     let length = u8::try_from(given).ok().filter(|length| *length <= host);
     length.ok_or_else(|| invalid!("{field} {given} is out of range; expected 0 to {host}"))
@@ -228,7 +228,7 @@ fn intersect(one: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>
 fn communities(texts: &[String], aliases: &Aliases) -> Result<Communities, Invalid> {
     let resolve = |text: &String| {
         let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
-        let found = aliases.get(text).copied().or_else(|| community(text));
+        let found = aliases.get(text).copied().or_else(|| parse_community(text));
         found.ok_or_else(|| invalid!("communities has the invalid entry {}; {expected}", shortened(text)))
     };
     let communities: Communities = texts.iter().map(resolve).collect::<Result<_, _>>()?;
@@ -239,7 +239,7 @@ fn communities(texts: &[String], aliases: &Aliases) -> Result<Communities, Inval
 }
 
 /// Parses `a:b` or `large:a:b:c`.
-fn community(text: &str) -> Option<Community> {
+fn parse_community(text: &str) -> Option<Community> {
     let large = text.strip_prefix("large:");
     match large.unwrap_or(text).parse().ok()? {
         community @ Community::Large { .. } if large.is_some() => Some(community),
@@ -253,7 +253,7 @@ pub(super) fn aliases(object: &Object, warnings: &mut Vec<String>) -> Result<Ali
     let spec: CommunitySpec = schema::read(&object.spec, warnings)?;
     let mut aliases = Aliases::new();
     for AliasSpec { name, value } in spec.aliases {
-        let Some(community) = community(&value) else {
+        let Some(community) = parse_community(&value) else {
             return Err(invalid!("{} is not a community; expected 65000:1 or large:65000:1:2", shortened(&value)));
         };
         if aliases.contains_key(&name) {

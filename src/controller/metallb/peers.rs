@@ -30,12 +30,12 @@ const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
 const MAX_TIMER: u64 = 65_535;
 
 /// A valid BGPPeer.
-pub(super) struct PeerForm {
+pub(super) struct ParsedPeer {
     pub(super) peer: DeclaredPeer,
     pub(super) nodes: AnyOf,
 }
 
-impl PeerForm {
+impl ParsedPeer {
     pub(super) fn parse(
         object: &Object,
         store: &Store,
@@ -69,7 +69,8 @@ impl PeerForm {
             router_id,
             hold_time,
             keepalive,
-            connect_retry: seconds("connectTime", &spec.connect_time)?.map(|pause| Duration::from_secs(pause.max(1))),
+            connect_retry: parse_seconds("connectTime", &spec.connect_time)?
+                .map(|pause| Duration::from_secs(pause.max(1))),
             vrf: interface("vrf", &spec.vrf)?,
             graceful_restart: spec.graceful_restart,
         };
@@ -121,14 +122,14 @@ fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettin
 fn password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>, Invalid> {
     let password = match (spec.password.as_str(), spec.secret.name.as_str()) {
         (password, "") => password.to_owned(),
-        ("", name) => secret(store, name)?,
+        ("", name) => read_secret(store, name)?,
         _ => return Err(invalid!("set at most one of password and passwordSecret")),
     };
     password_rules(password.as_bytes()).map_err(|error| invalid!("{error}"))?;
     Ok((!password.is_empty()).then(|| password.into()))
 }
 
-fn secret(store: &Store, name: &str) -> Result<String, Invalid> {
+fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
     let error = |reason: &str| invalid!("passwordSecret: Secret {} {reason}", shortened(name));
     let secret = store.get(Kind::Secret, name).ok_or_else(|| error("was not found in this namespace"))?;
     if secret.secret_type.as_deref() != Some(BASIC_AUTH) {
@@ -142,9 +143,9 @@ fn secret(store: &Store, name: &str) -> Result<String, Invalid> {
 
 /// The hold time and the keepalive interval. Either implies the other.
 fn timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
-    let given = seconds("keepaliveTime", &spec.keepalive)?;
+    let given = parse_seconds("keepaliveTime", &spec.keepalive)?;
     let implied = given.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
-    let hold = seconds("holdTime", &spec.hold_time)?.or(implied).unwrap_or(DEFAULT_HOLD_TIME);
+    let hold = parse_seconds("holdTime", &spec.hold_time)?.or(implied).unwrap_or(DEFAULT_HOLD_TIME);
     if (1..KEEPALIVES_PER_HOLD_TIME).contains(&hold) {
         return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least 3s"));
     }
@@ -164,7 +165,7 @@ fn timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Dura
 }
 
 /// Parses a Go duration into whole seconds. The empty text is no value.
-fn seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
+fn parse_seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
     let duration = match text {
         "" => return Ok(None),
         "0" => Some(SignedDuration::ZERO),

@@ -13,13 +13,13 @@ use crate::controller::model::{AddressPool, AnyOf, PoolScope, Range};
 use crate::settings::shortened;
 
 /// A valid IPAddressPool.
-pub(super) struct PoolForm {
+pub(super) struct ParsedPool {
     /// Its scope has only the namespaces that are listed by name.
     pool: AddressPool,
     namespace_selectors: AnyOf,
 }
 
-impl PoolForm {
+impl ParsedPool {
     pub(super) fn parse(object: &Object, warnings: &mut Vec<String>) -> Result<Self, Invalid> {
         let spec: PoolSpec = schema::read(&object.spec, warnings)?;
         let mut ranges: Vec<Range> = Vec::new();

@@ -6,10 +6,10 @@ use std::fmt;
 use kube::ResourceExt as _;
 use serde_json::Value;
 
-use super::advertisements::{self, Aliases, BgpForm, L2Form, Universe};
+use super::advertisements::{self, Aliases, Candidates, ParsedBgp, ParsedL2};
 use super::object::{Kind, Object};
-use super::peers::{self, PeerForm};
-use super::pools::PoolForm;
+use super::peers::{self, ParsedPeer};
+use super::pools::ParsedPool;
 use super::schema::Invalid;
 use super::store::Store;
 use crate::base::peer::{BfdSettings, DeclaredPeer};
@@ -93,10 +93,10 @@ enum Precedence {
 pub(crate) struct Translator {
     aliases: Forms<Aliases>,
     profiles: Forms<BfdSettings>,
-    pools: Forms<PoolForm>,
-    l2: Forms<L2Form>,
-    bgp: Forms<BgpForm>,
-    peers: Forms<PeerForm>,
+    pools: Forms<ParsedPool>,
+    l2: Forms<ParsedL2>,
+    bgp: Forms<ParsedBgp>,
+    peers: Forms<ParsedPeer>,
     /// Includes deleted pools, whose addresses Services keep.
     pool_labels: BTreeMap<PoolId, Labels>,
     specs: Specs,
@@ -107,15 +107,15 @@ impl Translator {
         let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
         let pools = self.pools(&mut pass);
         let aliases = self.aliases(&mut pass);
-        pass.update(Kind::L2Advertisement, &mut self.l2, L2Form::parse, no_conflict);
+        pass.update(Kind::L2Advertisement, &mut self.l2, ParsedL2::parse, no_conflict);
         let parse = |object: &Object, warnings: &mut Vec<String>| {
-            BgpForm::parse(object, &aliases, &pools, &self.pool_labels, warnings)
+            ParsedBgp::parse(object, &aliases, &pools, &self.pool_labels, warnings)
         };
         pass.update(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
 
-        let universe = Universe { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
-        let l2 = self.l2.values().map(|form| form.resolve(&universe)).collect();
-        let bgp: Vec<_> = self.bgp.values().map(|form| form.resolve(&universe, &pools)).collect();
+        let candidates = Candidates { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
+        let l2 = self.l2.values().map(|form| form.resolve(&candidates)).collect();
+        let bgp: Vec<_> = self.bgp.values().map(|form| form.resolve(&candidates, &pools)).collect();
         let names: Vec<&String> = self.bgp.keys().collect();
         for (name, text) in advertisements::conflicts(&names, &bgp) {
             if let Some(object) = store.get(Kind::BgpAdvertisement, name) {
@@ -129,7 +129,7 @@ impl Translator {
     }
 
     fn pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
-        pass.update(Kind::Pool, &mut self.pools, PoolForm::parse, PoolForm::overlap);
+        pass.update(Kind::Pool, &mut self.pools, ParsedPool::parse, ParsedPool::overlap);
         for object in pass.store.objects(Kind::Pool) {
             self.pool_labels.insert(object.name().into(), object.labels().clone());
         }
@@ -147,7 +147,7 @@ impl Translator {
         let store = pass.store;
         pass.update(Kind::BfdProfile, &mut self.profiles, peers::bfd, no_conflict);
         let parse =
-            |object: &Object, warnings: &mut Vec<String>| PeerForm::parse(object, store, &self.profiles, warnings);
+            |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
         pass.update(Kind::Peer, &mut self.peers, parse, no_conflict);
 
         let forms = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));

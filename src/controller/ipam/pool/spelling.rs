@@ -6,10 +6,10 @@ use crate::settings::{distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
 const SETTINGS: [(&str, &[&str]); 3] =
-    [("strict", &[]), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", SWITCH)];
+    [("strict", &[]), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
-const SCOPED: [(&str, &[&str]); 4] = [("cidr", &[]), ("range", &[]), ("interface", &[]), ("allow-share", SWITCH)];
-const SWITCH: &[&str] = &["true", "false"];
+const SCOPED: [(&str, &[&str]); 4] = [("cidr", &[]), ("range", &[]), ("interface", &[]), ("allow-share", BOOLEANS)];
+const BOOLEANS: &[&str] = &["true", "false"];
 /// Bounds the Events that the ConfigMap causes.
 const MAX_WARNINGS: usize = 8;
 
