@@ -76,8 +76,8 @@ pub(crate) fn all(
     let lan = has_objects.then(|| LanBackend::new(addresses.interface(), settings, facts.clone()));
 
     let table = table(tasks, config, addresses, facts)?;
-    let of_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));
-    Ok(Backends { backend: Pair::disjoint(of_flags, lan), routes, moves })
+    let enabled_by_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));
+    Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves })
 }
 
 /// How long a previous leader may still answer for an address. Without an election there is none.

@@ -97,11 +97,11 @@ impl Search {
         if facts.is_incomplete || facts.control_plane.iter().any(|claim| is_pending(claim.vip)) {
             return false;
         }
-        !self.finds(&facts.services, is_pending)
+        !self.has_pending(&facts.services, is_pending)
     }
 
     /// Whether any address is pending. Visits all of them before it reports that none is.
-    fn finds(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
+    fn has_pending(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
         let rest = self.resume_at.into_iter().flat_map(|from| services.range(from..));
         self.resume_at = rest.chain(services).map(|(vip, _)| *vip).find(|vip| is_pending(*vip));
         self.resume_at.is_some()
@@ -184,11 +184,11 @@ mod tests {
                 visits.set(visits.get() + 1);
                 pending.contains(&vip)
             };
-            assert!(search.finds(&services, is_pending));
+            assert!(search.has_pending(&services, is_pending));
             assert!(visits.get() <= 2, "{} addresses were visited", visits.get());
             pending.remove(vip);
         }
-        assert!(search.finds(&services, |vip| vip == vips[5]));
-        assert!(!search.finds(&services, |_| false));
+        assert!(search.has_pending(&services, |vip| vip == vips[5]));
+        assert!(!search.has_pending(&services, |_| false));
     }
 }

@@ -122,7 +122,7 @@ impl Delivery {
         }
     }
 
-    /// So does the end of the last one.
+    /// The end of the last delivery in a term affects the term's undeliverable routes.
     fn discount_delivery(&mut self, term: u64, affected: &mut BTreeSet<IpNetwork>) {
         let Some(count) = self.delivered_terms.get_mut(&term) else { return };
         *count -= 1;
