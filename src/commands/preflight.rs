@@ -66,7 +66,7 @@ impl Check {
         Self { check: check.into(), verdict, finding: finding.into(), remedy: None, command: None }
     }
 
-    fn good(check: impl Into<String>, finding: impl Into<String>) -> Self {
+    fn pass(check: impl Into<String>, finding: impl Into<String>) -> Self {
         Self::new(check, Verdict::Good, finding)
     }
 
@@ -78,7 +78,7 @@ impl Check {
         Self::new(check, Verdict::Warning, finding)
     }
 
-    fn wrong(check: impl Into<String>, finding: impl Into<String>) -> Self {
+    fn fail(check: impl Into<String>, finding: impl Into<String>) -> Self {
         Self::new(check, Verdict::Wrong, finding)
     }
 
@@ -109,7 +109,7 @@ impl PreflightReport {
     pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
         let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
         if checks.is_empty() {
-            checks.push(Check::good("configuration", "valid"));
+            checks.push(Check::pass("configuration", "valid"));
         }
         checks.extend(notes.iter().map(|note| finding(Verdict::Good, note)));
         Self { checks }
@@ -125,7 +125,7 @@ impl PreflightReport {
                 // A hung DNS query must not block exit.
                 runtime.shutdown_background();
             }
-            Err(error) => checks.push(Check::wrong("this host", format!("failed to start: {error}"))),
+            Err(error) => checks.push(Check::fail("this host", format!("failed to start: {error}"))),
         }
         Self { checks }
     }

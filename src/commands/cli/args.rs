@@ -14,7 +14,7 @@ use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
 use crate::settings::{Command, Finding, compatibility, distance, reference};
 
 /// The options that `-h` lists, each with a one-line summary.
-const COMMON: &[(&str, &str)] = &[
+const COMMON_OPTIONS: &[(&str, &str)] = &[
     ("address", "control-plane VIPs: IP addresses or DNS names"),
     ("interface", "interface to bind the VIPs to"),
     ("bgp", "advertise the VIPs over BGP"),
@@ -139,7 +139,7 @@ const PAGE: &str = "page";
 const SHELL: &str = "shell";
 /// Collects the positional arguments of the daemon, which kube-vip ignores.
 const POSITIONAL: &str = "positional";
-const PRECEDENCE: &str = "\
+const PRECEDENCE_HELP: &str = "\
     As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
     Set a boolean flag with \"=\", for example --bgp=false.\n\
     All other kube-vip flags are accepted too; `vipcast reference compatibility` lists their effects.";
@@ -176,14 +176,14 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
 
 /// An enabled switch that can give an address two owners, and so must not be enabled by a mistaken `--flag false`.
 fn unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
-    let (_, own) = matches.subcommand()?;
-    let enabled = flags(own).filter(|(_, value)| value == "true");
+    let (_, sub_matches) = matches.subcommand()?;
+    let enabled = flags(sub_matches).filter(|(_, value)| value == "true");
     enabled.map(|(spec, _)| spec.flag).find(|flag| [SINGLE_NODE.flag, ARP_TAKE.flag].contains(flag))
 }
 
 fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
-    let (_, own) = matches.subcommand()?;
-    let count = own.try_get_many::<String>(POSITIONAL).ok()??.count();
+    let (_, sub_matches) = matches.subcommand()?;
+    let count = sub_matches.try_get_many::<String>(POSITIONAL).ok()??.count();
     let text = format!(
         "{count} ignored (not shown, in case of a password); write booleans as --flag=false, because \"--flag false\" \
          enables the flag, and write lists without spaces"
@@ -205,9 +205,9 @@ fn similar_flag(argument: &str) -> Option<&'static str> {
     (edits <= max_edits).then_some(flag)
 }
 
-fn daemon_args(command: Command, global: &ArgMatches, own: &ArgMatches) -> DaemonArgs {
+fn daemon_args(command: Command, global: &ArgMatches, sub_matches: &ArgMatches) -> DaemonArgs {
     // As in kube-vip, flags may also precede the subcommand.
-    let flags = flags(global).chain(flags(own)).collect();
+    let flags = flags(global).chain(flags(sub_matches)).collect();
     DaemonArgs { command, flags, warning: positional_warning(global) }
 }
 
@@ -216,48 +216,54 @@ fn action(matches: &ArgMatches) -> Action {
         return Action::Cluster(request);
     }
     if let Some(("manifest", group)) = matches.subcommand()
-        && let Some((viewer::NAME, own)) = group.subcommand()
+        && let Some((viewer::NAME, sub_matches)) = group.subcommand()
     {
-        return Action::Print(viewer::generate(own));
+        return Action::Print(viewer::generate(sub_matches));
     }
     if matches.subcommand_matches("manifest").and_then(ArgMatches::subcommand_name) == Some(crds::NAME) {
         return Action::Print(crds::generate());
     }
 
     match matches.subcommand() {
-        Some(("manager", own)) => Action::Run(daemon_args(Command::Manager, matches, own)),
-        Some(("start", own)) => Action::Run(daemon_args(Command::Start, matches, own)),
-        Some(("service", own)) => Action::Run(daemon_args(Command::Service, matches, own)),
-        Some(("check", own)) => Action::Check(daemon_args(Command::Manager, matches, own), check_flags(own)),
-        Some((name @ ("status" | "drain" | "undrain" | "log"), own)) => {
-            Action::Control(control::request(name, matches, own))
+        Some(("manager", sub_matches)) => Action::Run(daemon_args(Command::Manager, matches, sub_matches)),
+        Some(("start", sub_matches)) => Action::Run(daemon_args(Command::Start, matches, sub_matches)),
+        Some(("service", sub_matches)) => Action::Run(daemon_args(Command::Service, matches, sub_matches)),
+        Some(("check", sub_matches)) => {
+            Action::Check(daemon_args(Command::Manager, matches, sub_matches), check_flags(sub_matches))
         }
-        Some((name @ ("manifest" | "kubeadm" | "sample"), own)) => manifest_action(name, matches, own),
+        Some((name @ ("status" | "drain" | "undrain" | "log"), sub_matches)) => {
+            Action::Control(control::request(name, matches, sub_matches))
+        }
+        Some((name @ ("manifest" | "kubeadm" | "sample"), sub_matches)) => manifest_action(name, matches, sub_matches),
         Some(("version", _)) => Action::Version,
         Some(("schema", _)) => Action::Schema,
-        Some(("reference", own)) => Action::Print(reference_page(own)),
-        Some(("completion", own)) => {
-            let shell = own.get_one::<String>(SHELL).map_or("", String::as_str);
+        Some(("reference", sub_matches)) => Action::Print(reference_page(sub_matches)),
+        Some(("completion", sub_matches)) => {
+            let shell = sub_matches.get_one::<String>(SHELL).map_or("", String::as_str);
             Action::Print(completion::script(shell, &command()))
         }
         _ => help_action(),
     }
 }
 
-fn check_flags(own: &ArgMatches) -> CheckFlags {
-    CheckFlags { json: own.get_flag("json"), fix_hints: own.get_flag("fix-hints"), offline: own.get_flag("offline") }
+fn check_flags(sub_matches: &ArgMatches) -> CheckFlags {
+    CheckFlags {
+        json: sub_matches.get_flag("json"),
+        fix_hints: sub_matches.get_flag("fix-hints"),
+        offline: sub_matches.get_flag("offline"),
+    }
 }
 
-fn manifest_action(name: &str, global: &ArgMatches, own: &ArgMatches) -> Action {
-    let Some((request, levels)) = manifest::request(name, own) else {
+fn manifest_action(name: &str, global: &ArgMatches, sub_matches: &ArgMatches) -> Action {
+    let Some((request, levels)) = manifest::request(name, sub_matches) else {
         return help_action();
     };
     let levels = [global].into_iter().chain(levels);
     Action::Manifest(request, levels.flat_map(flags).collect())
 }
 
-fn reference_page(own: &ArgMatches) -> String {
-    match own.get_one::<String>(PAGE).map(String::as_str) {
+fn reference_page(sub_matches: &ArgMatches) -> String {
+    match sub_matches.get_one::<String>(PAGE).map(String::as_str) {
         Some("compatibility") => compatibility(),
         _ => reference(),
     }
@@ -283,7 +289,7 @@ fn daemon_command(name: &'static str, about: &'static str) -> Clap {
         .args(options(name))
         .arg(positional)
         .after_help(EXAMPLES)
-        .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE}"))
+        .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE_HELP}"))
 }
 
 fn command() -> Clap {
@@ -296,7 +302,7 @@ fn command() -> Clap {
         .subcommand(daemon_command("manager", "Run the daemon"))
         .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
         .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
-        .subcommand(check(daemon_command("check", "Validate the configuration and run preflight checks")))
+        .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
         .subcommands(control::commands())
         .subcommands(manifest::commands())
         .subcommand(
@@ -334,7 +340,7 @@ fn arg_of_command(spec: &Spec, command: &str) -> Arg {
     arg
 }
 
-fn check(command: Clap) -> Clap {
+fn with_check_flags(command: Clap) -> Clap {
     let switch =
         |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     command
@@ -349,7 +355,7 @@ fn check(command: Clap) -> Clap {
 }
 
 fn arg(spec: &Spec) -> Arg {
-    let summary = COMMON.iter().find(|(flag, _)| *flag == spec.flag).map(|(_, summary)| *summary);
+    let summary = COMMON_OPTIONS.iter().find(|(flag, _)| *flag == spec.flag).map(|(_, summary)| *summary);
     let arg = Arg::new(spec.flag)
         .long(spec.flag)
         .aliases(spec.aliases)

@@ -21,7 +21,7 @@ pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
     HostFacts {
         // The same as the node name of uname(2).
         host_name: host_name(),
-        service_account_namespace: line(SERVICE_ACCOUNT_NAMESPACE),
+        service_account_namespace: read_trimmed(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
         interfaces: interfaces(),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
@@ -32,7 +32,7 @@ pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
 }
 
 pub(super) fn host_name() -> Option<String> {
-    line("/proc/sys/kernel/hostname")
+    read_trimmed("/proc/sys/kernel/hostname")
 }
 
 /// The interfaces of this network namespace. /sys/class/net may show another namespace.
@@ -44,7 +44,7 @@ fn interfaces() -> Option<Vec<String>> {
     Some(names)
 }
 
-fn line(path: &str) -> Option<String> {
+fn read_trimmed(path: &str) -> Option<String> {
     let text = files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
     let text = text.trim();
     (!text.is_empty()).then(|| text.to_owned())

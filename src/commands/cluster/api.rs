@@ -10,10 +10,10 @@ use serde::de::DeserializeOwned;
 use crate::integrations::http::Client;
 
 /// The size limit of a response, as on the control socket.
-const MAX_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const PAGE_SIZE: usize = 500;
 /// The number of characters of a server's error message that are shown.
-const MAX_MESSAGE: usize = 200;
+const MAX_MESSAGE_CHARS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -28,7 +28,7 @@ pub(crate) enum Error {
     Transport(Box<dyn std::error::Error + Send + Sync>),
     #[error("timed out after {} s", .0.as_secs())]
     Timeout(Duration),
-    #[error("the response exceeds {MAX_BYTES} bytes")]
+    #[error("the response exceeds {MAX_RESPONSE_BYTES} bytes")]
     TooLarge,
     /// The parser's message is omitted, because it can quote the response.
     #[error("unexpected response (line {line}, column {column}); it may be another program, such as kube-vip")]
@@ -100,7 +100,7 @@ impl Api {
 
 pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str, timeout: Duration) -> Result<T, Error> {
     let request = Request::get(path).body(Vec::new()).map_err(Error::transport)?;
-    let reply = tokio::time::timeout(timeout, client.send(request, MAX_BYTES)).await;
+    let reply = tokio::time::timeout(timeout, client.send(request, MAX_RESPONSE_BYTES)).await;
     let reply = reply.map_err(|_| Error::Timeout(timeout))?.map_err(Error::transport)?;
 
     match reply.status {
@@ -118,7 +118,7 @@ fn error_detail(body: &[u8]) -> String {
     let Ok(body) = serde_json::from_slice::<ErrorBody>(body) else {
         return String::new();
     };
-    format!(": {}", body.message).chars().take(MAX_MESSAGE).collect()
+    format!(": {}", body.message).chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
 /// Encodes a path segment or a query value.

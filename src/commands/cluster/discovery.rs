@@ -17,7 +17,7 @@ use crate::settings::{is_dns_subdomain, split_host_port};
 
 const DEFAULT_PORT: u16 = 2112;
 /// The container and image names of the daemon.
-const NAMES: [&str; 2] = ["kube-vip", "vipcast"];
+const DAEMON_NAMES: [&str; 2] = ["kube-vip", "vipcast"];
 
 /// Where a process serves its status.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,7 +148,7 @@ fn is_daemon(container: &Value) -> bool {
     let text = |key: &str| container.get(key).and_then(Value::as_str).unwrap_or_default();
     let last_segment = text("image").rsplit('/').next().unwrap_or_default();
     let image = last_segment.split([':', '@']).next().unwrap_or_default();
-    NAMES.contains(&text("name")) || NAMES.contains(&image)
+    DAEMON_NAMES.contains(&text("name")) || DAEMON_NAMES.contains(&image)
 }
 
 fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
@@ -251,7 +251,7 @@ fn status_listener<'a>(all: &Instances, container: &'a Value, node: &Option<Stri
 /// Parses the value of `--prometheusHTTPServer`.
 fn parse_listener(text: &str) -> Listener<'_> {
     match split_host_port(text) {
-        Some((host, port)) if !is_local(host) => {
+        Some((host, port)) if !is_loopback_host(host) => {
             let is_specific = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
             Listener { host: is_specific.then_some(host), port: Some(port) }
         }
@@ -259,7 +259,7 @@ fn parse_listener(text: &str) -> Listener<'_> {
     }
 }
 
-fn is_local(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 

@@ -23,7 +23,7 @@ const CONCURRENCY: usize = 32;
 /// How long the first request may take before the other paths are tried as well.
 const FALLBACK_DELAY: Duration = Duration::from_millis(500);
 /// Bounds how far the nodes' references to other nodes are followed.
-const ROUNDS: usize = 3;
+const MAX_DISCOVERY_ROUNDS: usize = 3;
 
 /// Why the status of one process could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +47,7 @@ pub(super) enum NodeError {
 pub(super) type Attempt<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, NodeError>>>;
 
 /// A status, and the address that served it unless it came through the API server.
-struct Answer {
+struct StatusReply {
     status: NodeStatus,
     address: Option<Address>,
 }
@@ -55,7 +55,7 @@ struct Answer {
 /// Queries the instances, and then the candidates that only they know, as with an election outside Kubernetes.
 pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, timeout: Duration) -> Vec<NodeResponse> {
     let mut responses: Vec<NodeResponse> = Vec::new();
-    for _ in 0..ROUNDS {
+    for _ in 0..MAX_DISCOVERY_ROUNDS {
         let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
         responses.extend(queries.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
         instances = discovery::referred(&responses);
@@ -69,7 +69,7 @@ pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, t
 }
 
 async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration) -> NodeResponse {
-    let mut attempts: Vec<Attempt<Answer>> = Vec::new();
+    let mut attempts: Vec<Attempt<StatusReply>> = Vec::new();
     for address in instance.addresses() {
         let node = instance.reliable_name().map(str::to_owned);
         attempts.push(Box::new(move || query_directly(address.clone(), node.clone(), timeout).boxed()));
@@ -81,7 +81,7 @@ async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration
     }
 
     match first_success(&attempts, timeout).await {
-        Ok(Answer { status, address }) => {
+        Ok(StatusReply { status, address }) => {
             if address.is_some() {
                 instance.address = address;
             }
@@ -92,7 +92,7 @@ async fn query_node(mut instance: Instance, api: Option<&Api>, timeout: Duration
 }
 
 /// `node` is the name that the process must have, if it is known.
-async fn query_directly(address: Address, node: Option<String>, timeout: Duration) -> Result<Answer, NodeError> {
+async fn query_directly(address: Address, node: Option<String>, timeout: Duration) -> Result<StatusReply, NodeError> {
     let client = Client::for_origin(&format!("http://{address}"), None)
         .map_err(api::Error::transport)
         .map_err(NodeError::Client)?;
@@ -105,12 +105,12 @@ async fn query_directly(address: Address, node: Option<String>, timeout: Duratio
     if node.is_some_and(|node| node != status.node) {
         return Err(NodeError::OtherNode { address, node: status.node });
     }
-    Ok(Answer { status, address: Some(address) })
+    Ok(StatusReply { status, address: Some(address) })
 }
 
-async fn query_through_proxy(api: Api, path: String) -> Result<Answer, NodeError> {
+async fn query_through_proxy(api: Api, path: String) -> Result<StatusReply, NodeError> {
     let status = api.get(&path).await.map_err(NodeError::Proxy)?;
-    Ok(Answer { status, address: None })
+    Ok(StatusReply { status, address: None })
 }
 
 /// The first success, or all errors. Each attempt must end within `timeout`.

@@ -212,12 +212,12 @@ struct Reports<'a> {
     is_egress_blocked: bool,
     standby: BTreeSet<String>,
     /// The nodes, by what they report. Lower keys are more specific.
-    reasons: BTreeMap<(Origin, String), BTreeSet<&'a str>>,
+    reasons: BTreeMap<(ReasonSource, String), BTreeSet<&'a str>>,
 }
 
 /// The source of a reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Origin {
+enum ReasonSource {
     Owner,
     Service,
     OtherNode,
@@ -242,7 +242,7 @@ impl Overview {
             .map(|node| node.node.as_str())
             .collect();
         let mut vips: Vec<Vip> =
-            reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
+            collect_reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
 
         let taken = cluster.services.iter().flat_map(Service::addresses).collect();
@@ -304,7 +304,7 @@ fn node(response: &NodeResponse, now: i64) -> Node {
 }
 
 fn reachable_node(known: Node, status: &NodeStatus) -> Node {
-    let is_standby = standby(status);
+    let is_standby = standby_predicate(status);
     Node {
         reachable: true,
         state: status.health.state.clone(),
@@ -334,13 +334,13 @@ fn unreachable_node(known: Node, instance: &Instance, error: &NodeError, now: i6
 }
 
 /// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
-fn standby(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
+fn standby_predicate(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
     let listed: BTreeSet<&String> = status.standby.iter().collect();
     let by_role = listed.is_empty() && status.leadership.as_ref().is_some_and(|it| it.role == Role::Standby);
     move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
 }
 
-fn reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
+fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     let mut all = BTreeMap::<RowKey, Reports<'_>>::new();
     for status in cluster.responses.iter().filter_map(|response| response.status.as_ref().ok()) {
         add_vip_reports(&mut all, status);
@@ -351,7 +351,7 @@ fn reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     // A Service that no node mentions still needs a row.
     let known: BTreeSet<String> = all.values().flat_map(|reports| reports.services.iter().cloned()).collect();
     for service in cluster.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
-        for key in keys(&service.name(), service.addresses().into_iter()) {
+        for key in row_keys(&service.name(), service.addresses().into_iter()) {
             all.entry(key).or_default().services.insert(service.name());
         }
     }
@@ -359,7 +359,7 @@ fn reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
 }
 
 fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
-    let is_standby = standby(status);
+    let is_standby = standby_predicate(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
     let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
     let failing: BTreeMap<_, _> = hooks.filter(|hook| hook.event == "gain").map(|hook| (&hook.address, hook)).collect();
@@ -373,14 +373,14 @@ fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a Node
             && vip.services.is_empty()
             && let Some(leader) = leader
         {
-            reports.add_reason(Origin::OtherNode, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
+            reports.add_reason(ReasonSource::OtherNode, format!("{leader}{HOLDS_SUFFIX}"), &status.node);
         }
     }
 }
 
 fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     for service in &status.services {
-        let address_rows = keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
+        let address_rows = row_keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
         let own_row = [RowKey::Service(service.name.clone())];
         for text in service.why_not.iter().chain(&service.refused) {
             // A rejected address gets a row without it, because it may be another Service's.
@@ -390,7 +390,7 @@ fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a 
             for key in rows {
                 let reports = all.entry(key.clone()).or_default();
                 reports.services.insert(service.name.clone());
-                reports.add_reason(Origin::Service, text.clone(), &status.node);
+                reports.add_reason(ReasonSource::Service, text.clone(), &status.node);
             }
         }
     }
@@ -405,12 +405,12 @@ fn add_egress_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
         reports.is_egress_blocked = true;
         let text =
             "the egress tunnel to the owner is blocked; allow its UDP port (--egressTunnelPort) between the nodes";
-        reports.add_reason(Origin::Service, text.to_owned(), &status.node);
+        reports.add_reason(ReasonSource::Service, text.to_owned(), &status.node);
     }
 }
 
 /// The rows in which a Service appears.
-fn keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
+fn row_keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKey> {
     let keys: Vec<RowKey> = addresses.map(RowKey::Address).collect();
     if keys.is_empty() { vec![RowKey::Service(service.to_owned())] } else { keys }
 }
@@ -438,13 +438,13 @@ impl<'a> Reports<'a> {
             }
         }
         if let Some(text) = problem {
-            let origin = if vip.wanted { Origin::Owner } else { Origin::OtherNode };
-            self.add_reason(origin, text, node);
+            let source = if vip.wanted { ReasonSource::Owner } else { ReasonSource::OtherNode };
+            self.add_reason(source, text, node);
         }
     }
 
-    fn add_reason(&mut self, origin: Origin, text: String, node: &'a str) {
-        self.reasons.entry((origin, text)).or_default().insert(node);
+    fn add_reason(&mut self, source: ReasonSource, text: String, node: &'a str) {
+        self.reasons.entry((source, text)).or_default().insert(node);
     }
 
     fn into_row(self, key: &RowKey, unreachable: &BTreeSet<&str>) -> Vip {
@@ -465,7 +465,10 @@ impl<'a> Reports<'a> {
             VipState::Up
         } else if !self.owners.is_empty() {
             VipState::Degraded
-        } else if address.is_some() && self.most_specific_origin() != Some(Origin::Owner) && !unreachable.is_empty() {
+        } else if address.is_some()
+            && self.most_specific_source() != Some(ReasonSource::Owner)
+            && !unreachable.is_empty()
+        {
             // No reachable node claims the VIP, so an unreachable one may be serving it.
             VipState::Unknown
         } else if !self.standby.is_empty() {
@@ -481,10 +484,10 @@ impl<'a> Reports<'a> {
             return Vec::new();
         }
 
-        let most_specific = self.most_specific_origin();
+        let most_specific = self.most_specific_source();
         let mut shown = Vec::new();
-        for ((origin, text), nodes) in &self.reasons {
-            if state == VipState::Unknown || Some(*origin) == most_specific {
+        for ((source, text), nodes) in &self.reasons {
+            if state == VipState::Unknown || Some(*source) == most_specific {
                 let nodes = nodes.iter().copied().map(str::to_owned).collect();
                 shown.push(Reason { nodes, text: text.clone() });
             }
@@ -498,8 +501,8 @@ impl<'a> Reports<'a> {
         shown
     }
 
-    fn most_specific_origin(&self) -> Option<Origin> {
-        self.reasons.keys().next().map(|(origin, _)| *origin)
+    fn most_specific_source(&self) -> Option<ReasonSource> {
+        self.reasons.keys().next().map(|(source, _)| *source)
     }
 }
 

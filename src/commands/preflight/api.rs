@@ -13,7 +13,7 @@ use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
 use crate::settings::{Config, Election, LeaseStoreKind};
 
 /// The timeout of an API request.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A certificate that expires within this time causes a warning.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * SECONDS_PER_DAY);
 const SECONDS_PER_HOUR: u64 = 3600;
@@ -26,11 +26,11 @@ pub(super) struct ApiChecks {
 }
 
 pub(super) async fn run_checks(config: &Config) -> ApiChecks {
-    let mut checks: Vec<Check> = health(config).await.into_iter().collect();
+    let mut checks: Vec<Check> = check_health(config).await.into_iter().collect();
     match &config.lease_store {
         LeaseStoreKind::Kubernetes => {}
-        LeaseStoreKind::Etcd(members) => checks.extend(store::etcd(config, members, &vips(config)).await),
-        LeaseStoreKind::Members(members) => checks.push(store::members(members).await),
+        LeaseStoreKind::Etcd(members) => checks.extend(store::check_etcd(config, members, &vips(config)).await),
+        LeaseStoreKind::Members(members) => checks.push(store::check_members(members).await),
     }
     let mut lease_state = LeaseState::Unknown;
     if config.needs_kubernetes() || config.provider.is_some() || config.depends_on_labels {
@@ -42,12 +42,13 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
 /// Adds the checks that use the Kubernetes API, and returns the state of the control-plane lease.
 async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseState {
     let namespace = config.lease_in_kubernetes().map(|lease| lease.namespace.clone());
-    let settings = EndpointSettings { leases_in: namespace, ..EndpointSettings::new(config, vips(config), TIMEOUT) };
-    checks.push(credentials(config));
+    let settings =
+        EndpointSettings { leases_in: namespace, ..EndpointSettings::new(config, vips(config), REQUEST_TIMEOUT) };
+    checks.push(check_credentials(config));
 
     // The credentials check has already reported an error.
     let Ok(endpoints) = initial_endpoints(settings).await else { return LeaseState::Unknown };
-    let Some(endpoint) = ready(&endpoints).await else {
+    let Some(endpoint) = first_ready(&endpoints).await else {
         let names: Vec<&str> = endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
         let text = format!("none of {} is reachable", names.join(", "));
         checks.push(
@@ -57,8 +58,8 @@ async fn check_kubernetes(config: &Config, checks: &mut Vec<Check>) -> LeaseStat
         return LeaseState::Unknown;
     };
 
-    checks.push(Check::good("API servers", format!("{} is reachable", endpoint.name)));
-    checks.extend(permissions::account(config, endpoint).await);
+    checks.push(Check::pass("API servers", format!("{} is reachable", endpoint.name)));
+    checks.extend(permissions::check_account(config, endpoint).await);
     let lease_state = check_leases(config, endpoint, checks).await;
     check_services(config, endpoint, checks).await;
     lease_state
@@ -69,7 +70,7 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
     let election = config.lease_in_kubernetes();
     let mut lease_state = LeaseState::Unknown;
     if let Some(lease) = election {
-        let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
+        let (check, state) = store::check_lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
         lease_state = state;
     }
@@ -79,7 +80,7 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
         && config.lease_store == LeaseStoreKind::Kubernetes
         && let Some(lease) = &services.lease
     {
-        let (check, state) = store::lease(lease, &config.node_name, endpoint).await;
+        let (check, state) = store::check_lease(lease, &config.node_name, endpoint).await;
         checks.push(check);
         // Services may share the control-plane lease.
         if lease_state == LeaseState::Unknown && Some(lease) == election {
@@ -92,7 +93,7 @@ async fn check_leases(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Che
 /// Adds the checks of the address pools and of the features that Services use.
 async fn check_services(config: &Config, endpoint: &Endpoint, checks: &mut Vec<Check>) {
     if let Some(name) = config.services.as_ref().and_then(|services| services.pool.as_ref()) {
-        checks.push(permissions::pool(config, name, endpoint).await);
+        checks.push(permissions::check_pool(config, name, endpoint).await);
     }
     if let Some(namespace) = &config.metallb_namespace {
         checks.extend(metallb::run_checks(config, namespace, endpoint).await);
@@ -107,19 +108,19 @@ fn vips(config: &Config) -> Vips {
 }
 
 /// Runs the configured health check once.
-async fn health(config: &Config) -> Option<Check> {
+async fn check_health(config: &Config) -> Option<Check> {
     let check = config.health.as_ref()?;
     let name = "health check";
     let mut prober = HttpProber::new(monitor::probe_target(check, config, vips(config)));
     let url = check.target.url();
     Some(match tokio::time::timeout(check.timeout, prober.check()).await {
-        Ok(Ok(())) => vip_port(config, name, &url).await,
+        Ok(Ok(())) => check_vip_port(config, name, &url).await,
         Ok(Err(ProbeError::Fault(why))) => {
             // Missing credentials may still appear, but invalid ones must be fixed.
-            let is_awaited = config.election.is_some() && validity(&config.kubeconfig).is_err();
+            let awaits_credentials = config.election.is_some() && validity(&config.kubeconfig).is_err();
             let verdict = if !is_root() {
                 Verdict::Unknown
-            } else if is_awaited {
+            } else if awaits_credentials {
                 Verdict::Warning
             } else {
                 Verdict::Wrong
@@ -135,13 +136,13 @@ async fn health(config: &Config) -> Option<Check> {
 }
 
 /// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
-async fn vip_port(config: &Config, name: &'static str, url: &str) -> Check {
+async fn check_vip_port(config: &Config, name: &'static str, url: &str) -> Check {
     let reachability = match VipPort::new(config, vips(config)) {
         Some(vip_port) => vip_port.reachability().await,
         None => Reachability::Reachable,
     };
     match reachability {
-        Reachability::Reachable => Check::good(name, format!("{url} returns 200")),
+        Reachability::Reachable => Check::pass(name, format!("{url} returns 200")),
         Reachability::NeedsForwarding(vip) => {
             Check::warning(name, format!("{url} returns 200, but nothing would accept connections to {vip}"))
                 .remedy("add --enableLoadBalancer, unless a proxy or a DNAT rule forwards the VIP to the API server")
@@ -152,7 +153,7 @@ async fn vip_port(config: &Config, name: &'static str, url: &str) -> Check {
 }
 
 /// Checks the kubeconfig and the validity period of its client certificate.
-fn credentials(config: &Config) -> Check {
+fn check_credentials(config: &Config) -> Check {
     let name = "credentials";
     let subject = format!("the client certificate of {}", config.kubeconfig.display());
     match validity(&config.kubeconfig) {
@@ -160,24 +161,24 @@ fn credentials(config: &Config) -> Check {
         Err(error) => Check::warning(name, format!("failed to {error}")).remedy(
             "vipcast will wait for credentials, because a static pod can start before kubeadm has written them",
         ),
-        Ok(None) => Check::good(name, "found, without a client certificate"),
-        Ok(Some(Validity::Over { ago })) => Check::wrong(name, format!("{subject} expired {} ago", days(ago)))
+        Ok(None) => Check::pass(name, "found, without a client certificate"),
+        Ok(Some(Validity::Over { ago })) => Check::fail(name, format!("{subject} expired {} ago", format_days(ago)))
             .remedy("renew the certificate")
             .command("kubeadm certs renew admin.conf"),
         Ok(Some(Validity::NotYet { until })) => {
-            Check::wrong(name, format!("{subject} becomes valid in {}", days(until)))
+            Check::fail(name, format!("{subject} becomes valid in {}", format_days(until)))
                 .remedy("correct this host's clock")
         }
         Ok(Some(Validity::For { left })) if left < EXPIRY_WARNING => {
-            Check::warning(name, format!("{subject} expires in {}", days(left)))
+            Check::warning(name, format!("{subject} expires in {}", format_days(left)))
                 .remedy("renew the certificate; vipcast reloads it automatically")
                 .command("kubeadm certs renew admin.conf")
         }
-        Ok(Some(Validity::For { left })) => Check::good(name, format!("{subject} is valid for {}", days(left))),
+        Ok(Some(Validity::For { left })) => Check::pass(name, format!("{subject} is valid for {}", format_days(left))),
     }
 }
 
-fn days(time: Duration) -> String {
+fn format_days(time: Duration) -> String {
     match time.as_secs() / SECONDS_PER_DAY {
         0 => format!("{} hours", time.as_secs() / SECONDS_PER_HOUR),
         1 => "1 day".to_owned(),
@@ -185,9 +186,9 @@ fn days(time: Duration) -> String {
     }
 }
 
-async fn ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
+async fn first_ready(endpoints: &[Endpoint]) -> Option<&Endpoint> {
     for endpoint in endpoints {
-        if endpoint.is_ready(TIMEOUT).await {
+        if endpoint.is_ready(REQUEST_TIMEOUT).await {
             return Some(endpoint);
         }
     }

@@ -59,7 +59,7 @@ impl PreflightReport {
 
     fn summary(&self) -> String {
         let count = |verdict: Verdict| self.checks.iter().filter(|check| check.verdict == verdict).count();
-        let wrong = count(Verdict::Wrong);
+        let errors = count(Verdict::Wrong);
         let warnings = count(Verdict::Warning);
         let unknown = count(Verdict::Unknown);
         let outcome = match self.exit_code() {
@@ -67,7 +67,7 @@ impl PreflightReport {
             1 => "preflight failed",
             _ => "preflight passed with warnings",
         };
-        format!("{outcome}: errors {wrong}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
+        format!("{outcome}: errors {errors}, warnings {warnings}, unknown {unknown}; nothing was changed or started")
     }
 }
 
@@ -78,8 +78,8 @@ mod tests {
     fn report() -> PreflightReport {
         PreflightReport {
             checks: vec![
-                Check::good("kernel", "6.1"),
-                Check::wrong("peer 10.0.0.1:179", "it refuses").remedy("configure it").command("vtysh"),
+                Check::pass("kernel", "6.1"),
+                Check::fail("peer 10.0.0.1:179", "it refuses").remedy("configure it").command("vtysh"),
             ],
         }
     }
@@ -102,7 +102,7 @@ preflight failed: errors 1, warnings 0, unknown 0; nothing was changed or starte
     #[test]
     fn foreign_text_is_escaped_in_every_form() {
         let foreign = "n1\x1b[2J\u{9b}\nforged";
-        let report = PreflightReport { checks: vec![Check::wrong(foreign, foreign).remedy(foreign).command(foreign)] };
+        let report = PreflightReport { checks: vec![Check::fail(foreign, foreign).remedy(foreign).command(foreign)] };
         for output in [report.table(), report.hints(), report.json()] {
             assert!(!output.contains(['\x1b', '\u{9b}']) && !output.contains("\nforged"), "{output:?}");
         }

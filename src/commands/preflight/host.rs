@@ -16,28 +16,28 @@ use crate::settings::{Capability, Config};
 const ADDRESS_MARKS_SINCE: (u32, u32) = (5, 18);
 
 pub(super) fn run_checks(config: &Config) -> Vec<Check> {
-    let status = status();
+    let status = read_proc_status();
     let is_root = is_root();
     let mut checks = Vec::new();
     if !is_root {
         let text = "not running as root, so capabilities, kubeconfigs and other processes were not checked";
         checks.push(Check::unknown("user", text).remedy("run this check as root"));
     }
-    checks.extend([capabilities(config, &status, is_root), kernel()]);
-    checks.extend(config.interface.as_deref().map(interface));
+    checks.extend([check_capabilities(config, &status, is_root), check_kernel_version()]);
+    checks.extend(config.interface.as_deref().map(check_interface));
 
     // A load balancer on the VIPs listens on an ephemeral port.
     for balancer in config.balancers.iter().filter(|balancer| !balancer.at_vips) {
-        checks.push(balancer_port(balancer.port));
+        checks.push(check_balancer_port(balancer.port));
     }
-    checks.extend(config.control_socket.as_deref().map(control_socket));
+    checks.extend(config.control_socket.as_deref().map(check_control_socket));
     checks
 }
 
-fn control_socket(path: &Path) -> Check {
+fn check_control_socket(path: &Path) -> Check {
     let name = "control socket";
     if UnixStream::connect(location::find(path)).is_err() {
-        return Check::good(name, format!("{} is not in use", path.display()));
+        return Check::pass(name, format!("{} is not in use", path.display()));
     }
     Check::warning(
         name,
@@ -47,22 +47,22 @@ fn control_socket(path: &Path) -> Check {
 
 /// Whether the effective user is root.
 pub(super) fn is_root() -> bool {
-    user(&status()) == Some(0)
+    effective_uid(&read_proc_status()) == Some(0)
 }
 
-fn status() -> String {
+fn read_proc_status() -> String {
     fs::read_to_string("/proc/self/status").unwrap_or_default()
 }
 
-fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
+fn check_capabilities(config: &Config, status: &str, is_root: bool) -> Check {
     let name = "capabilities";
-    let Some(held) = effective(status) else {
+    let Some(effective_mask) = effective_capabilities(status) else {
         return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
     };
     let (held, missing): (Vec<_>, Vec<_>) =
-        config.capabilities().into_iter().partition(|capability| held & (1 << capability.bit) != 0);
+        config.capabilities().into_iter().partition(|capability| effective_mask & (1 << capability.bit) != 0);
     if missing.is_empty() {
-        return Check::good(name, names(&held));
+        return Check::pass(name, join_names(&held));
     }
 
     let list: Vec<String> =
@@ -75,32 +75,32 @@ fn capabilities(config: &Config, status: &str, is_root: bool) -> Check {
         Verdict::Warning
     };
     Check::new(name, verdict, format!("this process lacks {}", list.join(", ")))
-        .remedy(format!("set capabilities.add: [{}] in the container's securityContext", names(&missing)))
+        .remedy(format!("set capabilities.add: [{}] in the container's securityContext", join_names(&missing)))
 }
 
 /// Joins the names without duplicates.
-fn names(capabilities: &[Capability]) -> String {
+fn join_names(capabilities: &[Capability]) -> String {
     let names: BTreeSet<&str> = capabilities.iter().map(|capability| capability.name).collect();
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 /// The effective user, from `/proc/self/status`.
-fn user(status: &str) -> Option<u32> {
+fn effective_uid(status: &str) -> Option<u32> {
     let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// The effective set, from `/proc/self/status`.
-fn effective(status: &str) -> Option<u64> {
+fn effective_capabilities(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
     u64::from_str_radix(line.trim(), 16).ok()
 }
 
-fn kernel() -> Check {
+fn check_kernel_version() -> Check {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let release = release.trim();
-    match version(release) {
-        Some(version) if version >= ADDRESS_MARKS_SINCE => Check::good("kernel", release),
+    match parse_kernel_version(release) {
+        Some(version) if version >= ADDRESS_MARKS_SINCE => Check::pass("kernel", release),
         Some(_) => Check::warning("kernel", format!("Linux {release} cannot mark vipcast's addresses")).remedy(
             "upgrade to Linux 5.18 or later; older kernels keep a VIP that was removed from the configuration \
                  after a crash",
@@ -109,16 +109,16 @@ fn kernel() -> Check {
     }
 }
 
-fn version(release: &str) -> Option<(u32, u32)> {
+fn parse_kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(['.', '-']).map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
-fn interface(name: &str) -> Check {
+fn check_interface(name: &str) -> Check {
     let check = format!("interface {name}");
     let name = primary_name(name);
     match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
-        Ok(state @ ("up" | "unknown")) => Check::good(check, format!("state {state}")),
+        Ok(state @ ("up" | "unknown")) => Check::pass(check, format!("state {state}")),
         Ok(state) => Check::warning(check, format!("state {state}"))
             .remedy("bring the interface up, or in BGP mode bind VIPs to lo")
             .command(format!("ip link set {name} up")),
@@ -127,10 +127,10 @@ fn interface(name: &str) -> Check {
 }
 
 /// A port in use is only a warning, because the process that this one replaces may hold it.
-fn balancer_port(port: u16) -> Check {
+fn check_balancer_port(port: u16) -> Check {
     let check = format!("load balancer port {port}");
     match listen_error(port) {
-        None => Check::good(check, "is available"),
+        None => Check::pass(check, "is available"),
         Some(error) if error.kind() == ErrorKind::AddrInUse => Check::warning(check, "is already in use").remedy(
             format!("unless `ss -ltnp sport = :{port}` shows vipcast, free the port or change it in --loadBalancers"),
         ),
@@ -155,11 +155,11 @@ mod tests {
 
     #[test]
     fn proc_files_are_parsed() {
-        assert_eq!(effective("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
-        assert_eq!(effective("Name:\tx\n"), None);
-        assert_eq!(user("Uid:\t0\t65534\t0\t0\n"), Some(65534));
+        assert_eq!(effective_capabilities("Name:\tx\nCapEff:\t0000000000001000\n"), Some(1 << 12));
+        assert_eq!(effective_capabilities("Name:\tx\n"), None);
+        assert_eq!(effective_uid("Uid:\t0\t65534\t0\t0\n"), Some(65534));
         assert_eq!(
-            ["6.1.0-18-amd64", "5.18", "5.4.0", "six"].map(version),
+            ["6.1.0-18-amd64", "5.18", "5.4.0", "six"].map(parse_kernel_version),
             [Some((6, 1)), Some((5, 18)), Some((5, 4)), None]
         );
     }

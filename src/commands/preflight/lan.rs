@@ -14,7 +14,7 @@ use crate::host::net::{Lan, LinkWatch, Mac};
 use crate::settings::Config;
 
 /// How long to wait for replies to address probes.
-const TIMEOUT: Duration = Duration::from_millis(200);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// `arp_ignore`: answer only for addresses of the receiving interface. Higher values also exclude a /32.
 const ARP_IGNORE_OTHER_INTERFACES: u32 = 1;
@@ -50,17 +50,17 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
     let interface = addresses.interface();
     if interface == "lo" {
         let text = "cannot detect the LAN interface because this host has no default route";
-        return vec![Check::wrong("LAN", text).remedy("set --interface (vip_interface)")];
+        return vec![Check::fail("LAN", text).remedy("set --interface (vip_interface)")];
     }
 
-    let mut checks = kernel(interface);
+    let mut checks = check_sysctls(interface);
     let local = addresses.all().await.unwrap_or_default();
-    checks.extend(conflicts(config, interface, &local, lease).await);
+    checks.extend(check_conflicts(config, interface, &local, lease).await);
     checks
 }
 
 /// Checks the interface's sysctls.
-fn kernel(interface: &str) -> Vec<Check> {
+fn check_sysctls(interface: &str) -> Vec<Check> {
     let value = |name| sysctl(interface, name);
     let mut checks = Vec::new();
     if value("arp_ignore") > ARP_IGNORE_OTHER_INTERFACES {
@@ -80,13 +80,13 @@ fn kernel(interface: &str) -> Vec<Check> {
         ));
     }
 
-    if value("rp_filter") == RP_FILTER_STRICT && !is_default(interface) {
+    if value("rp_filter") == RP_FILTER_STRICT && !is_default_route_interface(interface) {
         let text = "reverse path filtering drops routed traffic from this LAN, because the return route uses another \
              interface (not with --symmetricReturnPath)";
         checks.push(sysctl_check(interface, Verdict::Warning, text, &[("rp_filter", RP_FILTER_LOOSE)]));
     }
     if checks.is_empty() {
-        checks.push(Check::good(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
+        checks.push(Check::pass(format!("ARP on {interface}"), "the kernel answers for VIPs on this interface"));
     }
     checks
 }
@@ -119,7 +119,7 @@ fn sysctl_check(interface: &str, verdict: Verdict, finding: &str, values: &[(&st
 }
 
 /// Whether an IPv4 default route uses this interface, or none exists.
-fn is_default(interface: &str) -> bool {
+fn is_default_route_interface(interface: &str) -> bool {
     let table = fs::read_to_string("/proc/self/net/route").unwrap_or_default();
     let mut default_interfaces = Vec::new();
     for line in table.lines().skip(1) {
@@ -133,7 +133,7 @@ fn is_default(interface: &str) -> bool {
 }
 
 /// Probes each VIP for address conflicts.
-async fn conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
+async fn check_conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
     let addresses = config.vip_addresses();
     let found = match probe(interface, &addresses).await {
         Ok(found) => found,
@@ -143,19 +143,19 @@ async fn conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, l
     let mut checks = Vec::new();
     for vip in addresses {
         let hosts = found.get(&vip).map(Vec::as_slice).unwrap_or_default();
-        checks.push(conflict(vip, hosts, local.contains(&vip), lease));
+        checks.push(conflict_result(vip, hosts, local.contains(&vip), lease));
     }
     checks
 }
 
 /// The result for one VIP, given the hosts that answer for it.
-fn conflict(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState) -> Check {
+fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState) -> Check {
     let name = format!("{vip} in the LAN");
     let hosts: Vec<String> = hosts.iter().map(|mac| describe_host(*mac, vip)).collect();
     match hosts.as_slice() {
-        [] => Check::good(name, "no address conflict"),
+        [] => Check::pass(name, "no address conflict"),
         [host] if is_local => {
-            Check::wrong(name, format!("address conflict: bound on this node, and {host} also answers for it"))
+            Check::fail(name, format!("address conflict: bound on this node, and {host} also answers for it"))
                 .remedy("remove the address from that host, unless a handover is in progress")
         }
         [host] if lease == LeaseState::Vacant => {
@@ -163,10 +163,10 @@ fn conflict(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState) -> Ch
                 .remedy("choose another address, remove it from that host, or set --arpTakeAddress")
         }
         [host] => {
-            Check::good(name, format!("{host} answers: either the leader (see the lease below) or an unknown host"))
+            Check::pass(name, format!("{host} answers: either the leader (see the lease below) or an unknown host"))
         }
         several => {
-            Check::wrong(name, format!("split brain or address conflict: {} all answer for it", several.join(" and ")))
+            Check::fail(name, format!("split brain or address conflict: {} all answer for it", several.join(" and ")))
                 .remedy("remove the address from every host except the leader")
                 // Without the prefix length, the command would also remove a host's own address.
                 .command(format!("ip address del {} dev INTERFACE", Vip::new(vip)))
@@ -186,5 +186,5 @@ async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr,
     for address in addresses {
         lan.probe(*address).map_err(ProbeError::host)?;
     }
-    Ok(lan.collect_claims(TIMEOUT).await)
+    Ok(lan.collect_claims(PROBE_TIMEOUT).await)
 }

@@ -32,10 +32,10 @@ enum ReadError {
 pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
     let mut checks = Vec::new();
     let Some(store) = read_objects(namespace, endpoint, &mut checks).await else { return checks };
-    checks.extend(definitions(endpoint).await);
+    checks.extend(check_crd_access(endpoint).await);
     let inventory: Inventory = match list(endpoint, "/api/v1/nodes").await {
-        Ok(nodes) => nodes.iter().map(node).collect(),
-        Err(error) => return [checks, vec![unread("nodes", &error)]].concat(),
+        Ok(nodes) => nodes.iter().map(inventory_entry).collect(),
+        Err(error) => return [checks, vec![read_failure("nodes", &error)]].concat(),
     };
 
     let local = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
@@ -49,7 +49,7 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         model.bgp.len(),
         translation.peers.len()
     );
-    checks.push(Check::good(format!("objects in {namespace}"), summary));
+    checks.push(Check::pass(format!("objects in {namespace}"), summary));
     for problem in &translation.problems {
         let verdict = if problem.effect == Effect::Partial { Verdict::Warning } else { Verdict::Wrong };
         checks.push(Check::new(subject(problem.kind, &problem.name), verdict, problem.text.clone()));
@@ -57,14 +57,14 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
 
     checks.extend(model_differences(model, namespace));
     checks.extend(object_differences(config, &store));
-    checks.extend(frr_extensions(namespace, endpoint).await);
+    checks.extend(check_frr_extensions(namespace, endpoint).await);
     if let Some(services) = &config.services {
-        checks.extend(outside_pools(services, model, endpoint).await);
+        checks.extend(check_service_addresses(services, model, endpoint).await);
     }
     checks
 }
 
-fn node(object: &Object) -> (String, NodeInfo) {
+fn inventory_entry(object: &Object) -> (String, NodeInfo) {
     (object.name().to_lowercase(), NodeInfo { labels: object.labels().clone(), ..NodeInfo::default() })
 }
 
@@ -72,7 +72,7 @@ fn subject(kind: Kind, name: &str) -> String {
     format!("{} {name}", kind.name())
 }
 
-fn unread(what: &str, error: &ReadError) -> Check {
+fn read_failure(what: &str, error: &ReadError) -> Check {
     Check::unknown("MetalLB objects", format!("failed to read {what}: {error}"))
 }
 
@@ -86,7 +86,7 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
             Ok(items) => drop(store.apply(kind, WatchUpdate::All { version: String::new(), items })),
             Err(ReadError::NotFound) => missing.push(kind.name()),
             Err(error) => {
-                checks.push(unread(kind.plural(), &error));
+                checks.push(read_failure(kind.plural(), &error));
                 if Kind::CONFIGURATION.contains(&kind) {
                     return None;
                 }
@@ -101,7 +101,7 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
 }
 
 /// An access review cannot show this permission, because it is granted by name.
-async fn definitions(endpoint: &Endpoint) -> Option<Check> {
+async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     let api = Kind::Definition.api(endpoint.client.clone(), "");
     let path = format!("{}/{}", api.resource_url(), Kind::Pool.definition());
     let Err(ReadError::Failed(CallError::Denied(_))) = get::<Value>(endpoint, &path).await else { return None };
@@ -124,7 +124,7 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
     if !model.l2.is_empty() {
         let finding = "an address is answered on one interface: that of its subnet, or else a listed or the \
                        default one; MetalLB answers on all";
-        checks.push(Check::good("L2 interfaces", finding));
+        checks.push(Check::pass("L2 interfaces", finding));
     }
     checks
 }
@@ -142,7 +142,7 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
         for name in ["sourceAddress", "localASN"] {
             if spec_field(peer, name).is_some() {
                 let finding = format!("{name} applies; MetalLB's frr-k8s backend disregards it");
-                checks.push(Check::good(subject(Kind::Peer, peer.name()), finding));
+                checks.push(Check::pass(subject(Kind::Peer, peer.name()), finding));
             }
         }
         if spec_field(peer, "enableGracefulRestart").is_some() && config.bgp.is_on && !config.vips.is_empty() {
@@ -155,7 +155,7 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
         if has_internal_peer && advertisement.spec.get("localPref").is_none() {
             let finding = "LOCAL_PREF is 100, where MetalLB's native backend sends 0; set localPref to keep ECMP while \
                            both run";
-            checks.push(Check::good(subject(Kind::BgpAdvertisement, advertisement.name()), finding));
+            checks.push(Check::pass(subject(Kind::BgpAdvertisement, advertisement.name()), finding));
         }
     }
     checks
@@ -166,8 +166,8 @@ fn spec_field<'a>(object: &'a Object, name: &str) -> Option<&'a Value> {
     object.spec.get(name).filter(|value| **value != "" && **value != false)
 }
 
-/// FRR configuration that users have added to MetalLB's. An account that cannot read it is not MetalLB's operator.
-async fn frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
+/// Warns about FRR configuration that users have added to MetalLB's. Objects that cannot be read are skipped.
+async fn check_frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
     let mut subjects = Vec::new();
     for object in list(endpoint, "/apis/frrk8s.metallb.io/v1beta1/frrconfigurations").await.unwrap_or_default() {
         if !object.name().starts_with("metallb-") {
@@ -181,12 +181,12 @@ async fn frr_extensions(namespace: &str, endpoint: &Endpoint) -> Vec<Check> {
     subjects.into_iter().map(|subject| Check::warning(subject, finding)).collect()
 }
 
-/// The Services that have an address from no pool.
-async fn outside_pools(config: &ServicesConfig, model: &Model, endpoint: &Endpoint) -> Vec<Check> {
+/// Warns about each Service address that is in no pool.
+async fn check_service_addresses(config: &ServicesConfig, model: &Model, endpoint: &Endpoint) -> Vec<Check> {
     let scope = config.namespace.as_ref().map(|name| format!("/namespaces/{name}")).unwrap_or_default();
     let services = match list(endpoint, &format!("/api/v1{scope}/services")).await {
         Ok(services) => services,
-        Err(error) => return vec![unread("services", &error)],
+        Err(error) => return vec![read_failure("services", &error)],
     };
 
     let mut checks = Vec::new();

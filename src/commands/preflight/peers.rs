@@ -14,7 +14,7 @@ use crate::protocols::bgp::{CONFLICT_REMEDY, Error, PeerSettings, Reach, Speaker
 use crate::settings::{Config, Connect};
 
 /// How long a router may take to answer a SYN.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long GoBGP rejects connections after an aborted one, such as that of a previous check.
 const IDLE_HOLD_TIME: Duration = Duration::from_secs(5);
 /// The pause between connection attempts during that time.
@@ -28,7 +28,7 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
         let text = "not checked, because a provider supplies the peers at run time";
         return vec![Check::unknown("peers", text)];
     }
-    let mut checks = vec![identity(config).await];
+    let mut checks = vec![check_router_id(config).await];
     let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
     let speaker = speaker::settings(config, id);
     let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
@@ -67,10 +67,10 @@ fn downgrade_unreachable(peers: Vec<PeerCheck>) -> Vec<Check> {
     checks
 }
 
-async fn identity(config: &Config) -> Check {
+async fn check_router_id(config: &Config) -> Check {
     let name = "router ID";
     if let Some(id) = config.bgp.router_id {
-        return Check::good(name, id.to_string());
+        return Check::pass(name, id.to_string());
     }
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
     let all = match backends::addresses(config).await {
@@ -78,18 +78,18 @@ async fn identity(config: &Config) -> Check {
         Err(_) => Default::default(),
     };
     match router_id(Identity::find(&peers, &all, &config.vip_addresses())) {
-        Some(id) => Check::good(name, format!("{id}, derived from the node's addresses")),
-        None => Check::wrong(name, "this host has neither an IPv4 nor a global IPv6 address")
+        Some(id) => Check::pass(name, format!("{id}, derived from the node's addresses")),
+        None => Check::fail(name, "this host has neither an IPv4 nor a global IPv6 address")
             .remedy("set --bgpRouterID (bgp_routerid)"),
     }
 }
 
 fn existing_session(check: String, owner: &str) -> PeerCheck {
     let check = match owner {
-        "vipcast" => Check::good(check, "has a session with the running vipcast; not probed"),
+        "vipcast" => Check::pass(check, "has a session with the running vipcast; not probed"),
         "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
             .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
-        owner => Check::wrong(check, format!("already has a session with {owner} on this host; not probed"))
+        owner => Check::fail(check, format!("already has a session with {owner} on this host; not probed"))
             .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
     };
     let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
@@ -114,7 +114,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
         if peer.connect == Connect::Passive {
             return unknown("passive peer, which connects once vipcast is running");
         }
-        match reach(peer, speaker, TIMEOUT).await {
+        match reach(peer, speaker, CONNECT_TIMEOUT).await {
             Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
             reached => break reached,
         }
@@ -124,7 +124,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
         reached,
         Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::TimedOut | Reach::OutOfReach | Reach::Failed(_))
     );
-    let check = describe(check, peer, reached);
+    let check = describe_probe(check, peer, reached);
     let reachability = match check.verdict {
         Verdict::Good => Reachability::Usable,
         _ if is_unreachable => Reachability::Unreachable,
@@ -133,35 +133,37 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     PeerCheck { check, reachability }
 }
 
-fn describe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
+fn describe_probe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
     match reached {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
-            Check::wrong(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
+            Check::fail(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
                 .remedy("correct --peerAS, or the second field of --bgppeers")
         }
         Ok(Reach::Answers { from, asn: Some(asn) }) => {
-            Check::good(check, format!("is reachable from {}, and is in AS {asn}", from.ip()))
+            Check::pass(check, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }
-        Ok(Reach::Answers { from, asn: None }) => Check::good(check, format!("is reachable from {}", from.ip())),
-        Ok(Reach::Rejects(why)) => Check::wrong(check, format!("rejected the session: {why}"))
+        Ok(Reach::Answers { from, asn: None }) => Check::pass(check, format!("is reachable from {}", from.ip())),
+        Ok(Reach::Rejects(why)) => Check::fail(check, format!("rejected the session: {why}"))
             .remedy("configure this node as a neighbour on the router, and check the router's log"),
-        Ok(Reach::Closes) => Check::wrong(check, "accepted the connection and closed it immediately").remedy(
+        Ok(Reach::Closes) => Check::fail(check, "accepted the connection and closed it immediately").remedy(
             "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
              hold down a failed session",
         ),
-        Ok(Reach::OutOfReach) => Check::wrong(check, "is not directly connected, and multihop is off (TTL 1)")
+        Ok(Reach::OutOfReach) => Check::fail(check, "is not directly connected, and multihop is off (TTL 1)")
             .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
-        Ok(Reach::Refused) => Check::wrong(check, "connection refused")
+        Ok(Reach::Refused) => Check::fail(check, "connection refused")
             .remedy("configure this node as a neighbour on the router, or correct the port"),
         Ok(Reach::TimedOut) if peer.password.is_some() => {
-            Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs())).remedy(
+            Check::fail(check, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs())).remedy(
                 "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
                  cause once vipcast is running",
             )
         }
-        Ok(Reach::TimedOut) => Check::wrong(check, format!("connection timed out after {} s", TIMEOUT.as_secs()))
-            .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password"),
-        Ok(Reach::Failed(why)) => Check::wrong(check, format!("cannot be reached: {why}")),
-        Err(error) => Check::wrong(check, format!("failed to {error}")),
+        Ok(Reach::TimedOut) => {
+            Check::fail(check, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()))
+                .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password")
+        }
+        Ok(Reach::Failed(why)) => Check::fail(check, format!("cannot be reached: {why}")),
+        Err(error) => Check::fail(check, format!("failed to {error}")),
     }
 }

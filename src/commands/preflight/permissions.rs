@@ -22,13 +22,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 type Resource = (&'static str, &'static str);
 
 const LEASES: Resource = ("coordination.k8s.io", "leases");
-const SLICES: Resource = ("discovery.k8s.io", "endpointslices");
+const ENDPOINT_SLICES: Resource = ("discovery.k8s.io", "endpointslices");
 const ENDPOINTS: Resource = ("", "endpoints");
 const SERVICES: Resource = ("", "services");
 const NODES: Resource = ("", "nodes");
 
-const READ: &[&str] = &["list", "watch"];
-const ELECT: &[&str] = &["get", "list", "watch", "create", "update"];
+const READ_VERBS: &[&str] = &["list", "watch"];
+const ELECTION_VERBS: &[&str] = &["get", "list", "watch", "create", "update"];
 
 /// The permissions that one feature needs on one resource.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,23 +99,24 @@ impl<'a> Requirement<'a> {
 fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
     for namespace in lease_namespaces(config) {
-        requirements.push(Requirement::new(LEASES, ELECT, namespace, "leader election fails"));
+        requirements.push(Requirement::new(LEASES, ELECTION_VERBS, namespace, "leader election fails"));
     }
     if config.lease_in_kubernetes().is_some() {
-        let requirement = Requirement::new(SLICES, &["list"], Some("default"), "other API servers are not discovered");
+        let requirement =
+            Requirement::new(ENDPOINT_SLICES, &["list"], Some("default"), "other API servers are not discovered");
         requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
     }
 
     if let Some(namespace) = &config.metallb_namespace {
         requirements.extend(metallb_requirements(namespace));
-        requirements.push(Requirement::new(NODES, READ, None, "advertisements select no node"));
+        requirements.push(Requirement::new(NODES, READ_VERBS, None, "advertisements select no node"));
     } else if config.depends_on_labels || matches!(config.provider, Some(ProviderConfig::Annotations { .. })) {
-        requirements.push(Requirement::new(NODES, READ, None, "node labels and annotations cannot be read"));
+        requirements.push(Requirement::new(NODES, READ_VERBS, None, "node labels and annotations cannot be read"));
     } else if config.drain_on_cordon {
-        requirements.push(Requirement::new(NODES, READ, None, "--drainOnCordon has no effect"));
+        requirements.push(Requirement::new(NODES, READ_VERBS, None, "--drainOnCordon has no effect"));
     } else if config.services.is_some() {
         // Only a note, because a namespaced Role is a supported setup and cannot grant this.
-        let requirement = Requirement::new(NODES, READ, None, WITHOUT_ADDRESSES);
+        let requirement = Requirement::new(NODES, READ_VERBS, None, WITHOUT_ADDRESSES);
         requirements.push(Requirement { verdict: Verdict::Good, ..requirement });
     }
     if config.labels_node {
@@ -156,12 +157,12 @@ fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {
     requirements
 }
 
-/// The requirements of Services, except for Leases and the [`pool`]. Events are optional: warnings are logged as well.
+/// The requirements of Services, except for Leases and the pool. Events are optional: warnings are logged as well.
 fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
     let namespace = services.namespace.as_deref();
-    let preferred = if services.reads_endpoints { ENDPOINTS } else { SLICES };
-    let alternative = if services.reads_endpoints { SLICES } else { ENDPOINTS };
-    let endpoints = Requirement::new(preferred, READ, namespace, "only externalTrafficPolicy Cluster works");
+    let preferred = if services.reads_endpoints { ENDPOINTS } else { ENDPOINT_SLICES };
+    let alternative = if services.reads_endpoints { ENDPOINT_SLICES } else { ENDPOINTS };
+    let endpoints = Requirement::new(preferred, READ_VERBS, namespace, "only externalTrafficPolicy Cluster works");
     let update =
         Requirement::new(SERVICES, &["update"], namespace, "Services get no annotations and no pool or DHCP addresses");
 
@@ -182,25 +183,26 @@ fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
 }
 
 /// Checks that the pool ConfigMap exists and is readable.
-pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
+pub(super) async fn check_pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
     let check = format!("pool {namespace}/{name}");
     let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
     // The same request as the daemon's, which a rule with resourceNames permits.
     let list = ListParams::default().fields(&format!("metadata.name={name}"));
-    let rule = Rule { group: "", resource: "configmaps", verbs: READ, namespace: Some(namespace), name: Some(name) };
+    let rule =
+        Rule { group: "", resource: "configmaps", verbs: READ_VERBS, namespace: Some(namespace), name: Some(name) };
 
     match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
         Ok(Ok(found)) if !found.items.is_empty() => {
             let mut pools = found.items.into_iter().filter_map(|map| map.data).map(Pool::new);
             let is_strict = pools.any(|pool| pool.is_strict());
             let advice = "strict: \"true\" is recommended, because any Service can otherwise request any address";
-            Check::good(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
+            Check::pass(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
         }
         Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
             .remedy("create the ConfigMap; no addresses are allocated until it exists")
             .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
         Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => {
-            Check::wrong(check, "the account cannot read the ConfigMap")
+            Check::fail(check, "the account cannot read the ConfigMap")
                 .remedy(rule.to_string())
                 .command(grant_command(config))
         }
@@ -210,7 +212,7 @@ pub(super) async fn pool(config: &Config, PoolName { namespace, name }: &PoolNam
 }
 
 /// Reports each missing permission with its impact and the rule that grants it.
-pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
+pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<Check> {
     let name = "permissions";
     let mut verdict = Verdict::Good;
     let mut findings = Vec::new();
@@ -230,7 +232,7 @@ pub(super) async fn account(config: &Config, endpoint: &Endpoint) -> Vec<Check> 
     }
 
     if findings.is_empty() {
-        return vec![Check::good(name, "the account has all required permissions")];
+        return vec![Check::pass(name, "the account has all required permissions")];
     }
     vec![Check::new(name, verdict, findings.join("; ")).remedy(rules.join("; ")).command(grant_command(config))]
 }
@@ -263,7 +265,7 @@ mod tests {
 
     #[test]
     fn a_missing_watch_on_leases_only_slows_the_election() {
-        let leases = Requirement::new(LEASES, ELECT, None, "leader election fails");
+        let leases = Requirement::new(LEASES, ELECTION_VERBS, None, "leader election fails");
         let polled = Impact { severity: Verdict::Warning, text: "they are polled, so failover is slower" };
         assert_eq!(leases.impact_of(&["watch"]), polled);
         let fails = Impact { severity: Verdict::Wrong, text: "leader election fails" };

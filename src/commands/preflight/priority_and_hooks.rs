@@ -23,7 +23,7 @@ fn priority_check(Priority { value, failback }: Priority) -> Check {
         Some(delay) => format!("replaces a leader with a lower priority after {} s of health", delay.as_secs()),
         None => "does not replace a healthy leader".to_owned(),
     };
-    Check::good("priority", format!("{value}; this node {behaviour}"))
+    Check::pass("priority", format!("{value}; this node {behaviour}"))
 }
 
 fn hook_checks(all: &Hooks, offline: bool) -> Vec<Check> {
@@ -37,8 +37,8 @@ fn hook_checks(all: &Hooks, offline: bool) -> Vec<Check> {
         let name = format!("{} hook", event.name());
         let result = if offline { Ok(()) } else { hooks::inspect(all, hook) };
         checks.push(match result {
-            Ok(()) => Check::good(name, format!("{hook} (not run)")),
-            Err(error) => Check::wrong(name, error.to_string()),
+            Ok(()) => Check::pass(name, format!("{hook} (not run)")),
+            Err(error) => Check::fail(name, error.to_string()),
         });
     }
     checks

@@ -15,12 +15,12 @@ use crate::protocols::dns;
 use crate::settings::ServicesConfig;
 
 /// The timeout for listing the Services.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns no check for a feature that no Service uses.
 pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
     let name = "Service annotations";
-    let usage = match tokio::time::timeout(TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
+    let usage = match tokio::time::timeout(LIST_TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
         Ok(Ok(usage)) => usage,
         // The permissions check reports this.
         Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => return Vec::new(),
@@ -32,18 +32,18 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
     if usage.has_egress {
         let tunnel = if usage.forwards { "; forwarding also needs the vxlan module and its UDP port" } else { "" };
         let finding = format!("nftables NAT and conntrack work{tunnel}");
-        checks.push(kernel("egress", &finding, || Egress::check().and_then(|()| check_conntrack())));
+        checks.push(check_kernel_support("egress", &finding, || Egress::check().and_then(|()| check_conntrack())));
     }
     if usage.has_flush {
-        checks.push(kernel("flush-conntrack", "the conntrack table is accessible", check_conntrack));
+        checks.push(check_kernel_support("flush-conntrack", "the conntrack table is accessible", check_conntrack));
     }
-    checks.extend(vlans(&usage.vlans).await);
+    checks.extend(check_vlans(&usage.vlans).await);
 
     let lookups = join_all(usage.names.iter().map(|name| dns::lookup(name))).await;
     for (name, lookup) in usage.names.iter().zip(lookups) {
         let subject = format!("Service name {name}");
         checks.push(match lookup {
-            Ok(all) => Check::good(subject, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+            Ok(all) => Check::pass(subject, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
             Err(error) => Check::warning(subject, format!("does not resolve: {error}")).remedy("add it to DNS"),
         });
     }
@@ -55,16 +55,16 @@ fn check_conntrack() -> Result<(), StepError> {
     conntrack::delete(|_| false).map(drop)
 }
 
-fn kernel(name: &str, finding: &str, probe: impl FnOnce() -> Result<(), StepError>) -> Check {
+fn check_kernel_support(name: &str, finding: &str, probe: impl FnOnce() -> Result<(), StepError>) -> Check {
     match probe() {
-        Ok(()) => Check::good(name, finding),
-        Err(error) if is_root() => Check::wrong(name, format!("vipcast would fail to {error}")),
+        Ok(()) => Check::pass(name, finding),
+        Err(error) if is_root() => Check::fail(name, format!("vipcast would fail to {error}")),
         Err(_) => Check::unknown(name, "the kernel's support can be checked only as root"),
     }
 }
 
 /// `vlans` has the name and the parent of each interface.
-async fn vlans(vlans: &[(String, String)]) -> Vec<Check> {
+async fn check_vlans(vlans: &[(String, String)]) -> Vec<Check> {
     if vlans.is_empty() {
         return Vec::new();
     }
@@ -72,17 +72,17 @@ async fn vlans(vlans: &[(String, String)]) -> Vec<Check> {
         Ok((_, links)) => links.get().values().cloned().collect(),
         Err(error) => return vec![Check::unknown("VLANs", format!("failed to {error}"))],
     };
-    vlans.iter().map(|(name, parent)| vlan(name, parent, &links)).collect()
+    vlans.iter().map(|(name, parent)| check_vlan(name, parent, &links)).collect()
 }
 
-fn vlan(name: &str, parent: &str, links: &[Link]) -> Check {
+fn check_vlan(name: &str, parent: &str, links: &[Link]) -> Check {
     let subject = format!("VLAN {name}");
     let exists = |name: &str| links.iter().any(|link| link.is_named(name));
     if exists(name) {
-        return Check::good(subject, "the interface exists");
+        return Check::pass(subject, "the interface exists");
     }
     if exists(parent) {
-        return Check::good(subject, "vipcast will create the interface, which needs the 8021q module");
+        return Check::pass(subject, "vipcast will create the interface, which needs the 8021q module");
     }
     Check::warning(subject, format!("this node has no interface {parent}"))
         .remedy("correct kube-vip.io/serviceVLAN, unless other nodes are to serve it")

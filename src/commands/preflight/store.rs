@@ -20,15 +20,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const DRY_RUN_ATTEMPTS: usize = 3;
 
 /// Checks that the other members respond.
-pub(super) async fn members(config: &MembersConfig) -> Check {
+pub(super) async fn check_members(config: &MembersConfig) -> Check {
     let name = "members";
     let count = config.others.len() + 1;
     let failed = match local_member(config, READ_TIMEOUT, false) {
         Ok((member, _)) => member.probe_members().await,
-        Err(error) => return Check::wrong(name, format!("failed to {error}")),
+        Err(error) => return Check::fail(name, format!("failed to {error}")),
     };
     if failed.is_empty() {
-        return Check::good(name, format!("all {count} members are reachable"));
+        return Check::pass(name, format!("all {count} members are reachable"));
     }
 
     let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Verdict::Warning } else { Verdict::Wrong };
@@ -55,11 +55,11 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 /// Checks etcd's quorum and permissions, and reports the holder of the control-plane lease.
-pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec<Check> {
+pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec<Check> {
     let name = "etcd";
     let store = match EtcdStore::new(etcd, config.election.as_ref(), vips) {
         Ok(store) => store,
-        Err(error) => return vec![Check::wrong(name, format!("failed to {error}"))],
+        Err(error) => return vec![Check::fail(name, format!("failed to {error}"))],
     };
 
     let results = store.probe(READ_TIMEOUT).await;
@@ -74,17 +74,17 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
     for (url, result) in results {
         match result {
             Ok(probe) => {
-                let mut checks = vec![Check::good(name, format!("{url} is healthy"))];
+                let mut checks = vec![Check::pass(name, format!("{url} is healthy"))];
                 if let Some(lease) = &config.election {
                     checks.push(match probe.kube_vip_leader {
-                        Some(node) => Check::good(title(lease), format!("is held by kube-vip on {node}")),
-                        None => holder(lease, probe.lease.as_ref()),
+                        Some(node) => Check::pass(lease_subject(lease), format!("is held by kube-vip on {node}")),
+                        None => check_holder(lease, probe.lease.as_ref()),
                     });
                 }
                 return checks;
             }
             Err(CallError::Denied(error)) => {
-                return vec![Check::wrong(name, format!("{url}: {error}")).remedy(format!(
+                return vec![Check::fail(name, format!("{url}: {error}")).remedy(format!(
                     "run `etcdctl role grant-permission ROLE --prefix readwrite PREFIX` for each of {}",
                     store.prefixes().join(", ")
                 ))];
@@ -100,14 +100,14 @@ pub(super) async fn etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) -> Vec
 
 /// Reads a Lease in Kubernetes and writes it as a dry run, which passes through admission control but stores nothing.
 /// Also returns whether the Lease has a holder.
-pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint) -> (Check, LeaseState) {
+pub(super) async fn check_lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint) -> (Check, LeaseState) {
     let api = Api::<Lease>::namespaced(endpoint.client.clone(), &config.namespace);
     let mut state = LeaseState::Unknown;
     for _ in 0..DRY_RUN_ATTEMPTS {
         let stored = match with_timeout(READ_TIMEOUT, api.get_opt(&config.name)).await {
             Ok(stored) => stored,
             Err(error) => {
-                let check = Check::unknown(title(config), format!("failed to read the lease: {error}"));
+                let check = Check::unknown(lease_subject(config), format!("failed to read the lease: {error}"));
                 return (check, LeaseState::Unknown);
             }
         };
@@ -117,13 +117,13 @@ pub(super) async fn lease(config: &LeaseConfig, node: &str, endpoint: &Endpoint)
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         let write = kubernetes::write(endpoint.client.clone(), claim, dry_run);
         let check = match with_timeout(config.renew_deadline, write).await {
-            Ok(_) => holder(config, stored.as_ref()),
+            Ok(_) => check_holder(config, stored.as_ref()),
             Err(CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists)) => continue,
             Err(error) => failed_dry_run(config, &error),
         };
         return (check, state);
     }
-    (Check::unknown(title(config), "every dry-run write conflicted with a renewal"), state)
+    (Check::unknown(lease_subject(config), "every dry-run write conflicted with a renewal"), state)
 }
 
 /// The Lease as `node` would write it to take over.
@@ -135,7 +135,7 @@ fn claimed_by(node: &str, config: &LeaseConfig, mut lease: Lease) -> Lease {
 }
 
 fn failed_dry_run(config: &LeaseConfig, error: &CallError) -> Check {
-    let check = Check::wrong(title(config), format!("dry-run write failed: {error}"));
+    let check = Check::fail(lease_subject(config), format!("dry-run write failed: {error}"));
     if matches!(error, CallError::Answer(Rejection::NotFound(_))) {
         return check.remedy(format!("create the namespace {}", config.namespace));
     }
@@ -152,7 +152,7 @@ async fn with_timeout<T>(limit: Duration, request: impl Future<Output = kube::Re
     }
 }
 
-fn title(config: &LeaseConfig) -> String {
+fn lease_subject(config: &LeaseConfig) -> String {
     format!("lease {}", config.lease())
 }
 
@@ -160,14 +160,14 @@ fn holder_of(lease: Option<&Lease>) -> &str {
     lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_deref()).unwrap_or_default()
 }
 
-fn holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
+fn check_holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
     let theirs = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
     let ours = config.duration.as_secs();
-    let name = title(config);
+    let name = lease_subject(config);
 
     match holder_of(lease) {
-        "" => Check::good(name, "has no holder"),
-        holder if u64::try_from(theirs) == Ok(ours) => Check::good(name, format!("is held by {holder}")),
+        "" => Check::pass(name, "has no holder"),
+        holder if u64::try_from(theirs) == Ok(ours) => Check::pass(name, format!("is held by {holder}")),
         holder => {
             let finding = format!(
                 "is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for \

@@ -37,10 +37,10 @@ async fn check_all(config: &Config) -> Result<Vec<Check>, net::Error> {
 fn describe_error(error: &net::Error) -> Check {
     let name = "addresses";
     let net::Error::OwnAddress { address, length, interface } = error else {
-        return Check::wrong(name, format!("failed to {error}"));
+        return Check::fail(name, format!("failed to {error}"));
     };
     // No command is suggested, because removing the address may cut the node off.
-    Check::wrong(name, format!("the VIP {address} is this node's own address, bound on {interface} as /{length}"))
+    Check::fail(name, format!("the VIP {address} is this node's own address, bound on {interface} as /{length}"))
         .remedy("choose an unused address; remove this one only if kube-vip left it behind")
 }
 
@@ -64,7 +64,7 @@ async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local
 
     let target = SocketAddr::new(vip, config.api_port);
     match timeout(TIMEOUT, TcpStream::connect(target)).await {
-        Ok(Ok(_)) if config.election.is_some() => Check::good(
+        Ok(Ok(_)) if config.election.is_some() => Check::pass(
             check,
             format!("answers on port {}, presumably from the leader (see the lease below)", config.api_port),
         ),
@@ -75,7 +75,7 @@ async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local
             format!("another host has the address and refuses connections on port {}", config.api_port),
         )
         .remedy("the address is already in use, unless that host is a cluster node whose API server is down"),
-        Ok(Err(_)) | Err(_) => Check::good(check, "no host answers at this address"),
+        Ok(Err(_)) | Err(_) => Check::pass(check, "no host answers at this address"),
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn the_own_address_is_never_proposed_for_removal() {
         let error = net::Error::OwnAddress { address: [10, 0, 0, 1].into(), length: 24, interface: "eth0".to_owned() };
-        let expected = Check::wrong("addresses", "the VIP 10.0.0.1 is this node's own address, bound on eth0 as /24")
+        let expected = Check::fail("addresses", "the VIP 10.0.0.1 is this node's own address, bound on eth0 as /24")
             .remedy("choose an unused address; remove this one only if kube-vip left it behind");
         assert_eq!(describe_error(&error), expected);
     }

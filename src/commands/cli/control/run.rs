@@ -119,11 +119,11 @@ fn drain_one(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcom
     let replies = others.iter().map(|socket| Reply::request(&query, socket.clone()));
     let serving: Vec<Reply> = replies.filter(Reply::may_serve).collect();
     if serving.is_empty() {
-        return Ok(Outcome { text: drained(&status, NODE_IS_IDLE), ..Outcome::default() });
+        return Ok(Outcome { text: drain_message(&status, NODE_IS_IDLE), ..Outcome::default() });
     }
 
     // An operator who reads that the node is idle may reboot it.
-    let mut text = drained(&status, "only the selected process has stopped serving");
+    let mut text = drain_message(&status, "only the selected process has stopped serving");
     for Reply { socket, .. } in serving {
         let socket = escape(&socket.to_string_lossy());
         text.push_str(&format!(
@@ -227,7 +227,7 @@ fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) ->
     for Process { control_socket, status } in &processes {
         let socket = escape(control_socket);
         let text = if matches!(operation, Operation::Drain { .. }) && !is_node_idle {
-            drained(status, "this process has stopped serving, but another may still serve")
+            drain_message(status, "this process has stopped serving, but another may still serve")
         } else {
             describe(operation, status)?
         };
@@ -242,8 +242,8 @@ fn describe(operation: &Operation, status: &NodeStatus) -> Result<String, Error>
     Ok(match operation {
         Operation::Status { json: true, .. } => json(status)?,
         Operation::Status { json: false, .. } => table::render(status),
-        Operation::Drain { .. } => drained(status, NODE_IS_IDLE),
-        Operation::Undrain => undrained(status),
+        Operation::Drain { .. } => drain_message(status, NODE_IS_IDLE),
+        Operation::Undrain => undrain_message(status),
         Operation::Log(level) => format!("{}: log level set to {level}\n", status.node),
     })
 }
@@ -253,7 +253,7 @@ fn json(document: &impl Serialize) -> Result<String, serde_json::Error> {
 }
 
 /// `result` describes what a completed drain has achieved.
-fn drained(status: &NodeStatus, result: &str) -> String {
+fn drain_message(status: &NodeStatus, result: &str) -> String {
     let persistently = if status.drain.persistent { ", persistently" } else { "" };
     if status.drain.done {
         return format!("{} is drained{persistently}: {result}\n", status.node);
@@ -261,7 +261,7 @@ fn drained(status: &NodeStatus, result: &str) -> String {
     format!("{} is draining{persistently}; see vipcast status for progress\n", status.node)
 }
 
-fn undrained(status: &NodeStatus) -> String {
+fn undrain_message(status: &NodeStatus) -> String {
     if status.drain.drained {
         return format!("{} stays drained, because the node is cordoned\n", status.node);
     }

@@ -16,10 +16,10 @@ const PASSWORD: &str = "passwordInManifest";
 /// The subcommand that has [`CONFIG`].
 const JOIN: &str = "join";
 /// The manifest flags. They replace daemon options with the same name.
-const OWN: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
+const MANIFEST_FLAGS: [&str; 7] = [IN_CLUSTER, IMAGE, TAINT, ROLE, ROLE_BINDING, CONFIG, PASSWORD];
 
 /// The footer of each help text.
-const OUTPUT: &str = "\
+const OUTPUT_HELP: &str = "\
     YAML is written to stdout and messages to stderr. On an error, no YAML is written and the exit status is 1.\n\
     As in kube-vip, environment variables take precedence over flags.";
 
@@ -68,11 +68,11 @@ fn with_options(name: &'static str, about: &'static str) -> Clap {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         name != JOIN || !aliases.contains(&CONFIG)
     });
-    Clap::new(name).about(about).args(options).after_help(OUTPUT)
+    Clap::new(name).about(about).args(options).after_help(OUTPUT_HELP)
 }
 
 fn options() -> impl Iterator<Item = Arg> {
-    args::options("").into_iter().filter(|arg| !OWN.contains(&arg.get_id().as_str()))
+    args::options("").into_iter().filter(|arg| !MANIFEST_FLAGS.contains(&arg.get_id().as_str()))
 }
 
 fn switch(name: &'static str, help: &'static str) -> Arg {

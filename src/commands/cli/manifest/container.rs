@@ -26,7 +26,7 @@ const CLOUD_SECRET: &str = "metal-cloud-config";
 /// Hook programs in this directory come from the image. Others are mounted from the node.
 const IMAGE_HOOKS: &str = "/hooks";
 /// The highest built-in priority class.
-const PRIORITY: &str = "system-node-critical";
+const PRIORITY_CLASS: &str = "system-node-critical";
 /// The file mode of mounted Secrets.
 const OWNER_READ_ONLY: i32 = 0o400;
 const PROBE_TIMEOUT_SECONDS: i32 = 6;
@@ -59,7 +59,7 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Confi
         liveness_probe: if options.may_wait() { None } else { probe.as_deref().map(liveness) },
         readiness_probe: probe.as_deref().map(readiness),
         resources: options.is_vipcast().then(resources),
-        security_context: Some(security(options)),
+        security_context: Some(security_context(options)),
         volume_mounts: non_empty(mounts.0.iter().map(|entry| entry.mount.clone()).collect()),
         ..Container::default()
     };
@@ -92,11 +92,11 @@ fn pod_spec(options: &Options<'_>, container: Container, volumes: Vec<Volume>) -
     }
 
     if options.request.taint {
-        spec.affinity = Some(control_planes());
+        spec.affinity = Some(control_plane_affinity());
     }
     if options.is_vipcast() {
         let grace_seconds = i64::try_from(options.requirements.grace).unwrap_or(i64::MAX);
-        spec.priority_class_name = Some(PRIORITY.to_owned());
+        spec.priority_class_name = Some(PRIORITY_CLASS.to_owned());
         spec.termination_grace_period_seconds = Some(grace_seconds);
     }
     spec
@@ -158,7 +158,7 @@ impl Mounts {
     }
 
     /// Adds a hostPath volume.
-    fn host(&mut self, name: &str, source_path: &str, kind: &str, path: &str) {
+    fn add_host_path(&mut self, name: &str, source_path: &str, kind: &str, path: &str) {
         let host_path = Some(HostPathVolumeSource { path: source_path.to_owned(), type_: Some(kind.to_owned()) });
         self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path);
     }
@@ -170,7 +170,7 @@ impl Mounts {
     }
 
     /// Mounts the ConfigMap. If a Secret is mounted at the same path, one projected volume holds both.
-    fn config_map(&mut self, path: &str) {
+    fn add_config_map(&mut self, path: &str) {
         let mut volume = Volume { name: "configuration".to_owned(), ..Volume::default() };
         if let Some(SecretVolumeSource { secret_name, default_mode, .. }) = self.take_secret(path) {
             let config_map = Some(ConfigMapProjection { name: NAME.to_owned(), ..ConfigMapProjection::default() });
@@ -189,7 +189,7 @@ impl Mounts {
     }
 
     /// Mounts a Secret with owner-only read permission.
-    fn secret(&mut self, volume: &str, name: &str, path: &str) {
+    fn add_secret(&mut self, volume: &str, name: &str, path: &str) {
         let source = SecretVolumeSource {
             secret_name: Some(name.to_owned()),
             default_mode: Some(OWNER_READ_ONLY),
@@ -209,7 +209,8 @@ fn mount(
     if !options.request.in_cluster && options.requirements.kubeconfig {
         for path in options.values_or_default(&KUBECONFIG) {
             let mount_path = if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path };
-            mounts.host("kubeconfig", path, "File", mount_path);
+            // With the type File, the kubelet waits for it. FileOrCreate would leave an empty file that breaks kubeadm.
+            mounts.add_host_path("kubeconfig", path, "File", mount_path);
         }
     }
     mount_control_socket(options, mounts)?;
@@ -221,14 +222,14 @@ fn mount(
     for (n, file) in secret_files.iter().enumerate() {
         match own_directory(file) {
             Some(directory) => mount_secret_directory(options, mounts, &format!("passwords-{n}"), directory),
-            None => mounts.host(&format!("password-{n}"), file, "File", file),
+            None => mounts.add_host_path(&format!("password-{n}"), file, "File", file),
         }
     }
 
     for (flag, path) in options.referenced_files() {
         // The kubelet mounts the service account's files itself.
         if !path.starts_with("/var/run/secrets/") && !secret_files.iter().any(|file| file == path) {
-            mounts.host(&format!("file-{}", flag.to_lowercase()), path, "File", path);
+            mounts.add_host_path(&format!("file-{}", flag.to_lowercase()), path, "File", path);
         }
     }
 
@@ -250,7 +251,7 @@ fn mount_control_socket(options: &Options<'_>, mounts: &mut Mounts) -> Result<()
                 let text = "is in the root directory; expected a path in a directory of its own";
                 return Err(option_error(&CONTROL_SOCKET, text));
             }
-            Some(directory) => mounts.host("control", directory, "DirectoryOrCreate", directory),
+            Some(directory) => mounts.add_host_path("control", directory, "DirectoryOrCreate", directory),
         }
     }
     Ok(())
@@ -275,7 +276,7 @@ fn mount_hook_programs(
             }
 
             // With the type File, a node that lacks the program could not start vipcast at all.
-            mounts.host("hook", &path.to_string_lossy(), "FileOrCreate", &path.to_string_lossy());
+            mounts.add_host_path("hook", &path.to_string_lossy(), "FileOrCreate", &path.to_string_lossy());
             notes.push(format!(
                 "note: {path:?} is mounted from the node and must be a static binary, because the vipcast image has no \
                  shell or C library; for a script, build an image that has it under {IMAGE_HOOKS}"
@@ -288,9 +289,9 @@ fn mount_hook_programs(
 /// Mounts a directory of password files: a hostPath for a static pod, otherwise a Secret.
 fn mount_secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &str, directory: &str) {
     if options.request.what == ManifestKind::Pod {
-        mounts.host(volume, directory, "Directory", directory);
+        mounts.add_host_path(volume, directory, "Directory", directory);
     } else {
-        mounts.secret(volume, NAME, directory);
+        mounts.add_secret(volume, NAME, directory);
     }
 }
 
@@ -300,14 +301,14 @@ fn mount_configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut V
     if let Some(path) = options.text("provider_config") {
         match own_directory(path) {
             Some(directory) if !is_static => {
-                mounts.secret("cloud-sa-volume", CLOUD_SECRET, directory);
+                mounts.add_secret("cloud-sa-volume", CLOUD_SECRET, directory);
                 let namespace = options.namespace();
                 notes.push(format!(
                     "note: --provider-config is mounted from the Secret that the cloud controller manager also uses: \
                      kubectl -n {namespace} create secret generic {CLOUD_SECRET} --from-file={path}"
                 ));
             }
-            Some(_) | None => mounts.host("cloud-config", path, "File", path),
+            Some(_) | None => mounts.add_host_path("cloud-config", path, "File", path),
         }
     }
 
@@ -326,9 +327,9 @@ fn mount_configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut V
     }
 
     match own_directory(path) {
-        Some(directory) if is_static => mounts.host("configuration", directory, "Directory", directory),
+        Some(directory) if is_static => mounts.add_host_path("configuration", directory, "Directory", directory),
         Some(directory) => {
-            mounts.config_map(directory);
+            mounts.add_config_map(directory);
             let namespace = options.namespace();
             notes.push(format!(
                 "note: the configuration file is mounted from a ConfigMap: kubectl -n {namespace} create configmap \
@@ -336,12 +337,12 @@ fn mount_configuration(options: &Options<'_>, mounts: &mut Mounts, notes: &mut V
             ));
         }
         // A single-file mount keeps the old content if the file is replaced.
-        None => mounts.host("configuration", path, "File", path),
+        None => mounts.add_host_path("configuration", path, "File", path),
     }
 }
 
 /// The security context, with only the required capabilities.
-fn security(options: &Options<'_>) -> SecurityContext {
+fn security_context(options: &Options<'_>) -> SecurityContext {
     if options.requirements.privileged {
         return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
     }
@@ -404,8 +405,8 @@ fn tolerate(effect: &str) -> Toleration {
 }
 
 /// Selects nodes with the legacy or current control-plane label.
-fn control_planes() -> Affinity {
-    let nodes = NodeSelector { node_selector_terms: vec![has_role("master"), has_role("control-plane")] };
+fn control_plane_affinity() -> Affinity {
+    let nodes = NodeSelector { node_selector_terms: vec![role_selector("master"), role_selector("control-plane")] };
     let node_affinity = Some(NodeAffinity {
         required_during_scheduling_ignored_during_execution: Some(nodes),
         ..NodeAffinity::default()
@@ -413,7 +414,7 @@ fn control_planes() -> Affinity {
     Affinity { node_affinity, ..Affinity::default() }
 }
 
-fn has_role(role: &str) -> NodeSelectorTerm {
+fn role_selector(role: &str) -> NodeSelectorTerm {
     let requirement = NodeSelectorRequirement {
         key: format!("node-role.kubernetes.io/{role}"),
         operator: "Exists".to_owned(),

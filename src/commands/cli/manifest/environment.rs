@@ -10,7 +10,7 @@ use crate::settings::go_bool;
 use crate::settings::options::{CONFIG_FILE, ELECTION_TYPE, Kind, OPTIONS, Spec, named};
 
 /// The order of kube-vip v1.2.3, and of v0.3.7 for removed variables. Others follow in option table order.
-const ORDER: &[&str] = &[
+const VARIABLE_ORDER: &[&str] = &[
     "vip_arp",
     "port",
     "vip_nodename",
@@ -110,7 +110,7 @@ const COMPANION_DEFAULTS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Always written, as in kube-vip.
-const ALWAYS: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
+const ALWAYS_WRITTEN: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
 
 /// Supplied by the kubeconfig mount and the downward API instead.
 const SET_BY_POD_SPEC: &[&str] = &["k8s_config_file", "vip_nodename"];
@@ -127,7 +127,7 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
     let companions = companion_defaults(options);
 
-    for name in ORDER {
+    for name in VARIABLE_ORDER {
         if *name == "vip_nodename" {
             environment.variables.push(node_name());
         } else if let Some(spec) = named(name).filter(|spec| spec.variables.first() == Some(name)) {
@@ -136,7 +136,7 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     }
 
     for &spec in OPTIONS {
-        let is_ordered = spec.variables.first().is_some_and(|name| ORDER.contains(name));
+        let is_ordered = spec.variables.first().is_some_and(|name| VARIABLE_ORDER.contains(name));
         if !is_ordered {
             add_option(&mut environment, options, secrets, spec, None);
         }
@@ -158,7 +158,7 @@ fn companion_defaults(options: &Options<'_>) -> BTreeMap<&'static str, &'static 
             defaults.extend(companions.iter().copied());
         }
     }
-    defaults.extend(ALWAYS.iter().copied());
+    defaults.extend(ALWAYS_WRITTEN.iter().copied());
 
     if options.has_provider() {
         // The provider supplies the local AS.

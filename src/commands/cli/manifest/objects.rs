@@ -11,7 +11,7 @@ use super::options::Options;
 /// The name of kube-vip's DaemonSet, so that applying the manifest replaces it.
 const DAEMON_SET: &str = "kube-vip-ds";
 /// The DaemonSet's selector label, which is immutable.
-const SELECTED: &str = "app.kubernetes.io/name";
+const SELECTOR_LABEL: &str = "app.kubernetes.io/name";
 
 /// Builds the Pod.
 pub(super) fn pod(options: &Options<'_>, spec: PodSpec) -> Pod {
@@ -25,7 +25,7 @@ pub(super) fn pod(options: &Options<'_>, spec: PodSpec) -> Pod {
 
 /// Builds the DaemonSet.
 pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
-    let name = BTreeMap::from([(SELECTED.to_owned(), DAEMON_SET.to_owned())]);
+    let name = BTreeMap::from([(SELECTOR_LABEL.to_owned(), DAEMON_SET.to_owned())]);
     let mut labels = name.clone();
     labels.insert("app.kubernetes.io/version".to_owned(), version(&options.image));
     let metadata = ObjectMeta {

@@ -16,7 +16,7 @@ use crate::settings::{Checked, Command, Config, ConfigErrors, Finding, HostFacts
 use crate::settings::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE, check, go_bool, password_files};
 
 /// The default image. It names no registry, because operators use their own.
-const IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
+const DEFAULT_IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
 const SERVICES_HTTP: &str = ":2113";
 /// Granted if the configuration file cannot be evaluated.
 const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
@@ -143,7 +143,7 @@ impl<'a> Options<'a> {
         }
         options.requirements.privileged = options.raw.get(&LB_METHOD).text == "masquerade";
         if options.has_unread_file() {
-            options.requirements.assume_everything();
+            options.requirements.assume_worst_case();
         } else if options.is_vipcast() && !options.is_unsupported() {
             options.evaluate()?;
         }
@@ -185,10 +185,10 @@ impl<'a> Options<'a> {
                     warnings.retain(|warning| !warning.text.contains("terminationGracePeriodSeconds"));
                     self.add_warnings("", &warnings);
                 }
-                Err(errors) if self.is_complete() => return Err(errors),
+                Err(errors) if self.is_validation_conclusive() => return Err(errors),
                 Err(ConfigErrors(errors)) => {
                     if !self.variants.is_empty() {
-                        self.requirements.assume_everything();
+                        self.requirements.assume_worst_case();
                     }
                     let prefix = if has_overrides {
                         "the pod would exit on a node whose overrides do not fix this: "
@@ -224,7 +224,7 @@ impl<'a> Options<'a> {
     }
 
     /// Whether validation is conclusive: the mode is supported, and no file on the node can change the result.
-    fn is_complete(&self) -> bool {
+    fn is_validation_conclusive(&self) -> bool {
         let has_mode =
             [&BGP, &ARP, &TABLE].into_iter().any(|mode| self.is_on(mode)) || self.metallb_namespace().is_some();
         has_mode && !self.is_unsupported() && !self.has_files()
@@ -352,7 +352,7 @@ impl<'a> Options<'a> {
 }
 
 impl Requirements {
-    fn assume_everything(&mut self) {
+    fn assume_worst_case(&mut self) {
         self.capabilities.extend(ALL_CAPABILITIES);
         self.grace = (MAX_GRACEFUL_SHUTDOWN + SHUTDOWN_ALLOWANCE).as_secs();
     }
@@ -374,7 +374,7 @@ impl Requirements {
 
 /// The image reference. As in kube-vip, the tag defaults to the program's version.
 pub(super) fn image(given: Option<&str>) -> String {
-    let Some(image) = given else { return IMAGE.to_owned() };
+    let Some(image) = given else { return DEFAULT_IMAGE.to_owned() };
     let name = image.rsplit('/').next().unwrap_or_default();
     if name.contains([':', '@']) { image.to_owned() } else { format!("{image}:{}", env!("CARGO_PKG_VERSION")) }
 }

@@ -51,12 +51,12 @@ impl Rule {
 /// For the election Lease and the candidate Leases.
 const LEASES: Rule = Rule::new(COORDINATION, &["leases"], &["get", "list", "watch", "create", "update"]);
 /// For discovering the other API servers.
-const SERVERS: Rule = Rule::new(DISCOVERY, &["endpointslices"], &["list"]);
+const API_SERVER_DISCOVERY: Rule = Rule::new(DISCOVERY, &["endpointslices"], &["list"]);
 /// For reading cordons and Node annotations.
 const NODES: Rule = Rule::new(CORE, &["nodes"], &["get", "list", "watch"]);
 
 /// For also labelling the Node.
-const LABELS: Rule = Rule::new(CORE, &["nodes"], &["get", "list", "watch", "patch"]);
+const NODE_LABELING: Rule = Rule::new(CORE, &["nodes"], &["get", "list", "watch", "patch"]);
 /// For recording Events.
 const EVENTS: Rule = Rule::new(CORE, &["events"], &["create"]);
 
@@ -71,7 +71,7 @@ const ENDPOINTS: Rule = Rule::new(CORE, &["endpoints"], &["list", "watch"]);
 /// For the address pool.
 const POOL: Rule = Rule::new(CORE, &["configmaps"], &["list", "watch"]);
 /// For telling the deletion of a MetalLB object from that of its CRD.
-const DEFINITIONS: Rule = Rule::new("apiextensions.k8s.io", &["customresourcedefinitions"], &["get"]);
+const CRDS: Rule = Rule::new("apiextensions.k8s.io", &["customresourcedefinitions"], &["get"]);
 
 /// The rules of kube-vip's manifest, used for its image and for unsupported modes.
 const KUBE_VIP_RULES: [Rule; 7] = [
@@ -90,7 +90,7 @@ pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) ->
     let mut documents = vec![yaml::document(&account)];
     documents.extend(metallb_role(options));
     if role {
-        documents.extend(in_namespaces(options));
+        documents.extend(namespaced_roles(options));
         return (documents, role_notes(options));
     }
 
@@ -139,10 +139,10 @@ fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     if !is_supported(options) {
         return KUBE_VIP_RULES.to_vec();
     }
-    let nodes = if options.is_on_by("enable_node_labeling") { LABELS } else { NODES };
-    let mut rules = vec![LEASES, SERVERS, nodes, EVENTS];
+    let nodes = if options.is_on_by("enable_node_labeling") { NODE_LABELING } else { NODES };
+    let mut rules = vec![LEASES, API_SERVER_DISCOVERY, nodes, EVENTS];
     if options.metallb_namespace().is_some() {
-        rules.extend([Rule::of(&access::NAMESPACES), DEFINITIONS]);
+        rules.extend([Rule::of(&access::NAMESPACES), CRDS]);
     }
     for (_, rule) in service_rules(options) {
         if !rules.contains(&rule) {
@@ -156,7 +156,7 @@ fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
     ClusterRoleBinding {
         metadata: meta(CLUSTER_BINDING, None),
         role_ref: reference("ClusterRole", CLUSTER_ROLE),
-        subjects: Some(vec![account_in(account_namespace)]),
+        subjects: Some(vec![account_subject(account_namespace)]),
     }
 }
 
@@ -193,7 +193,8 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
         return kube_vip_by_namespace(options);
     }
     let lease = options.lease_namespace();
-    let base = [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, SERVERS), (DEFAULT_NAMESPACE, EVENTS)];
+    let base =
+        [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY), (DEFAULT_NAMESPACE, EVENTS)];
     let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
     for (scope, rule) in base.into_iter().chain(service_rules(options)) {
         match namespaces.iter_mut().find(|(known, _)| *known == scope) {
@@ -209,7 +210,7 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
     let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
-    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, SERVERS)] {
+    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
         match namespaces.iter_mut().find(|(known, _)| *known == scope) {
             // The pod's namespace already has these rules.
             Some(_) if scope == options.namespace() => {}
@@ -221,7 +222,7 @@ fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule
 }
 
 /// A Role and a RoleBinding for each namespace.
-fn in_namespaces(options: &Options<'_>) -> Vec<String> {
+fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
     let mut documents = Vec::new();
     for (scope, rules) in by_namespace(options) {
         let role = Role { metadata: meta(NAME, Some(scope)), rules: Some(policies(options, rules)) };
@@ -243,7 +244,7 @@ fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     for rule in rules {
         let resource_names = if rule == POOL {
             pool.map(|name| list(&[name]))
-        } else if rule == DEFINITIONS {
+        } else if rule == CRDS {
             Some(Kind::CONFIGURATION.map(Kind::definition).to_vec())
         } else {
             None
@@ -261,7 +262,7 @@ fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
 
 fn binding(name: &str, scope: &str, account: &str, kind: &str, role: &str) -> RoleBinding {
     let metadata = meta(name, Some(scope));
-    RoleBinding { metadata, role_ref: reference(kind, role), subjects: Some(vec![account_in(account)]) }
+    RoleBinding { metadata, role_ref: reference(kind, role), subjects: Some(vec![account_subject(account)]) }
 }
 
 fn reference(kind: &str, name: &str) -> RoleRef {
@@ -269,7 +270,7 @@ fn reference(kind: &str, name: &str) -> RoleRef {
 }
 
 /// The service account subject. The API server requires the namespace, which kube-vip's manifest omits.
-fn account_in(namespace: &str) -> Subject {
+fn account_subject(namespace: &str) -> Subject {
     Subject {
         api_group: None,
         kind: "ServiceAccount".to_owned(),

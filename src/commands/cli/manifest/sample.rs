@@ -64,8 +64,8 @@ struct Backend {
 /// # Errors
 /// If a value is malformed.
 pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
-    let are_peers = is_on(options, "addPeersToLB");
-    let examples = if are_peers { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
+    let peers_are_backends = is_on(options, "addPeersToLB");
+    let examples = if peers_are_backends { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
     let balancer = load_balancer(options, examples)?;
 
     let local = text(options, "localPeer", "server1:192.168.0.1:10000");
@@ -77,7 +77,7 @@ pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let config = Config {
         local_peer,
         remote_peers,
-        add_peers_as_backends: are_peers,
+        add_peers_as_backends: peers_are_backends,
         vip: text(options, "vip", "192.168.0.75"),
         gratuitous_arp: is_on(options, "arp"),
         single_node: is_on(options, "singleNode"),

@@ -44,7 +44,7 @@ pub(super) struct Secrets {
     /// The files to create, each with a description of its content.
     pub files: BTreeMap<String, String>,
     /// The operator's files that a DaemonSet mounts from the same Secret, by key.
-    own: BTreeMap<String, String>,
+    operator_files: BTreeMap<String, String>,
 }
 
 impl Secrets {
@@ -106,7 +106,7 @@ impl Secrets {
                 continue;
             };
             let is_generated = self.files.contains_key(&key);
-            let previous = self.own.insert(key.clone(), file.clone());
+            let previous = self.operator_files.insert(key.clone(), file.clone());
             let is_taken = previous.is_some_and(|previous| previous != file);
             if is_generated || is_taken {
                 let text = format!(
@@ -182,13 +182,13 @@ impl Secrets {
     /// Instructions for creating the files or the Secret. They contain no secrets.
     pub fn notes(&self, options: &Options<'_>) -> Vec<String> {
         let namespace = options.namespace();
-        let own: String = self.own.values().map(|path| format!(" --from-file={path}")).collect();
+        let operator_files: String = self.operator_files.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {
-            let create = format!("kubectl -n {namespace} create secret generic {NAME}{own}");
+            let create = format!("kubectl -n {namespace} create secret generic {NAME}{operator_files}");
             let note = format!(
                 "note: password files are mounted from a Secret; create it before applying the manifest: {create}"
             );
-            return if own.is_empty() { Vec::new() } else { vec![note] };
+            return if operator_files.is_empty() { Vec::new() } else { vec![note] };
         }
 
         let is_static = options.request.what == ManifestKind::Pod;
@@ -206,7 +206,7 @@ impl Secrets {
         }
         if !is_static {
             lines.push(format!(
-                "  kubectl -n {namespace} create secret generic {NAME} --from-file={dir}{own} && rm -r {dir}"
+                "  kubectl -n {namespace} create secret generic {NAME} --from-file={dir}{operator_files} && rm -r {dir}"
             ));
         }
         vec![lines.join("\n")]
