@@ -7,22 +7,22 @@ use super::BfdSettings;
 use super::scalar::{decimal, go_bool};
 
 /// The valid intervals, in milliseconds.
-pub(crate) const INTERVALS: RangeInclusive<u64> = MIN_INTERVAL..=MAX_INTERVAL;
+pub(crate) const INTERVALS: RangeInclusive<u64> = MIN_MILLISECONDS..=MAX_MILLISECONDS;
 /// The valid multipliers. Below 3, one lost and one late packet would end the session.
 pub(crate) const MULTIPLIERS: RangeInclusive<u8> = 3..=255;
-const MIN_INTERVAL: u64 = 10;
-const MAX_INTERVAL: u64 = 1000;
+const MIN_MILLISECONDS: u64 = 10;
+const MAX_MILLISECONDS: u64 = 1000;
 /// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
 /// microseconds, so such configurations exist, including its own sample with 300000.
 const MICROSECONDS_FROM: u64 = 10_000;
-const MAX_MICROSECONDS: u64 = MAX_INTERVAL * 1000;
+const MAX_MICROSECONDS: u64 = MAX_MILLISECONDS * 1000;
 
 const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
 
 /// A value that is out of range, as it may be shown.
 #[derive(Debug, thiserror::Error)]
 enum RangeError<'a> {
-    #[error("bfd {name} {value} is out of range; expected {MIN_INTERVAL} to {MAX_INTERVAL} (milliseconds)")]
+    #[error("bfd {name} {value} is out of range; expected {MIN_MILLISECONDS} to {MAX_MILLISECONDS} (milliseconds)")]
     Interval { name: &'static str, value: &'a str },
     #[error(
         "bfd multiplier {0} is out of range; expected {min} to {max}",
@@ -88,7 +88,7 @@ fn parse_interval<'a>(
     }
 
     match decimal(text) {
-        Some(milliseconds @ MIN_INTERVAL..=MAX_INTERVAL) => Ok(Duration::from_millis(milliseconds)),
+        Some(milliseconds @ MIN_MILLISECONDS..=MAX_MILLISECONDS) => Ok(Duration::from_millis(milliseconds)),
         Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_MICROSECONDS => {
             let interval = Duration::from_micros(microseconds);
             let reading = if hidden {

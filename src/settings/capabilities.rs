@@ -51,14 +51,15 @@ impl Config {
             needed.push(NET_RAW.needed_for("unnumbered peers"));
         }
 
-        let has_objects = self.metallb_namespace.is_some();
-        if self.arp.is_some() || has_objects {
+        // MetalLB's objects can turn on ARP or BFD at run time, when no capability can be added.
+        let has_metallb = self.metallb_namespace.is_some();
+        if self.arp.is_some() || has_metallb {
             needed.push(NET_RAW.needed_for("ARP and NDP"));
         }
         if by_dhcp {
             needed.push(NET_RAW.needed_for("DHCP"));
         }
-        if has_objects || peers.iter().any(|peer| peer.bfd.is_some()) {
+        if has_metallb || peers.iter().any(|peer| peer.bfd.is_some()) {
             needed.push(SYS_NICE.needed_for("real-time scheduling for BFD"));
         }
         needed

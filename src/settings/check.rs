@@ -152,17 +152,17 @@ fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Resul
 }
 
 fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
-    if !enabled::check_mode_switches(reader) || !modes::modes(reader, command) {
+    if !enabled::check_mode_switches(reader) || !modes::check_modes(reader, command) {
         return None;
     }
     let mut config = assemble(reader, command)?;
 
     // These checks combine several options, so they need a complete configuration.
-    timings::timings(reader, &config);
-    fences::fences(reader, &config);
+    timings::warn_of_slow_timers(reader, &config);
+    fences::warn_if_ineffective(reader, &config);
     failover::check_graceful_restart(reader, &config);
     failover::restrict_holdover(reader, &mut config);
-    priority::restrict(reader, &mut config);
+    priority::reset_without_election(reader, &mut config);
     hooks::warn_of_pitfalls(reader, &config);
     Some(config)
 }
@@ -187,8 +187,8 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     let valid_vips = vips.as_deref().unwrap_or_default();
     let health = if has_control_plane { health::health(reader, api_port, valid_vips) } else { Some(None) };
 
-    let vip_options = item_options::vips(reader, vips.as_deref());
-    let vip_leases = lease::of_vips(reader, vip_options.as_ref(), election.as_ref());
+    let vip_options = item_options::vip_options(reader, vips.as_deref());
+    let vip_leases = lease::vip_leases(reader, vip_options.as_ref(), election.as_ref());
     let annotations = provided::annotations(reader);
     let bgp = bgp::bgp(reader, valid_vips, vip_options.as_ref());
 

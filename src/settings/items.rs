@@ -140,7 +140,7 @@ fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'stat
         None => (piece, None),
     };
     let Some(key) = scope.keys().find(|key| key.name == name) else {
-        let error = unknown(name, scope, *hidden);
+        let error = unknown_key_error(name, scope, *hidden);
         // Unless the key is a typo, its value may be a password, so hide the text that follows.
         if value.is_some() && closest(name, KEYS.iter().map(|key| key.name)).is_none() {
             *hidden = true;
@@ -159,7 +159,7 @@ fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'stat
     }
 }
 
-fn unknown(name: &str, scope: Scope, hidden: bool) -> SettingError {
+fn unknown_key_error(name: &str, scope: Scope, hidden: bool) -> SettingError {
     if let Some(key) = KEYS.iter().find(|key| key.name == name) {
         return match scope {
             Scope::Services if name == "lease" => SettingError::ServiceLease,

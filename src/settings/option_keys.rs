@@ -86,16 +86,16 @@ pub(super) struct Key {
     pub parse: fn(&str) -> Result<Setting, ValueError>,
 }
 
-const fn both(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+const fn common_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
     Key { name, value, help: "", for_peers: true, for_vips: true, implied: None, parse }
 }
 
-const fn peer(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { for_vips: false, ..both(name, value, parse) }
+const fn peer_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+    Key { for_vips: false, ..common_key(name, value, parse) }
 }
 
-const fn vip(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
-    Key { for_peers: false, ..both(name, value, parse) }
+const fn vip_key(name: &'static str, value: &'static str, parse: fn(&str) -> Result<Setting, ValueError>) -> Key {
+    Key { for_peers: false, ..common_key(name, value, parse) }
 }
 
 impl Key {
@@ -110,51 +110,51 @@ impl Key {
 
 /// All keys, in the order of the reference.
 pub(super) static KEYS: &[Key] = &[
-    both("community", "COMMUNITY …", communities).help(
+    common_key("community", "COMMUNITY …", communities).help(
         "communities of all kinds: `65000:1`, `65000:1:2`, `rt:65000:1`, `soo:192.0.2.1:1`, `ext:` and 16 hexadecimal \
          digits, `no-export` and the other well-known names",
     ),
-    both("med", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
+    common_key("med", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
         .help("fixed MULTI_EXIT_DISC; with leader election, disables MED fencing"),
-    both("local-pref", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
+    common_key("local-pref", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
         .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
-    both("prepend", "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
+    common_key("prepend", "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
-    peer("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
+    peer_key("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
         .implied("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
-    peer("next-hop", "self or ADDRESS …", next_hop)
+    peer_key("next-hop", "self or ADDRESS …", next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
-    peer("families", "ipv4 ipv6", families).help("address families to offer; both by default"),
-    peer("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
+    peer_key("families", "ipv4 ipv6", families).help("address families to offer; both by default"),
+    peer_key("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
         .implied("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
-    peer("extended-next-hop", "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
+    peer_key("extended-next-hop", "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
         .implied("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
-    peer("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
-    peer("description", "TEXT", |text| free_text(text).map(Setting::Description))
+    peer_key("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
+    peer_key("description", "TEXT", |text| free_text(text).map(Setting::Description))
         .help("description of the peer in logs and status"),
-    peer("shutdown-text", "TEXT", |text| free_text(text).map(Setting::ShutdownText))
+    peer_key("shutdown-text", "TEXT", |text| free_text(text).map(Setting::ShutdownText))
         .help("shutdown communication sent to the peer (RFC 9003), up to 255 bytes"),
-    peer("graceful-shutdown", "0-60000", |text| millis(text, 0..=60_000).map(Setting::GracefulShutdown))
+    peer_key("graceful-shutdown", "0-60000", |text| millis(text, 0..=60_000).map(Setting::GracefulShutdown))
         .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
-    peer("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
+    peer_key("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
-    peer("bfd", "BOOL", |text| switch(text).map(Setting::Bfd))
+    peer_key("bfd", "BOOL", |text| switch(text).map(Setting::Bfd))
         .implied("true")
         .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
-    peer("bfd-rx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
+    peer_key("bfd-rx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
         .help("minimum receive interval in milliseconds"),
-    peer("bfd-tx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
+    peer_key("bfd-tx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
         .help("minimum transmit interval in milliseconds"),
-    peer("bfd-multiplier", "3-255", multiplier).help("detection time multiplier"),
-    peer("bfd-strict", "BOOL", |text| switch(text).map(Setting::BfdStrict))
+    peer_key("bfd-multiplier", "3-255", multiplier).help("detection time multiplier"),
+    peer_key("bfd-strict", "BOOL", |text| switch(text).map(Setting::BfdStrict))
         .implied("true")
         .help("keep the BGP session down until BFD is up"),
-    vip("peers", "PEER …", peers)
+    vip_key("peers", "PEER …", peers)
         .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
-    vip("lease", "NAME", lease)
+    vip_key("lease", "NAME", lease)
         .help("name of a separate Lease for this VIP, with the same timers; the control plane's Lease by default"),
 ];
 

@@ -19,7 +19,7 @@ pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the
 
 /// The placeholder for a 4-octet AS number in a 2-octet field (RFC 6793 §9).
 const AS_TRANS: u32 = 23_456;
-const BRACKETS: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
+const BRACKETS_HINT: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
 /// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quote`].
 #[derive(Debug, thiserror::Error)]
@@ -28,13 +28,13 @@ pub(super) enum FieldError {
     InterfaceName(String),
     #[error("{0} is not an IP address; host names are not supported")]
     Address(String),
-    #[error("{BRACKETS}")]
+    #[error("{BRACKETS_HINT}")]
     MissingBrackets,
-    #[error("\"[\" without \"]\"; {BRACKETS}")]
+    #[error("\"[\" without \"]\"; {BRACKETS_HINT}")]
     UnclosedBracket,
     #[error("has a zone in the brackets; use --sourceIF for a link-local peer")]
     Zone,
-    #[error("has no IPv6 address in the brackets; {BRACKETS}")]
+    #[error("has no IPv6 address in the brackets; {BRACKETS_HINT}")]
     NotIpv6,
     #[error("has unexpected text between \"]\" and \":\"; expected [2001:db8::1]:65001")]
     TextAfterBracket,
@@ -143,11 +143,11 @@ fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
     let mut errors = Vec::new();
     // The AS number precedes this peer's password, so only an earlier password hides it.
     let asn = or_record(peer_as(fields.asn, &host, &Quote { hidden }), &mut errors);
-    let multihop = or_record(multihop(fields.multihop, &quote), &mut errors);
-    let port = or_record(port(fields.port, &quote), &mut errors);
+    let multihop = or_record(parse_multihop(fields.multihop, &quote), &mut errors);
+    let port = or_record(parse_port(fields.port, &quote), &mut errors);
     let mut mpbgp = MpBgp::default();
-    or_record(options(fields.mpbgp, &quote, &mut mpbgp), &mut errors);
-    or_record(options(legacy_mpbgp.trim_end(), &quote, &mut mpbgp), &mut errors);
+    or_record(parse_mpbgp_options(fields.mpbgp, &quote, &mut mpbgp), &mut errors);
+    or_record(parse_mpbgp_options(legacy_mpbgp.trim_end(), &quote, &mut mpbgp), &mut errors);
     if fields.count > Fields::MAX_COUNT {
         errors.push(FieldError::TooManyFields.to_string());
     }
@@ -316,14 +316,14 @@ pub(crate) fn before_colon(text: &str) -> String {
     }
 }
 
-fn multihop(text: &str, quote: &Quote) -> Result<bool, FieldError> {
+fn parse_multihop(text: &str, quote: &Quote) -> Result<bool, FieldError> {
     if text.is_empty() {
         return Ok(false);
     }
     go_bool(text).ok_or_else(|| FieldError::Multihop { value: quote.field(text), hint: separator_hint(quote) })
 }
 
-fn port(text: &str, quote: &Quote) -> Result<u16, FieldError> {
+fn parse_port(text: &str, quote: &Quote) -> Result<u16, FieldError> {
     if matches!(text, "" | "0") {
         return Ok(BGP_PORT);
     }
@@ -339,7 +339,7 @@ fn separator_hint(quote: &Quote) -> &'static str {
 }
 
 /// `key=value;…` for MP-BGP next hops.
-fn options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldError> {
+fn parse_mpbgp_options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldError> {
     if text.is_empty() {
         return Ok(());
     }

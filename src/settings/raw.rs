@@ -38,7 +38,7 @@ impl Origin {
         }
     }
 
-    fn short(&self, spec: &Spec) -> String {
+    fn short_name(&self, spec: &Spec) -> String {
         match self {
             Self::Variable(variable) => (*variable).to_owned(),
             Self::File(place) => place.to_string(),
@@ -129,10 +129,10 @@ impl RawConfig {
             if let Some(known) = known {
                 raw.variables.insert(known, text);
             } else if !text.contains("://")
-                && let Some(meant) = intended_variable(&name)
+                && let Some(intended) = intended_variable(&name)
             {
                 // URLs are excluded because Kubernetes sets LB_PORT=tcp://10.96.0.1:80 for a Service named `lb`.
-                raw.misspelled.push((name, meant));
+                raw.misspelled.push((name, intended));
             }
         }
         raw
@@ -195,7 +195,7 @@ impl RawConfig {
     /// flag and file.
     #[must_use]
     pub fn get(&self, spec: &'static Spec) -> OptionValue<'_> {
-        self.all(spec).next().unwrap_or(OptionValue { text: spec.default, origin: Origin::Default })
+        self.values_by_precedence(spec).next().unwrap_or(OptionValue { text: spec.default, origin: Origin::Default })
     }
 
     /// Whether `--controlplane` is implied, as kube-vip's documented `manifest` commands assume: a VIP is set, the flag
@@ -218,7 +218,7 @@ impl RawConfig {
     pub fn conflicts(&self) -> Vec<Finding> {
         let mut found = Vec::new();
         for &spec in OPTIONS {
-            let mut given = self.all(spec);
+            let mut given = self.values_by_precedence(spec);
             let Some(winner) = given.next() else { continue };
             for loser in given.filter(|loser| !is_same_value(spec.kind, winner.text, loser.text)) {
                 found.push(conflict(spec, &winner, &loser));
@@ -229,13 +229,13 @@ impl RawConfig {
 
     /// One finding for each misspelled variable.
     pub(super) fn misspelled(&self) -> impl Iterator<Item = Finding> {
-        self.misspelled.iter().map(|(name, meant)| Finding {
+        self.misspelled.iter().map(|(name, intended)| Finding {
             subject: name.clone(),
-            text: format!("unknown variable; did you mean {meant}?"),
+            text: format!("unknown variable; did you mean {intended}?"),
         })
     }
 
-    fn all(&self, spec: &'static Spec) -> impl Iterator<Item = OptionValue<'_>> {
+    fn values_by_precedence(&self, spec: &'static Spec) -> impl Iterator<Item = OptionValue<'_>> {
         let variables = spec.variables.iter().filter_map(|&name| {
             self.variables.get(name).map(|text| OptionValue { text, origin: Origin::Variable(name) })
         });
@@ -263,8 +263,8 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
 }
 
 fn conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
-    let first = winner.origin.short(spec);
-    let second = loser.origin.short(spec);
+    let first = winner.origin.short_name(spec);
+    let second = loser.origin.short_name(spec);
     let rule = match (&winner.origin, &loser.origin) {
         (Origin::File(_), _) => "with `start`, the file takes precedence over a flag, as in kube-vip",
         (Origin::Variable(_), Origin::Variable(_)) => "the newer name takes precedence",
@@ -284,9 +284,9 @@ impl fmt::Debug for RawConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut map = f.debug_map();
         for &spec in OPTIONS {
-            for given in self.all(spec) {
+            for given in self.values_by_precedence(spec) {
                 let text = if may_hold_password(spec, given.text) { "[REDACTED]" } else { given.text };
-                map.entry(&given.origin.short(spec), &text);
+                map.entry(&given.origin.short_name(spec), &text);
             }
         }
         map.finish()

@@ -75,8 +75,8 @@ fn is_label(text: &str) -> bool {
 
 /// Quotes untrusted text, truncating it if it is long.
 pub(crate) fn shortened(text: &str) -> String {
-    const LONGEST: usize = 64;
-    match text.char_indices().nth(LONGEST) {
+    const MAX_CHARS: usize = 64;
+    match text.char_indices().nth(MAX_CHARS) {
         Some((end, _)) => format!("{:?}…", text.get(..end).unwrap_or_default()),
         None => format!("{text:?}"),
     }

@@ -67,13 +67,13 @@ fn configured_peers(
     local_as: Option<u32>,
 ) -> Option<Vec<PeerSettings>> {
     let peers = peers::peers(reader, vips);
-    let peers = item_options::peers(reader, peers, local_as, vips)?;
+    let peers = item_options::apply_peer_options(reader, peers, local_as, vips)?;
     let Some(options) = vip_options else { return Some(peers) };
 
     item_options::check_community_size(reader, &peers, &options.attributes)?;
     // While the peers are pending, every VIP option would seem to have no effect.
     if !matches!(provided::state(reader), ProviderState::Pending) {
-        effects::of_vips(reader, options, &peers, local_as);
+        effects::check_vip_settings(reader, options, &peers, local_as);
     }
     Some(peers)
 }

@@ -26,8 +26,9 @@ pub(super) fn http(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
     }
 
     // As in Go, an empty host means all addresses.
-    let full = if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
-    let address = full.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
+    let socket_address =
+        if text.starts_with(':') { format!("[::]{text}") } else { text.replace("localhost:", "127.0.0.1:") };
+    let address = socket_address.parse().ok().filter(|address: &SocketAddr| address.port() > 0);
     if address.is_none() {
         let expected = "expected a value such as :2112 or 127.0.0.1:2112, or off";
         reader.warn(

@@ -36,7 +36,12 @@ impl Group<'_> {
 }
 
 /// Warns about per-peer settings.
-pub(super) fn of_peers(reader: &mut Reader<'_>, groups: &[Group<'_>], peers: &[PeerSettings], local_as: Option<u32>) {
+pub(super) fn check_peer_settings(
+    reader: &mut Reader<'_>,
+    groups: &[Group<'_>],
+    peers: &[PeerSettings],
+    local_as: Option<u32>,
+) {
     for group in groups {
         warn_if_unused(reader, group, &group.peers, local_as);
     }
@@ -47,7 +52,12 @@ pub(super) fn of_peers(reader: &mut Reader<'_>, groups: &[Group<'_>], peers: &[P
 }
 
 /// Warns about per-VIP settings.
-pub(super) fn of_vips(reader: &mut Reader<'_>, options: &VipOptions, peers: &[PeerSettings], local_as: Option<u32>) {
+pub(super) fn check_vip_settings(
+    reader: &mut Reader<'_>,
+    options: &VipOptions,
+    peers: &[PeerSettings],
+    local_as: Option<u32>,
+) {
     let all: Vec<&PeerSettings> = peers.iter().collect();
     for group in &options.groups {
         warn_if_unused(reader, group, &all, local_as);

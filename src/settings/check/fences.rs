@@ -21,7 +21,7 @@ pub(super) fn as_path(reader: &mut Reader<'_>) -> Option<Option<u8>> {
 }
 
 /// Warns if fencing or standby routes would be partly or wholly ineffective.
-pub(super) fn fences(reader: &mut Reader<'_>, config: &Config) {
+pub(super) fn warn_if_ineffective(reader: &mut Reader<'_>, config: &Config) {
     if config.election.is_none() {
         let text = format!("has no effect without {}: all nodes advertise equal routes", reader.name(&LEADER_ELECTION));
         if config.bgp.standby {

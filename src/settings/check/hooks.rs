@@ -60,7 +60,7 @@ fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> 
     let HookOptions { command, url, method, body } = *options;
     let Some(address) = reader.text(url) else {
         reader.warn_if_set(&[method, body], &format!("has no effect without {}", url.name()));
-        return parsed(reader, command, Program::parse).map(|program| program.map(Hook::Command));
+        return parse_optional(reader, command, Program::parse).map(|program| program.map(Hook::Command));
     };
     if reader.text(command).is_some() {
         return reader.reject(command, format!("conflicts with {}; set only one of them", reader.name(url)));
@@ -71,7 +71,7 @@ fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> 
         Ok(url) => Some(url),
         Err(error) => reader.reject(url, error),
     };
-    let body = parsed(reader, body, Template::parse);
+    let body = parse_optional(reader, body, Template::parse);
     Some(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
 }
 
@@ -85,7 +85,7 @@ fn http_method(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<&'static 
 }
 
 /// `Some(None)` if the option is not set.
-fn parsed<T>(
+fn parse_optional<T>(
     reader: &mut Reader<'_>,
     spec: &'static Spec,
     parse: fn(&str) -> Result<T, HookError>,
@@ -112,12 +112,12 @@ fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
 /// Warns if the hooks run for no VIP, cannot tell VIPs apart, or expose credentials.
 pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
     let Some(hooks) = &config.hooks else { return };
-    let is_fixed = config.services.is_none() && config.names.is_none();
-    if is_fixed && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
+    let has_static_vips = config.services.is_none() && config.names.is_none();
+    if has_static_vips && !config.vips.iter().any(|vip| hooks.covers(vip.address())) {
         reader.warn(&HOOK_ADDRESSES, "matches no VIP, so no hook runs; add the addresses of --address");
     }
 
-    let has_several = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
+    let covers_several_vips = hooks.addresses.is_empty() && (config.services.is_some() || config.vips.len() > 1);
     for (hook, spec) in [(&hooks.gain, &GAIN_URL), (&hooks.loss, &LOSS_URL)] {
         let Some(Hook::Http(HttpCall { method, url, body })) = hook else { continue };
         let names_vip = match body {
@@ -125,7 +125,7 @@ pub(super) fn warn_of_pitfalls(reader: &mut Reader<'_>, config: &Config) {
             // All methods but GET and DELETE then send the event, which names the VIP.
             None => !matches!(*method, "GET" | "DELETE"),
         };
-        if has_several && !names_vip && !url.target.names_vip() {
+        if covers_several_vips && !names_vip && !url.target.names_vip() {
             reader.warn(spec, "the same request is sent for every VIP; use {{vip}} in it, or set --hookAddresses");
         }
         if !url.is_encrypted() && (url.has_credentials() || hooks.headers_file.is_some()) {

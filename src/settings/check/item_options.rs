@@ -48,7 +48,7 @@ enum Selector<T> {
 type Selected<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
 
 /// Applies the per-peer options. `None` on error.
-pub(super) fn peers(
+pub(super) fn apply_peer_options(
     reader: &mut Reader<'_>,
     peers: Option<Vec<PeerSettings>>,
     local_as: Option<u32>,
@@ -109,7 +109,7 @@ fn report_peer_effects(
         groups.push(group);
     }
 
-    effects::of_peers(reader, &groups, peers, local_as);
+    effects::check_peer_settings(reader, &groups, peers, local_as);
 }
 
 /// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
@@ -156,6 +156,7 @@ fn peer_settings<'a>(
     if settings.get("bfd").is_some_and(|(setting, _)| *setting == Setting::Bfd(false)) {
         settings.retain(|key, _| !key.starts_with("bfd-"));
     }
+    // Key order puts `bfd` before the `bfd-*` settings, which can be applied only once BFD is on.
     settings.into_values().collect()
 }
 
@@ -207,7 +208,7 @@ pub(super) struct VipOptions {
 }
 
 /// Resolves the per-VIP options. `None` on error.
-pub(super) fn vips(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
+pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
     let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, vip_selector);
     let vips = vips?;
     let items = items?;
@@ -421,14 +422,14 @@ fn apply(
         }
         Setting::Bfd(true) => peer.bfd = Some(peer.bfd.unwrap_or_default()),
         Setting::Bfd(false) => peer.bfd = None,
-        Setting::BfdRx(time) => bfd(peer, "bfd-rx")?.rx = time,
-        Setting::BfdTx(time) => bfd(peer, "bfd-tx")?.tx = time,
-        Setting::BfdMultiplier(times) => bfd(peer, "bfd-multiplier")?.multiplier = times,
-        Setting::BfdStrict(on) => bfd(peer, "bfd-strict")?.strict = on,
+        Setting::BfdRx(time) => bfd_mut(peer, "bfd-rx")?.rx = time,
+        Setting::BfdTx(time) => bfd_mut(peer, "bfd-tx")?.tx = time,
+        Setting::BfdMultiplier(times) => bfd_mut(peer, "bfd-multiplier")?.multiplier = times,
+        Setting::BfdStrict(on) => bfd_mut(peer, "bfd-strict")?.strict = on,
     }
     Ok(true)
 }
 
-fn bfd<'a>(peer: &'a mut PeerSettings, key: &'static str) -> Result<&'a mut BfdSettings, ApplyError> {
+fn bfd_mut<'a>(peer: &'a mut PeerSettings, key: &'static str) -> Result<&'a mut BfdSettings, ApplyError> {
     peer.bfd.as_mut().ok_or(ApplyError::BfdDisabled(key))
 }

@@ -30,7 +30,7 @@ pub(super) fn lease(reader: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
         };
         reader.note(&LEADER_ELECTION, text);
     }
-    if is_elected { named(reader, &LEASE_NAME).map(Some) } else { Some(None) }
+    if is_elected { from_option(reader, &LEASE_NAME).map(Some) } else { Some(None) }
 }
 
 /// The lease timers, in seconds.
@@ -83,9 +83,9 @@ fn with_member_timers(namespace: String, name: String) -> LeaseConfig {
 }
 
 /// The lease named by `spec`. All leases share the same timers.
-pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
+pub(super) fn from_option(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
     let timers = read_timers(reader);
-    let (namespace, name) = name(reader, spec)?;
+    let (namespace, name) = namespaced_name(reader, spec)?;
     let timers = timers?;
 
     let are_unset = TIMER_OPTIONS.into_iter().all(|spec| reader.is_default(spec));
@@ -113,7 +113,7 @@ pub(super) fn named(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Leas
 }
 
 /// The per-VIP leases, or `None` on error.
-pub(super) fn of_vips(
+pub(super) fn vip_leases(
     reader: &mut Reader<'_>,
     options: Option<&VipOptions>,
     election: Option<&Option<LeaseConfig>>,
@@ -197,7 +197,7 @@ fn check_arp_duration(reader: &mut Reader<'_>, duration: u64) -> bool {
 const SERVICE_LEASE_PREFIX: &str = "kubevip-";
 
 /// Namespace and name, by kube-vip's rules: `namespace/name`, else the service account's namespace, else the option.
-fn name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
+fn namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
     let text = reader.text(spec)?;
     let (namespace, name) = match text.split_once('/') {
         Some((namespace, name)) => (namespace, name),

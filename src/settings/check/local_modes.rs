@@ -12,9 +12,9 @@ use crate::settings::scalar::{decimal, listed};
 use crate::settings::{ArpConfig, PrefixLengths, RouteKind, TableConfig};
 
 /// The shortest time between two announcements of an address, in milliseconds.
-const MIN_INTERVAL: u64 = 500;
+const MIN_INTERVAL_MILLIS: u64 = 500;
 /// The interval used if the configured one is too short, as in kube-vip.
-const DEFAULT_INTERVAL: u64 = 3000;
+const DEFAULT_INTERVAL_MILLIS: u64 = 3000;
 
 /// The ARP settings, or `Some(None)` if the mode is off.
 pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
@@ -29,12 +29,14 @@ pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
     }
 
     let every = match every? {
-        millis @ ..MIN_INTERVAL => {
+        millis @ ..MIN_INTERVAL_MILLIS => {
             reader.warn(
                 &ARP_RATE,
-                format!("{millis} is less than {MIN_INTERVAL}; {DEFAULT_INTERVAL} is used, as in kube-vip"),
+                format!(
+                    "{millis} is less than {MIN_INTERVAL_MILLIS}; {DEFAULT_INTERVAL_MILLIS} is used, as in kube-vip"
+                ),
             );
-            DEFAULT_INTERVAL
+            DEFAULT_INTERVAL_MILLIS
         }
         every => every,
     };

@@ -34,7 +34,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
     let type_option = reader.name(&ELECTION_TYPE);
     let reason =
         if enabled::is_elected(reader) { "another lease store is configured" } else { "leader election is disabled" };
-    let names_others = !reader.is_default(&REMOTE_PEERS);
+    let has_remote_peers = !reader.is_default(&REMOTE_PEERS);
 
     for spec in [&LOCAL_PEER, &REMOTE_PEERS, &MEMBER_KEY, &START_AS_LEADER] {
         let text = format!("is ignored: {reason}; set {type_option} members to use the member election");
@@ -42,7 +42,7 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
             continue;
         }
         // kube-vip's generator wrote `vip_localpeer` for every kind of election, so alone it is no sign of intent.
-        if spec.is_one_of(&[&LOCAL_PEER]) && !names_others {
+        if spec.is_one_of(&[&LOCAL_PEER]) && !has_remote_peers {
             reader.note(spec, text);
         } else {
             reader.warn(spec, text);
@@ -60,7 +60,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
         );
     };
 
-    let own = member(text);
+    let own = parse_member(text);
     if own.is_none() {
         reader.error(
             &LOCAL_PEER,
@@ -68,7 +68,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
         );
     }
 
-    let others = others(reader, own.as_ref())?;
+    let others = remote_members(reader, own.as_ref())?;
     report_cluster_size(reader, others.len());
     if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
         reader.warn(
@@ -99,11 +99,11 @@ fn report_cluster_size(reader: &mut Reader<'_>, other_members: usize) {
 }
 
 /// The other members, or `None` on error.
-fn others(reader: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
+fn remote_members(reader: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
     let mut others = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&REMOTE_PEERS).unwrap_or_default()) {
-        let problem = match member(text) {
+        let problem = match parse_member(text) {
             None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
             // The list may include this node, so that all nodes can share it.
             Some(other) if own.is_some_and(|own| has_same_address(own, &other)) => continue,
@@ -143,7 +143,7 @@ fn is_ipv4(member: &MemberConfig) -> Option<bool> {
 }
 
 /// Parses `ID:HOST:PORT`. Brackets around an IPv6 address are optional.
-fn member(text: &str) -> Option<MemberConfig> {
+fn parse_member(text: &str) -> Option<MemberConfig> {
     let (id, address) = text.split_once(':')?;
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

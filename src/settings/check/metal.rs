@@ -114,7 +114,7 @@ fn is_https_base_url(text: &str) -> bool {
 /// Parses `--provider-config`. `Some(None)` if it is not set.
 fn provider_file(reader: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
     let Some(path) = reader.text(&PROVIDER_CONFIG) else { return Some(None) };
-    let content = content(reader, &PROVIDER_CONFIG, path)?;
+    let content = file_content(reader, &PROVIDER_CONFIG, path)?;
     match serde_json::from_str(content.expose_secret()) {
         Ok(file) => Some(Some(file)),
         // The parser's message may quote the token.
@@ -128,7 +128,7 @@ fn provider_file(reader: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
 }
 
 /// The text of a file that an option names.
-fn content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
+fn file_content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
     let problem = match reader.facts.password_files.get(Path::new(path)) {
         Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
             Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
@@ -150,7 +150,7 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
     }
 
     let file_token = match reader.text(&METAL_KEY_FILE) {
-        Some(path) => Some(content(reader, &METAL_KEY_FILE, path)?),
+        Some(path) => Some(file_content(reader, &METAL_KEY_FILE, path)?),
         None => None,
     };
     let provider_key = file.and_then(|file| file.api_key.as_deref());

@@ -42,7 +42,8 @@ pub(super) fn implied_switch(reader: &mut Reader<'_>, spec: &'static Spec) -> Op
     if enabled::has_metallb(reader) && reader.is_default(spec) { Some(true) } else { reader.switch(spec) }
 }
 
-/// As in MetalLB: only Services without a class, or only those of the selected one. `class` follows kube-vip's rules.
+/// Narrows `class`, which follows kube-vip's rules, to MetalLB's: either only the Services without a class match, or
+/// only those of the selected class. Legacy handling applies only if it is set explicitly.
 pub(super) fn class(reader: &Reader<'_>, class: Class) -> Class {
     if reader.is_default(&LB_CLASS_NAME) && !enabled::is_on(reader, &LB_CLASS_ONLY) {
         // No Service can have the empty class.

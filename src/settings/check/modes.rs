@@ -10,7 +10,7 @@ use crate::settings::scalar::go_bool;
 
 /// Validates the modes. Returns `false` if only an unsupported mode is enabled, which makes further validation
 /// pointless.
-pub(super) fn modes(reader: &mut Reader<'_>, command: Command) -> bool {
+pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     let unsupported: Vec<Mode> = OPTIONS.iter().filter_map(|&spec| reject_unsupported(reader, spec)).collect();
     let bgp = reader.switch(&BGP);
     let eip = metal::is_eip(reader);

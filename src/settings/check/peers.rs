@@ -53,6 +53,7 @@ pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSet
         return is_parsed.then(Vec::new);
     }
 
+    // With MetalLB's objects, all peers may come from BGPPeers.
     if candidates.is_empty() && is_parsed && !enabled::has_metallb(reader) {
         report_no_peers(reader);
         return None;

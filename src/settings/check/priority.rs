@@ -10,13 +10,13 @@ use crate::settings::scalar::{decimal, listed, shortened};
 use crate::settings::{Config, Priority};
 
 pub(super) fn priority(reader: &mut Reader<'_>, node: &str) -> Option<Priority> {
-    let value = value(reader, node);
+    let value = node_priority(reader, node);
     let failback = failback(reader);
     Some(Priority { value: value?, failback: failback? })
 }
 
 /// Resets the priority, with a warning, if there is no control-plane election.
-pub(super) fn restrict(reader: &mut Reader<'_>, config: &mut Config) {
+pub(super) fn reset_without_election(reader: &mut Reader<'_>, config: &mut Config) {
     if config.election.is_none() {
         let text = "has no effect: it applies only to a control-plane VIP with leader election";
         reader.warn_if_set(&[&NODE_PRIORITY, &FAILBACK_DELAY], text);
@@ -25,7 +25,7 @@ pub(super) fn restrict(reader: &mut Reader<'_>, config: &mut Config) {
 }
 
 /// The number given for `node`, or else the one without a name.
-fn value(reader: &mut Reader<'_>, node: &str) -> Option<u8> {
+fn node_priority(reader: &mut Reader<'_>, node: &str) -> Option<u8> {
     let priorities = priorities(reader)?;
     if let Some(&own) = priorities.get(&Some(node.to_owned())) {
         return Some(own);

@@ -78,7 +78,7 @@ fn mode_needs_binding(reader: &Reader<'_>) -> bool {
 /// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
 /// Renaming it automatically would let a remaining kube-vip pod announce the same Services.
 fn separate_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
-    let lease = lease::named(reader, &SERVICES_LEASE)?;
+    let lease = lease::from_option(reader, &SERVICES_LEASE)?;
     if control_plane.is_some_and(|other| other.lease() == lease.lease()) {
         let remedy = "set a different name on all nodes, including those that still run kube-vip";
         return reader.reject(&SERVICES_LEASE, format!("{:?} is the control plane's Lease; {remedy}", lease.name));
@@ -94,7 +94,7 @@ pub(super) fn member_lease(reader: &Reader<'_>, services: &ServicesConfig) -> Op
     }
     let facts = HostFacts::default();
     let mut scratch_reader = Reader::new(reader.raw, &facts);
-    lease::named(&mut scratch_reader, &SERVICES_LEASE)
+    lease::from_option(&mut scratch_reader, &SERVICES_LEASE)
 }
 
 /// The address of kube-proxy's health endpoint, or `Some(None)` if the check is off.

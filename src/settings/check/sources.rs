@@ -98,11 +98,11 @@ fn is_unusable(source: &LocalEnd, candidates: &[Candidate]) -> bool {
 
 /// The error for a source address whose family no peer has.
 fn family_mismatch_error(ip: IpAddr, candidates: &[Candidate]) -> String {
-    let ours = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-    let theirs = if ip.is_ipv4() { "IPv6" } else { "IPv4" };
+    let source_family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
+    let peer_family = if ip.is_ipv4() { "IPv6" } else { "IPv4" };
     let labels: Vec<&str> = candidates.iter().map(|candidate| candidate.label.as_str()).collect();
     let list = labels.join(", ");
-    format!("\"{ip}\" is {ours}, but every peer is {theirs}: {list}; give an {theirs} address")
+    format!("\"{ip}\" is {source_family}, but every peer is {peer_family}: {list}; give an {peer_family} address")
 }
 
 /// Whether a session with `host` can use `source`.

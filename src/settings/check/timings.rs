@@ -11,7 +11,7 @@ use crate::settings::outages::{Detection, Outage, health_detection_time, node_de
 use crate::settings::{BgpConfig, Config, Failure, HealthConfig, LeaseConfig, PeerSettings, outages};
 
 /// Warns about timers that have no effect or prolong an outage.
-pub(super) fn timings(reader: &mut Reader<'_>, config: &Config) {
+pub(super) fn warn_of_slow_timers(reader: &mut Reader<'_>, config: &Config) {
     warn_of_capped_keepalive(reader, &config.bgp);
     for peer in &config.bgp.peers {
         warn_of_slow_bfd(reader, peer, config.bgp.hold_time);

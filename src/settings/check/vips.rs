@@ -29,7 +29,7 @@ pub(super) fn vips(reader: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesCo
         }
     }
 
-    let vips = read(reader, spec, &all, !names.is_empty());
+    let vips = parse_vips(reader, spec, &all, !names.is_empty());
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
     if names.is_empty() && !reader.is_default(name_option) && mode != Some(DnsMode::First) {
@@ -99,7 +99,7 @@ pub(crate) fn is_name(entry: &str) -> bool {
     !is_like_an_address && is_host_name(entry)
 }
 
-fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
+fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
     let mut vips = Vec::new();
     let mut seen = BTreeSet::new();
     let mut is_valid = true;
@@ -125,7 +125,7 @@ fn read(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_na
                 }
             }
             Err(reason) => {
-                reader.error(spec, format!("{} {reason}", shown(entry)));
+                reader.error(spec, format!("{} {reason}", quote_redacted(entry)));
                 is_valid = false;
             }
         }
@@ -149,7 +149,7 @@ fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
 }
 
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
-fn shown(entry: &str) -> String {
+fn quote_redacted(entry: &str) -> String {
     let address = match entry.split_once('/') {
         Some((address, mask)) if is_ipv6_group(mask) => address,
         Some(_) | None => entry,
@@ -170,14 +170,14 @@ fn source<'a>(reader: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
         (Some(address), Some(vip)) if is_from_file(reader, &ADDRESS) && !is_from_file(reader, &VIP) => {
             if address != vip {
                 let name = reader.name(&VIP);
-                reader.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", shown(address)));
+                reader.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", quote_redacted(address)));
             }
             Some((&VIP, vip))
         }
         (Some(address), Some(vip)) => {
             if address != vip {
                 let name = reader.name(&ADDRESS);
-                reader.warn(&VIP, format!("{} is ignored, because {name} is given too", shown(vip)));
+                reader.warn(&VIP, format!("{} is ignored, because {name} is given too", quote_redacted(vip)));
             }
             Some((&ADDRESS, address))
         }

@@ -27,7 +27,7 @@ pub(super) fn node_name(root: &Node) -> Option<&Node> {
 pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
     let mut options = FileOptions::default();
     section(root, &TOP, file, &mut options);
-    single_node(root, file, &mut options);
+    convert_single_node(root, file, &mut options);
     options
 }
 
@@ -43,6 +43,7 @@ fn section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptio
     let keys = &layout.keys();
     let mut seen: Vec<(&str, usize)> = Vec::new();
     for entry in node.entries() {
+        // An unknown key is only a warning, because a file that kube-vip accepts must keep working.
         let Some(key) = find(keys, &entry.key) else {
             options.warn(
                 &file.key(entry),
@@ -88,7 +89,7 @@ fn convert_entry(key: &Key, entry: &Entry, file: &Source, options: &mut FileOpti
         }
         Conversion::SinglePeer => single_peer(value, file, options),
         Conversion::Balancers => balancers(value, file, options),
-        Conversion::RaftPeers(spec) => raft_peers(spec, value, file, options),
+        Conversion::RaftPeers(spec) => convert_raft_peers(spec, value, file, options),
         Conversion::Ignored(reason) => options.warn(&file.key(entry), format!("is ignored: {reason}")),
         Conversion::Part => {}
     }
@@ -150,7 +151,7 @@ fn text<'a>(node: &'a Node, name: &str) -> &'a str {
 }
 
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
-fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
+fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
     if go_bool(normalize_bool(&LEADER_ELECTION, text, false)) != Some(true) {
         return;
@@ -170,7 +171,7 @@ fn single_node(root: &Node, file: &Source, options: &mut FileOptions) {
 }
 
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
-fn raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
+fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
     let mut members: Vec<String> = items.iter().map(raft_peer).collect();
     // A peer without a name and address is Go's zero value.

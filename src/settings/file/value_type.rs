@@ -178,6 +178,7 @@ impl ValueType {
             match self.field(&entry.key) {
                 Some(field) => field.value_type.check(&entry.value, patch, errors),
                 None => {
+                    // This is an error, so that a misspelled `password` cannot disable authentication.
                     let text = format!("unknown key{}", self.suggestion(&entry.key));
                     errors.push(SchemaError { node: &entry.value, key: Some(entry), text });
                 }

@@ -57,6 +57,7 @@ pub(super) fn bgp(running: &mut Config, new: &Config) {
     if running.bgp.is_on != new.bgp.is_on || changes_elected_as(running, new) {
         return;
     }
+    // These two settings change only with a restart.
     let BgpConfig { standby, as_path_fence, .. } = running.bgp;
     running.bgp = BgpConfig { standby, as_path_fence, ..new.bgp.clone() };
 }

@@ -5,7 +5,7 @@ use super::{outage_table, outages, seconds};
 use crate::settings::{Config, Election};
 
 /// The number of heartbeat intervals after which successors take over.
-const INTERVALS: u32 = 5;
+const TAKEOVER_INTERVALS: u32 = 5;
 
 /// The outage table of `vipcast check`.
 pub(crate) fn describe_outages(config: &Config) -> String {
@@ -28,7 +28,7 @@ pub(crate) fn describe_outages(config: &Config) -> String {
     let table = outage_table(&rows, has_routers);
     let heartbeats = heartbeat_note(config);
     let unfenced = unfenced_peer_note(config).unwrap_or_default();
-    format!("{table}{heartbeats}{unfenced}\n{}\n", store_outage(config))
+    format!("{table}{heartbeats}{unfenced}\n{}\n", store_outage_note(config))
 }
 
 /// Lowers the estimate if early takeover is faster than the lease timer.
@@ -38,10 +38,10 @@ fn apply_early_takeover(config: &Config, row: &mut OutageEstimate) {
         return;
     }
 
-    let worst = Outage::AtMost(interval * INTERVALS + TAKEOVER);
+    let worst = Outage::AtMost(interval * TAKEOVER_INTERVALS + TAKEOVER);
     if worst < row.worst {
         let how = format!(
-            "a successor takes over after {INTERVALS} x {}; {} without heartbeats",
+            "a successor takes over after {TAKEOVER_INTERVALS} x {}; {} without heartbeats",
             seconds(interval),
             row.worst
         );
@@ -69,18 +69,18 @@ fn unfenced_peer_note(config: &Config) -> Option<String> {
 
 /// Whether successors take over early after this failure, and traffic follows them.
 fn has_early_takeover(config: &Config, failure: Failure) -> bool {
-    let is_followed = config.bgp.peers.iter().all(|peer| is_fenced(config, peer));
+    let all_peers_fenced = config.bgp.peers.iter().all(|peer| is_fenced(config, peer));
     match failure {
         // In ARP mode the kernel keeps answering.
         Failure::Killed => config.arp.is_none(),
-        Failure::Frozen => config.arp.is_none() && is_followed,
-        Failure::CutOff | Failure::UplinkSilent => is_followed,
+        Failure::Frozen => config.arp.is_none() && all_peers_fenced,
+        Failure::CutOff | Failure::UplinkSilent => all_peers_fenced,
         Failure::Stopped | Failure::NoCarrier | Failure::ApiLost | Failure::ServerDead => false,
     }
 }
 
 /// What happens while no node can reach the lease store.
-fn store_outage(config: &Config) -> String {
+fn store_outage_note(config: &Config) -> String {
     let outcome = |is_kept| if is_kept { "kept (holdover)" } else { "withdrawn" };
     let mut outcomes = Vec::new();
     if config.election.is_some() && has_control_plane(config) {
@@ -110,7 +110,7 @@ mod tests {
         let outage = |more: &[(&str, &str)]| {
             let flags =
                 [&[("leaderElection", "true"), ("services", "true"), ("servicesElection", "true")], more].concat();
-            store_outage(&config(&flags, &[]))
+            store_outage_note(&config(&flags, &[]))
         };
         let start =
             "If the lease store is down for all nodes, the control-plane VIP is withdrawn, and elected Services are";

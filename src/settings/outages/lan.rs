@@ -10,29 +10,29 @@ use crate::settings::LeaseConfig;
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
     let valid_for = lease.entitlement(Duration::ZERO);
     // vipcast unbinds the address before the kernel expires it.
-    let withdraws = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
+    let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
     let lifetime = Duration::from_secs(valid_for.saturating_sub(LATE).as_secs());
-    let next = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
+    let takeover = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
 
     // The process may die between a renewal and the refresh of the address lifetime.
-    let least = lifetime.saturating_sub(lease.retry_period);
-    let kernel = format!("its kernel answers for at least {} more; {next}", seconds(least));
-    let gap = Outage::AtMost(lease.duration.saturating_sub(least) + TAKEOVER);
+    let min_remaining = lifetime.saturating_sub(lease.retry_period);
+    let kernel_answers = format!("its kernel answers for at least {} more; {takeover}", seconds(min_remaining));
+    let gap = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER);
     let after_lease = Outage::AtMost(lease.duration + TAKEOVER);
     let killed = if is_balanced {
-        row(Failure::Killed, after_lease, format!("its kernel refuses connections; {next}"))
+        row(Failure::Killed, after_lease, format!("its kernel refuses connections; {takeover}"))
     } else {
-        row(Failure::Killed, gap, &kernel)
+        row(Failure::Killed, gap, &kernel_answers)
     };
 
-    let api_gap = Outage::AtMost(lease.duration.saturating_sub(withdraws) + TAKEOVER);
-    let api_lost = format!("it releases the VIP {} after its last renewal; {next}", seconds(withdraws));
+    let api_gap = Outage::AtMost(lease.duration.saturating_sub(unbind_after) + TAKEOVER);
+    let api_lost = format!("it releases the VIP {} after its last renewal; {takeover}", seconds(unbind_after));
     let handover = "make-before-break handover, if another vipcast node is healthy";
     vec![
         row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), handover),
         killed,
-        row(Failure::Frozen, gap, kernel),
-        row(Failure::CutOff, after_lease, next),
+        row(Failure::Frozen, gap, kernel_answers),
+        row(Failure::CutOff, after_lease, takeover),
         row(Failure::NoCarrier, Outage::AtMost(HANDOVER), "the lease is handed to a node with carrier"),
         row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
         row(Failure::ApiLost, api_gap, api_lost),
