@@ -49,7 +49,7 @@ use crate::ownership::health::monitor;
 use crate::protocols::bgp::{self, Speaker, SpeakerHandle};
 use crate::settings::{Config, Election, LeaseStoreKind, PeerSettings};
 use channels::{Channels, OtherSources};
-use shutdown::{Cleanup, Daemon, SPEAKER};
+use shutdown::{Cleanup, Daemon, SPEAKER_TASK};
 
 /// The time from readiness until the memory that startup needed is released.
 const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(3);
@@ -88,7 +88,7 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     // sessions.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let result = runtime.map_err(Error::Io).and_then(|runtime| {
-        let result = runtime.block_on(daemon(config, loader));
+        let result = runtime.block_on(run_daemon(config, loader));
         runtime.shutdown_background();
         result
     });
@@ -101,7 +101,7 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     }
 }
 
-async fn daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
+async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
     let mut signals = Signals::new()?;
     let reload_signal = SignalStream::to_reload()?;
     let mut tasks = Tasks::default();
@@ -240,7 +240,7 @@ fn describe_services(config: &Config) -> Option<String> {
 }
 
 /// The IPv4 address of an interface that the configuration names for our BGP Identifier.
-async fn router_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
+async fn router_id_of_interface(addresses: &Addresses, name: &str, vips: &[IpAddr]) -> Result<Ipv4Addr, Error> {
     let found = addresses.ipv4_of(name, vips).await?;
     found.ok_or_else(|| Error::NoRouterInterface { name: name.to_owned() })
 }
@@ -254,7 +254,7 @@ struct AnnouncerHandles {
     speaker: SpeakerHandle,
     links: publish::Receiver<Links>,
     state: publish::Receiver<AnnouncerState>,
-    moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether no earlier process left a virtual IP bound.
     is_clean: bool,
     /// Until when a lease was fenced, so that unbinding does not reset connections at once.
@@ -263,13 +263,14 @@ struct AnnouncerHandles {
 }
 
 /// Starts the tasks that bind and announce VIPs according to `facts`.
-async fn announce(
+async fn start_announcer(
     tasks: &mut Tasks,
     config: &Config,
     vips: &[IpAddr],
     facts: publish::Receiver<Facts>,
 ) -> Result<AnnouncerHandles, Error> {
     let addresses = backends::addresses(config).await?;
+    // Without a default route, interface detection falls back to loopback, where ARP reaches no other host.
     if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
         return Err(Error::NoLan);
     }
@@ -286,21 +287,32 @@ async fn announce(
 
     let (speaker, handle) = Speaker::new(speaker::settings(config, id))?;
     let (links, own) = speaker::watch_links(tasks).await;
-    let Backends { backend, routes, moves } =
+    let Backends { backend, routes, moves: elastic_ips } =
         backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
     let policy = backends::bind_policy(config);
     let (announcer, state) = Announcer::with_policy(addresses, leftover, policy, facts.clone(), backend, removals()?);
     let speaker = restart::enable(tasks, speaker, config, &facts, &state, &routes);
     tasks.spawn("announcer", announcer.run());
-    tasks.spawn(SPEAKER, speaker.run(routes, own).map_err(std::io::Error::other));
+    tasks.spawn(SPEAKER_TASK, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
         tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
-    Ok(AnnouncerHandles { id, interface, speaker: handle, links, state, moves, is_clean, fenced, netlink_failures })
+    Ok(AnnouncerHandles {
+        id,
+        interface,
+        speaker: handle,
+        links,
+        state,
+        elastic_ips,
+        is_clean,
+        fenced,
+        netlink_failures,
+    })
 }
 
 /// The initial facts, before any Service has been listed.
 fn initial_facts(config: &Config) -> Facts {
+    // Until the Services are listed, an address that an earlier process left may still be needed.
     let is_incomplete = config.services.is_some();
     Facts { control_plane: claims::of_control_plane(config).into(), is_incomplete, ..Facts::default() }
 }
@@ -315,23 +327,24 @@ async fn build(
 ) -> Result<Daemon, Error> {
     vips.send(config.vip_addresses());
     let facts = publish::Sender::new(initial_facts(&config));
-    let handles = announce(tasks, &config, &config.vip_addresses(), facts.subscribe()).await?;
+    let handles = start_announcer(tasks, &config, &config.vip_addresses(), facts.subscribe()).await?;
 
-    let switch = DrainControl::new(config.control_socket.as_deref());
-    let drained = publish::Sender::new(switch.drains().get().is_effective);
+    let drain_control = DrainControl::new(config.control_socket.as_deref());
+    let drained = publish::Sender::new(drain_control.drains().get().is_effective);
     let kubernetes = Kubernetes::connect(tasks, &config, vips.subscribe());
     let api = kubernetes.as_ref();
     let channels = Channels::new(tasks, &config, &handles, &facts, vips.subscribe(), drained.subscribe());
-    let AnnouncerHandles { id, interface, speaker, state: announcer, moves, is_clean, netlink_failures, .. } = handles;
+    let AnnouncerHandles { id, interface, speaker, state: announcer, elastic_ips, is_clean, netlink_failures, .. } =
+        handles;
     let targets = ReloadTargets::new(&config, speaker.clone(), facts.clone(), vips, announcer.clone());
     tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
 
     let mut services = controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
     let return_path = start_return_path(tasks, &config, &channels, &interface);
     let conditions = monitor::watch(tasks, &config, services.listed(), channels.for_health(), &interface);
-    tasks.spawn("draining", drain::run(switch.drains(), speaker.clone(), drained));
+    tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
     let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
-    cordon::watch(tasks, &config, api, nodes, switch.drains());
+    cordon::watch(tasks, &config, api, nodes, drain_control.drains());
     let labels_removed = node_labels::watch(tasks, &config, api, channels.for_labels(services.desired.clone()));
 
     let store = store.map(|store| services.with_owners(&config, store));
@@ -346,17 +359,17 @@ async fn build(
         member,
         balancers: balance::setup::start(tasks, &config, api, &channels.vips, &announcer),
         hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
-        moves: moves.clone(),
-        drains: switch.drains().subscribe(),
+        elastic_ips: elastic_ips.clone(),
+        drains: drain_control.drains().subscribe(),
         reload: targets.status.subscribe(),
     };
     let sources = channels.for_status(services, &elections, conditions, others);
-    serve_status(tasks, &config, sources, kubernetes, speaker.clone(), switch, netlink_failures);
+    serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
 
     let may_restart = config.graceful_restart.is_some();
     let may_retain_routes = may_restart || restart::is_allowed_for_declared_peers(&config);
     let reloader = tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, id, targets).run());
-    let cleanup = Cleanup { moves, labels_removed, hooks };
+    let cleanup = Cleanup { elastic_ips, labels_removed, hooks };
     Ok(Daemon {
         facts,
         announcer,
@@ -391,7 +404,7 @@ fn serve_status(
     sources: Sources,
     kubernetes: Option<Kubernetes>,
     speaker: SpeakerHandle,
-    switch: DrainControl,
+    drain_control: DrainControl,
     netlink_failures: FailureCount,
 ) {
     let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
@@ -403,7 +416,7 @@ fn serve_status(
         sources,
         log,
         speaker,
-        switch,
+        drain_control,
         netlink_failures,
         config: config.clone(),
     });
@@ -417,7 +430,7 @@ async fn choose_router_id(config: &Config, addresses: &Addresses, vips: &[IpAddr
     let identity = Identity::find(&peers, &addresses.all().await?, vips);
 
     let configured = match &config.bgp.router_interface {
-        Some(name) if config.bgp.router_id.is_none() => Some(router_interface(addresses, name, vips).await?),
+        Some(name) if config.bgp.router_id.is_none() => Some(router_id_of_interface(addresses, name, vips).await?),
         _ => config.bgp.router_id,
     };
     if let Some(id) = configured.or_else(|| router_id(identity)) {

@@ -52,11 +52,11 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// If the port is in use or cannot be bound.
 pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
     let listener = bind(address)?;
-    let handles = (0..cpus().min(MAX_ACCEPT_THREADS)).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
+    let handles = (0..cpu_count().min(MAX_ACCEPT_THREADS)).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
     Ok((listener.local_addr()?.port(), handles))
 }
 
-fn cpus() -> usize {
+fn cpu_count() -> usize {
     available_parallelism().map_or(1, usize::from)
 }
 
@@ -80,7 +80,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors
 /// When a thread cannot be started.
 pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
-    let relay_count = cpus().max(listeners.len());
+    let relay_count = cpu_count().max(listeners.len());
     let (relays, queues): (Vec<_>, Vec<_>) = (0..relay_count).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
     let mut listeners = listeners.into_iter();
     for pairs in queues {

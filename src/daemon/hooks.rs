@@ -35,7 +35,7 @@ const MIN_SECRET_LENGTH: usize = 8;
 /// Why an attempt failed.
 #[derive(Debug, PartialEq, Eq)]
 struct Failure {
-    /// Contains no secret, and nothing that the command or the server wrote.
+    /// Contains no secret and no output of the hook, because it appears in the unauthenticated status.
     reason: String,
     /// What the command or the server wrote, without the secrets that vipcast passed to it.
     output: String,

@@ -328,8 +328,9 @@ impl Reloader {
         if let Err(error) = self.check_new_vips(&next).await {
             return self.reject(cause, vec![format!("failed to {error}")]);
         }
-        let changes = match self.targets.speaker.set_peers(self.settings(&next)).await {
+        let changes = match self.targets.speaker.set_peers(self.speaker_config(&next)).await {
             Ok(changes) => changes,
+            // The speaker is shutting down, which is no fault of the configuration.
             Err(bgp::Error::Ending) => return,
             Err(error) => return self.reject(cause, vec![error.to_string()]),
         };
@@ -337,7 +338,7 @@ impl Reloader {
         for option in &needs_restart {
             warnings.push(Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() });
         }
-        self.warn(cause, warnings);
+        self.log_new_warnings(cause, warnings);
 
         let differences = describe_changes(&self.running, &next, &changes);
         self.removed_vips.extend(without(&self.running.vips, &next.vips));
@@ -369,12 +370,12 @@ impl Reloader {
     }
 
     /// The speaker configuration. Bound VIPs are also excluded as source addresses.
-    fn settings(&self, next: &Config) -> SpeakerConfig {
+    fn speaker_config(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
         let bound: Vec<Vip> = self.targets.announcer.get().bound.iter().copied().collect();
-        let more: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
+        let other_bound: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
         for peer in &mut settings.peers {
-            peer.avoid_source.extend(&more);
+            peer.avoid_source.extend(&other_bound);
         }
         settings
     }
@@ -391,7 +392,7 @@ impl Reloader {
             return;
         }
 
-        let settings = self.targets.speaker.with_current_passwords(self.settings(&self.running));
+        let settings = self.targets.speaker.with_current_passwords(self.speaker_config(&self.running));
         if let Err(error) = self.targets.speaker.set_peers(settings).await {
             tracing::debug!(
                 reason = %error,
@@ -403,8 +404,7 @@ impl Reloader {
         self.targets.current.send(self.running.clone());
     }
 
-    /// Logs new warnings.
-    fn warn(&mut self, cause: Trigger, warnings: Vec<Finding>) {
+    fn log_new_warnings(&mut self, cause: Trigger, warnings: Vec<Finding>) {
         // The initial warnings were logged at startup.
         if cause != Trigger::Start {
             for Finding { subject, text } in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {

@@ -46,7 +46,7 @@ pub(super) struct OtherSources {
     pub(super) member: Option<Member>,
     pub(super) balancers: Arc<[Balancer]>,
     pub(super) hooks: Option<publish::Receiver<Progress>>,
-    pub(super) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
     pub(super) drains: publish::Receiver<DrainState>,
     pub(super) reload: publish::Receiver<ReloadStatus>,
 }
@@ -140,7 +140,7 @@ impl Channels {
         conditions: Conditions,
         others: OtherSources,
     ) -> Sources {
-        let OtherSources { member, balancers, hooks, moves, drains, reload } = others;
+        let OtherSources { member, balancers, hooks, elastic_ips, drains, reload } = others;
         Sources {
             facts: self.facts.clone(),
             announcer: self.announcer.clone(),
@@ -148,7 +148,7 @@ impl Channels {
             evidence: self.liveness.evidence.clone(),
             failover: self.liveness.summary(),
             elections: elections.elections.clone(),
-            neighbours: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
+            other_nodes: services.neighbours.unwrap_or_else(|| elections.other_nodes.clone()),
             services: services.desired,
             placements: services.placements,
             unannounced: services.unannounced.subscribe(),
@@ -159,7 +159,7 @@ impl Channels {
             member,
             balancers,
             hooks,
-            moves,
+            elastic_ips,
             drains,
             reload,
         }

@@ -40,7 +40,7 @@ const HOOKS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a leader to stop naming this node as its only successor.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the speaker task, which exits on request.
-pub(super) const SPEAKER: &str = "BGP speaker";
+pub(super) const SPEAKER_TASK: &str = "BGP speaker";
 
 /// The handles needed for shutdown.
 pub(super) struct Daemon {
@@ -64,7 +64,7 @@ pub(super) struct Daemon {
 /// What is awaited after the leases are released, because the next leader does not depend on it.
 pub(super) struct Cleanup {
     /// The state of the Elastic IPs, if they replace BGP.
-    pub(super) moves: Option<publish::Receiver<ElasticIpStatuses>>,
+    pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether all Node labels have been removed, if labelling is enabled.
     pub(super) labels_removed: Option<publish::Receiver<bool>>,
     pub(super) hooks: Option<hooks::Handle>,
@@ -129,7 +129,7 @@ impl Daemon {
 
         // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
         let exit_deadline = deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT;
-        if timeout_at(exit_deadline, tasks.end_of(SPEAKER)).await.is_none() {
+        if timeout_at(exit_deadline, tasks.end_of(SPEAKER_TASK)).await.is_none() {
             tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
         }
     }
@@ -174,7 +174,7 @@ impl Cleanup {
     /// Each step has its own timeout, so that one that hangs does not skip the others.
     async fn wait(mut self) {
         // The next leader reassigns the address from any device.
-        if let Some(elastic_ips) = &mut self.moves {
+        if let Some(elastic_ips) = &mut self.elastic_ips {
             let detached = elastic_ips.wait_for(|statuses| statuses.values().all(|status| status.here == Some(false)));
             if timeout_at(now() + DETACH_TIMEOUT, detached).await.is_none() {
                 tracing::warn!(

@@ -12,6 +12,7 @@ use crate::base::tasks::Tasks;
 pub(super) fn ready(tasks: &mut Tasks) {
     send(NotifyState::Ready);
     if let Some(timeout) = watchdog_enabled() {
+        // Three pings per timeout, so that one late ping does not cause a restart.
         tasks.spawn("systemd watchdog", feed_watchdog(timeout / 3));
     }
 }

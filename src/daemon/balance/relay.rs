@@ -85,6 +85,7 @@ struct Side {
     pending: Unsent,
     /// Whether a write to this socket failed. The data read from it may then be truncated.
     write_failed: bool,
+    /// Whether epoll has reported an error or a hang-up, with no data left to read.
     is_broken: bool,
     /// The registered epoll events; `None` if the socket is not registered.
     interest: Option<EventFlags>,
@@ -150,7 +151,7 @@ impl Side {
     }
 
     /// Updates the epoll registration.
-    fn watch(&mut self, other: &Self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
+    fn update_interest(&mut self, other: &Self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
         let mut flags = EventFlags::empty();
         flags.set(EventFlags::IN, self.pending.is_none() && self.mode != ReadMode::Eof);
         flags.set(EventFlags::OUT, other.pending.is_some());
@@ -192,7 +193,8 @@ impl Pair {
         }
 
         if flags.contains(EventFlags::IN) {
-            match buffers.read(this, &other.stream) {
+            match buffers.relay(this, &other.stream) {
+                // The response may be truncated, so the client must not see a clean EOF.
                 Ok((0, _)) if this.write_failed => return Err(ErrorKind::ConnectionReset.into()),
                 Ok((length, unsent)) => {
                     this.mode = ReadMode::after_read(length);
@@ -224,9 +226,9 @@ impl Pair {
         Ok(())
     }
 
-    fn watch(&mut self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
-        self.client.watch(&self.server, key, epoll)?;
-        self.server.watch(&self.client, key + 1, epoll)
+    fn update_interest(&mut self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
+        self.client.update_interest(&self.server, key, epoll)?;
+        self.server.update_interest(&self.client, key + 1, epoll)
     }
 
     /// Whether both directions have reached EOF.
@@ -274,7 +276,7 @@ impl Pairs {
     fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
         let key = self.next;
         self.next += 2;
-        match pair.watch(key, epoll) {
+        match pair.update_interest(key, epoll) {
             Ok(()) => {
                 self.all.insert(key, pair);
             }
@@ -295,7 +297,7 @@ impl Pairs {
             let Some(pair) = self.all.get_mut(&key) else { continue };
 
             let result = pair.handle_event(is_client, event.flags, &mut self.buffers);
-            let result = result.and_then(|()| pair.watch(key, epoll));
+            let result = result.and_then(|()| pair.update_interest(key, epoll));
             if result.is_err() {
                 pair.reset();
             }
@@ -316,7 +318,7 @@ impl Pairs {
 
 impl Buffers {
     /// Relays at most one buffer or pipe of data. Returns the number of bytes read and the result of the write.
-    fn read(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Unsent>)> {
+    fn relay(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Unsent>)> {
         // Fall back to the buffer if no pipe can be created.
         let pipe = if from.mode == ReadMode::Spliced { self.pipes.pop().or_else(|| Pipe::new().ok()) } else { None };
         if let Some(pipe) = pipe {
@@ -329,13 +331,13 @@ impl Buffers {
             return Ok((length, self.write(Pending::Piped(pipe, length), to)));
         }
         let length = (&from.stream).read(&mut self.buffer)?;
-        Ok((length, write_small(self.buffer.get(..length).unwrap_or_default(), to)))
+        Ok((length, write_bytes(self.buffer.get(..length).unwrap_or_default(), to)))
     }
 
     /// Writes pending data and returns the remainder.
     fn write(&mut self, pending: Pending, to: &TcpStream) -> io::Result<Unsent> {
         let (pipe, length) = match pending {
-            Pending::Bytes(bytes) => return write_small(&bytes, to),
+            Pending::Bytes(bytes) => return write_bytes(&bytes, to),
             Pending::Piped(pipe, length) => (pipe, length),
         };
         let spliced = splice(&pipe.read, None, to, None, length, SPLICE_FLAGS).map_err(io::Error::from);
@@ -349,7 +351,7 @@ impl Buffers {
     }
 }
 
-fn write_small(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
+fn write_bytes(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
     let written = if bytes.is_empty() { 0 } else { bytes_written(to.write(bytes))? };
     let rest = bytes.get(written..).unwrap_or_default();
     if rest.is_empty() {

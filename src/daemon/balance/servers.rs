@@ -27,13 +27,13 @@ const READYZ_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for `/version` or a TCP connect. Unlike `/readyz`, these do not wait for etcd.
 const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeouts for backends of unknown protocol and for plain HTTP backends.
-const GENERIC_TIMEOUT: Duration = Duration::from_millis(900);
+const UNKNOWN_PROTOCOL_TIMEOUT: Duration = Duration::from_millis(900);
 const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Exceeds the sum of the timeouts within one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Milliseconds since boot.
-fn millis() -> u64 {
+fn uptime_ms() -> u64 {
     u64::try_from(now().since_boot().as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -95,7 +95,7 @@ impl Backend {
     /// Marks a probe as pending, unless an earlier one still is.
     fn mark_probe_pending(&self) {
         let _ =
-            self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, millis(), Ordering::Relaxed, Ordering::Relaxed);
+            self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, uptime_ms(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
     fn mark_responsive(&self) {
@@ -104,7 +104,7 @@ impl Backend {
 
     /// Whether the backend answers probes, even if with an error.
     fn is_responsive(&self) -> bool {
-        millis() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
+        uptime_ms() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
     }
 
     /// The result of the health checks.
@@ -257,11 +257,12 @@ impl Checker {
     async fn check(&mut self) -> CheckResult {
         let (path, limit) = match self.protocol {
             ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
-            ProbeProtocol::Unknown => ("/readyz", GENERIC_TIMEOUT),
+            ProbeProtocol::Unknown => ("/readyz", UNKNOWN_PROTOCOL_TIMEOUT),
             ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
         };
         match self.get(path, limit).await {
             Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
+            // The probe sends no credentials, so a healthy backend may respond with 401 or 403.
             Ok(_) => CheckResult::Good,
             Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),
             Err(error) => self.check_fallbacks(error).await,
@@ -290,6 +291,7 @@ impl Checker {
     async fn accepts_connections(&self) -> bool {
         match timeout(FALLBACK_TIMEOUT, dns::connect(&self.server.address)).await {
             Ok(Ok(_)) => true,
+            // A local resource shortage does not count against the backend.
             Ok(Err(error)) => is_local_exhaustion(&error),
             Err(_) => false,
         }

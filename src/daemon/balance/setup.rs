@@ -69,7 +69,7 @@ fn start_one(
     let servers = Arc::new(Backends::default());
     let (wanted, protocol) = match kubernetes {
         Some(kubernetes) if config.servers.is_empty() => {
-            (api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer)
+            (watch_api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer)
         }
         Some(_) | None => {
             let protocol = if config.is_http { ProbeProtocol::Http } else { ProbeProtocol::Unknown };
@@ -80,7 +80,10 @@ fn start_one(
 
     let redirected_vips = config.at_vips.then(|| vips.clone());
     let (errors, listen_error) = publish::channel(None);
-    tasks.spawn("load balancer", open(config.port, servers.clone(), redirected_vips, announcer.clone(), errors));
+    tasks.spawn(
+        "load balancer",
+        listen_and_serve(config.port, servers.clone(), redirected_vips, announcer.clone(), errors),
+    );
     Balancer { port: config.port, servers, listen_error }
 }
 
@@ -118,7 +121,7 @@ fn resolve(directory: &Directory, server: &str) -> Vec<String> {
 }
 
 /// Tracks the addresses of the cluster's API servers.
-fn api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
+fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
     let (servers, wanted) = publish::channel(api.servers());
     tokio::spawn(async move {
         loop {
@@ -136,7 +139,7 @@ fn api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
 
 /// Listens on `port`. With `vips`, listens on an ephemeral port and redirects to it instead, because the local API
 /// server may have bound `port` on all addresses.
-async fn open(
+async fn listen_and_serve(
     port: u16,
     servers: Arc<Backends>,
     vips: Option<Vips>,
@@ -156,7 +159,7 @@ async fn open(
 
     if let Some(vips) = vips {
         let _table = filter_by_original_port(port, internal_port).await;
-        redirect(port, internal_port, vips, announcer).await;
+        sync_redirects(port, internal_port, vips, announcer).await;
     }
     std::future::pending().await
 }
@@ -202,7 +205,7 @@ impl BoundVips {
 }
 
 /// Keeps the redirect rules in sync with the VIPs that are bound on this node.
-async fn redirect(from: u16, to: u16, mut vips: Vips, mut announcer: publish::Receiver<AnnouncerState>) {
+async fn sync_redirects(from: u16, to: u16, mut vips: Vips, mut announcer: publish::Receiver<AnnouncerState>) {
     let mut firewall = None;
     let mut bound_vips = BoundVips::default();
     let mut redirected = Set::new();

@@ -24,7 +24,8 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 type Render = fn(&dyn Controllable) -> Page;
 
 /// All pages, by path.
-const PAGES: [(&str, Render); 4] = [("/", html), ("/metrics", prometheus), ("/status", json), ("/readyz", ready)];
+const PAGES: [(&str, Render); 4] =
+    [("/", render_html), ("/metrics", render_metrics), ("/status", render_json), ("/readyz", render_readiness)];
 
 /// Serves the status over HTTP, on the control socket and on SIGUSR1. Never returns.
 pub(crate) fn serve_endpoints<N: Controllable>(
@@ -45,13 +46,13 @@ pub(crate) fn serve_endpoints<N: Controllable>(
                 ControlServer::new(path, node.clone()).run().await;
             }
         };
-        tokio::join!(pages, socket, print_on_demand(node.clone()));
+        tokio::join!(pages, socket, print_on_sigusr1(node.clone()));
         std::future::pending().await
     }
 }
 
 /// Prints the output of `vipcast status` on each SIGUSR1.
-async fn print_on_demand<N: Controllable>(node: Arc<N>) {
+async fn print_on_sigusr1<N: Controllable>(node: Arc<N>) {
     let mut signals = match SignalStream::to_print() {
         Ok(signals) => signals,
         Err(error) => {
@@ -103,21 +104,21 @@ impl<N: Controllable> Pages for PageCache<N> {
     }
 }
 
-fn html(node: &dyn Controllable) -> Page {
+fn render_html(node: &dyn Controllable) -> Page {
     Page::new("text/html; charset=utf-8", page::render(&node.status()))
 }
 
-fn prometheus(node: &dyn Controllable) -> Page {
+fn render_metrics(node: &dyn Controllable) -> Page {
     Page::new("text/plain; version=0.0.4; charset=utf-8", metrics::render(&node.status()))
 }
 
-fn json(node: &dyn Controllable) -> Page {
+fn render_json(node: &dyn Controllable) -> Page {
     let document = serde_json::to_string_pretty(&node.status()).unwrap_or_default();
     Page::new("application/json", escape_json(&document))
 }
 
 /// As `vipcast status --ready`.
-fn ready(node: &dyn Controllable) -> Page {
+fn render_readiness(node: &dyn Controllable) -> Page {
     match node.unready_reason() {
         None => Page::new(TEXT, "OK\n"),
         Some(reason) => Page { status: StatusCode::SERVICE_UNAVAILABLE, ..Page::new(TEXT, escape(&reason) + "\n") },

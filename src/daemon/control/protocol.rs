@@ -11,7 +11,7 @@ pub const MAX_REQUEST_BYTES: usize = 1024;
 /// The maximum response size in bytes: enough for thousands of addresses with dozens of peers each.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// A request.
+/// A request. Unknown fields are rejected, so that a command is never partly understood.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {

@@ -26,7 +26,7 @@ pub(crate) struct RunningNode {
     pub(crate) sources: Sources,
     pub(crate) log: publish::Receiver<EventLog>,
     pub(crate) speaker: SpeakerHandle,
-    pub(crate) switch: DrainControl,
+    pub(crate) drain_control: DrainControl,
     pub(crate) netlink_failures: FailureCount,
     /// The configuration at startup.
     pub(crate) config: Config,
@@ -42,7 +42,7 @@ impl Controllable for RunningNode {
             hooks: self.hooks(),
             pool: self.pool(),
             metallb_namespace: self.config.metallb_namespace.clone(),
-            standby: standby(&snapshot),
+            standby: standby_vips(&snapshot),
             service_features: ServiceFeatures::new(&self.sources.effects.get()),
             ..self.report(&snapshot, moment, |report| report.document())
         }
@@ -56,12 +56,12 @@ impl Controllable for RunningNode {
 
     fn drain(&self, persistent: bool) -> Result<(), CommandError> {
         tracing::info!(persistent, event = "drained", "drain requested");
-        self.switch.drain(persistent).map_err(CommandError::failed)
+        self.drain_control.drain(persistent).map_err(CommandError::failed)
     }
 
     fn undrain(&self) -> Result<(), CommandError> {
         tracing::info!(event = "undrained", "undrain requested");
-        self.switch.undrain().map_err(CommandError::failed)
+        self.drain_control.undrain().map_err(CommandError::failed)
     }
 }
 
@@ -73,7 +73,7 @@ impl RunningNode {
             started: self.started,
             snapshot,
             log: &self.log.get(),
-            descriptions: &descriptions(&self.speaker.config().get()),
+            descriptions: &peer_descriptions(&self.speaker.config().get()),
             netlink_failures: self.netlink_failures.get(),
             has_only_routed_peers: self.config.metallb_namespace.is_some() && !self.config.bgp.is_on,
             moment,
@@ -102,8 +102,8 @@ impl RunningNode {
     }
 }
 
-/// The VIPs whose grant has a deadline but no term.
-fn standby(snapshot: &Snapshot) -> Vec<String> {
+/// The VIPs for which this node advertises standby routes. A standby's grant has a deadline but no term.
+fn standby_vips(snapshot: &Snapshot) -> Vec<String> {
     let mut addresses = Vec::new();
     for claim in snapshot.claims() {
         if let Grant::Advertise { term: None, until: Until::At(_), .. } = snapshot.facts.grant(&claim.nodes) {
@@ -114,6 +114,6 @@ fn standby(snapshot: &Snapshot) -> Vec<String> {
 }
 
 /// The configured peer descriptions.
-fn descriptions(config: &SpeakerConfig) -> BTreeMap<PeerKey, String> {
+fn peer_descriptions(config: &SpeakerConfig) -> BTreeMap<PeerKey, String> {
     config.peers.iter().filter_map(|peer| Some((peer.key(), peer.description.clone()?))).collect()
 }

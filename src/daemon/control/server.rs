@@ -21,12 +21,13 @@ use crate::daemon::telemetry::{self, UnknownLevel};
 
 /// The delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within [`DEADLINE`].
+/// The maximum number of concurrent connections. Others wait in the backlog; a slot is freed within
+/// [`CONNECTION_TIMEOUT`].
 const MAX_CONNECTIONS: usize = 8;
 /// The listen backlog.
 const BACKLOG: i32 = 16;
 /// The timeout of a whole connection, including the response.
-const DEADLINE: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for reading the request, so that an idle client does not occupy a slot.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay after a failure to open the socket.
@@ -88,10 +89,10 @@ pub(crate) struct ControlServer<N> {
     path: PathBuf,
     node: Arc<N>,
     /// Serializes changes, which may block on disk I/O.
-    changes: Changes,
+    change_lock: ChangeLock,
 }
 
-type Changes = Arc<Mutex<()>>;
+type ChangeLock = Arc<Mutex<()>>;
 
 /// Why the socket could not be opened.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +113,7 @@ enum Error {
 impl<N: Controllable> ControlServer<N> {
     /// Creates a server for `node` that will listen at `path`.
     pub(crate) fn new(path: PathBuf, node: Arc<N>) -> Self {
-        Self { path, node, changes: Changes::default() }
+        Self { path, node, change_lock: ChangeLock::default() }
     }
 
     /// Serves forever. Failures are logged once and retried, because no VIP depends on the socket.
@@ -163,8 +164,8 @@ impl<N: Controllable> ControlServer<N> {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
                     Ok((stream, _)) => {
-                        let connection = handle_connection(stream, self.node.clone(), self.changes.clone());
-                        connections.spawn(tokio::time::timeout(DEADLINE, connection));
+                        let connection = handle_connection(stream, self.node.clone(), self.change_lock.clone());
+                        connections.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, connection));
                     }
                     // Avoid a busy loop, for example when out of file descriptors.
                     Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
@@ -177,10 +178,14 @@ impl<N: Controllable> ControlServer<N> {
 }
 
 /// Handles one connection.
-async fn handle_connection<N: Controllable>(mut stream: UnixStream, node: Arc<N>, changes: Changes) -> io::Result<()> {
+async fn handle_connection<N: Controllable>(
+    mut stream: UnixStream,
+    node: Arc<N>,
+    change_lock: ChangeLock,
+) -> io::Result<()> {
     let Ok(line) = tokio::time::timeout(READ_TIMEOUT, read_line(&mut stream)).await else { return Ok(()) };
     let Some(line) = line? else { return Ok(()) };
-    let response = match execute(&line, node, changes).await {
+    let response = match execute(&line, node, change_lock).await {
         Ok(status) => Response::Status(Box::new(status)),
         Err(error) => Response::Error(error.to_string()),
     };
@@ -207,7 +212,11 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, changes: Changes) -> Result<NodeStatus, CommandError> {
+async fn execute<N: Controllable>(
+    line: &[u8],
+    node: Arc<N>,
+    change_lock: ChangeLock,
+) -> Result<NodeStatus, CommandError> {
     let request: Request = serde_json::from_slice(line)?;
     if request.version != VERSION {
         return Err(CommandError::UnsupportedVersion(request.version));
@@ -215,15 +224,19 @@ async fn execute<N: Controllable>(line: &[u8], node: Arc<N>, changes: Changes) -
     match request.command {
         // A status request must not queue behind a change that blocks.
         Command::Status => {}
-        Command::Drain | Command::Undrain | Command::Log => change(request, node.clone(), changes).await?,
+        Command::Drain | Command::Undrain | Command::Log => apply_change(request, node.clone(), change_lock).await?,
     }
     Ok(node.status())
 }
 
 /// Applies changes one at a time on a blocking thread, so that a hung disk neither stalls the BGP sessions nor exhausts
 /// the thread pool. A started change completes even if the client disconnects.
-async fn change<N: Controllable>(request: Request, node: Arc<N>, changes: Changes) -> Result<(), CommandError> {
-    let guard = changes.lock_owned().await;
+async fn apply_change<N: Controllable>(
+    request: Request,
+    node: Arc<N>,
+    change_lock: ChangeLock,
+) -> Result<(), CommandError> {
+    let guard = change_lock.lock_owned().await;
     let changing = tokio::task::spawn_blocking(move || {
         let _guard = guard;
         match request.command {

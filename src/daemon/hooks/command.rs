@@ -49,7 +49,7 @@ pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<()
     let command = build_command(program, call, node);
     let copy = program.clone();
     let spawning =
-        tokio::task::spawn_blocking(move || Group::spawn(command).map_err(|error| spawn_error(&copy, error)));
+        tokio::task::spawn_blocking(move || ProcessGroup::spawn(command).map_err(|error| spawn_error(&copy, error)));
     let spawned = spawning.await.map_err(Failure::new)?;
     let (mut group, pipe) = spawned.map_err(Failure::new)?;
 
@@ -102,9 +102,9 @@ fn spawn_error(program: &Program, source: io::Error) -> ProgramError {
 }
 
 /// A process group, by its leader.
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Group {
+impl ProcessGroup {
     /// Also returns the combined standard output and error.
     fn spawn(mut command: Command) -> io::Result<(Self, PipeReader)> {
         let (reader, writer) = io::pipe()?;
@@ -114,7 +114,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         let group = Pid::from_child(&self.0);
         if kill_process_group(group, Signal::KILL).is_ok() {

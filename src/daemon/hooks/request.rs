@@ -51,15 +51,15 @@ pub(super) fn prepare(hooks: &Hooks, http: &HttpCall) -> Result<(Client, HeaderM
 }
 
 fn read_headers(path: &Path) -> Result<HeaderMap, HeadersError> {
-    headers(&files::read_to_string(path, MAX_HEADERS_BYTES)?)
+    parse_headers(&files::read_to_string(path, MAX_HEADERS_BYTES)?)
 }
 
 /// Parses `NAME: VALUE` lines, skipping blank lines and comments.
-fn headers(text: &str) -> Result<HeaderMap, HeadersError> {
+fn parse_headers(text: &str) -> Result<HeaderMap, HeadersError> {
     let mut headers = HeaderMap::new();
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
     for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-        let (name, mut value) = header(line).ok_or(HeadersError::InvalidLine(number))?;
+        let (name, mut value) = parse_header(line).ok_or(HeadersError::InvalidLine(number))?;
         value.set_sensitive(true);
         headers.try_append(name, value).map_err(|_| HeadersError::InvalidLine(number))?;
     }
@@ -69,7 +69,7 @@ fn headers(text: &str) -> Result<HeaderMap, HeadersError> {
     Ok(headers)
 }
 
-fn header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
     // A pasted token may contain an invisible character, which `HeaderValue` would accept.
     if !line.is_ascii() {
         return None;
@@ -89,9 +89,9 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
     });
     let (client, headers) = preparing.await.map_err(Failure::new)?.map_err(Failure::new)?;
 
-    let request = request(http, headers, call, node)
+    let request = build_request(http, headers, call, node)
         .map_err(|error| Failure::new(format!("failed to build the request: {error}")))?;
-    let secrets = secrets(http, request.headers());
+    let secrets = secrets_to_redact(http, request.headers());
     let reply = client.send(request, MAX_OUTPUT).await.map_err(Failure::new)?;
     match reply.status {
         status if status.is_success() => Ok(()),
@@ -102,12 +102,12 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
     }
 }
 
-fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
+fn build_request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
     let target = http
         .url
         .target
         .expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODE_SET).to_string());
-    let body = body(http, call, node);
+    let body = build_body(http, call, node);
     if !body.is_empty() {
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
     }
@@ -121,7 +121,7 @@ fn request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> 
 }
 
 /// The configured body, or else a JSON description of the event if the method takes a body.
-fn body(http: &HttpCall, call: &Call, node: &str) -> String {
+fn build_body(http: &HttpCall, call: &Call, node: &str) -> String {
     if let Some(template) = &http.body {
         return template.expand(|placeholder| escape_json_string(call.value(placeholder, node)));
     }
@@ -149,7 +149,7 @@ fn login(http: &HttpCall) -> Option<(String, String)> {
 }
 
 /// What must not reach the log if the server echoes it.
-fn secrets(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
+fn secrets_to_redact(http: &HttpCall, headers: &HeaderMap) -> Vec<String> {
     let mut secrets = Vec::new();
     for (name, value) in headers {
         if name != CONTENT_TYPE {
@@ -183,7 +183,8 @@ mod tests {
     #[test]
     fn values_are_escaped_for_the_url_and_for_json() {
         let build = |http: HttpCall, lines: &str| {
-            let request = request(&http, headers(lines).unwrap(), &call(Event::Loss, 1, 7), "n/\"1").unwrap();
+            let request =
+                build_request(&http, parse_headers(lines).unwrap(), &call(Event::Loss, 1, 7), "n/\"1").unwrap();
             let headers = request.headers().iter().map(|(name, it)| format!("{name}: {}\n", it.to_str().unwrap()));
             let body = String::from_utf8_lossy(request.body());
             format!("{} {}\n{}{body}", request.method(), request.uri(), headers.collect::<String>())
@@ -197,19 +198,19 @@ mod tests {
             "PUT /\ncontent-type: text/plain\n{\"n\":\"n/\\\"1\"}"
         );
         let default =
-            request(&http("POST", "https://c", None), HeaderMap::new(), &call(Event::Gain, 1, 7), "n1").unwrap();
+            build_request(&http("POST", "https://c", None), HeaderMap::new(), &call(Event::Gain, 1, 7), "n1").unwrap();
         let expected = json!({"event": "gain", "vip": "192.0.2.1", "node": "n1", "term": 7, "services": []});
         assert_eq!(serde_json::from_slice::<Value>(default.body()).unwrap(), expected);
     }
 
     #[test]
     fn a_headers_file_may_come_from_any_editor_and_is_never_quoted() {
-        let parsed = headers("\u{feff}# provider\r\n\r\n Authorization : Bearer a:b \r\n").unwrap();
+        let parsed = parse_headers("\u{feff}# provider\r\n\r\n Authorization : Bearer a:b \r\n").unwrap();
         assert_eq!((parsed.len(), parsed[AUTHORIZATION].to_str().unwrap()), (1, "Bearer a:b"));
         let expected = "line 2 is not a header; expected ASCII such as \"Authorization: Bearer TOKEN\"";
-        assert_eq!(headers("\nhunter2").unwrap_err().to_string(), expected);
-        assert_eq!(headers("\nA: hunter2\u{a0}x").unwrap_err().to_string(), expected);
-        assert!(headers("\n").unwrap_err().to_string().starts_with("the file has no header"));
+        assert_eq!(parse_headers("\nhunter2").unwrap_err().to_string(), expected);
+        assert_eq!(parse_headers("\nA: hunter2\u{a0}x").unwrap_err().to_string(), expected);
+        assert!(parse_headers("\n").unwrap_err().to_string().starts_with("the file has no header"));
     }
 
     #[tokio::test]

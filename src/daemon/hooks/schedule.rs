@@ -15,8 +15,8 @@ use crate::settings::hooks::{Hook, Hooks, Placeholder};
 
 /// The number of hooks for Service addresses that run at a time. Those for the control plane never wait for them.
 const MAX_RUNNING: usize = 4;
-const FIRST_DELAY: Duration = Duration::from_secs(1);
-const MAX_DELAY: Duration = Duration::from_secs(30);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The VIP that sorts after all others.
 const LAST_VIP: Vip = Vip::new(IpAddr::V6(Ipv6Addr::from_bits(u128::MAX)));
 
@@ -72,7 +72,7 @@ pub(super) enum AttemptResult {
     Cancelled,
 }
 
-/// On what grounds this node has a VIP.
+/// The term in which this node owns a VIP, and the Services that use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ownership {
     /// `None` without an election.
@@ -210,8 +210,8 @@ impl Schedule {
         for vip in self.startable(&self.control_plane_queue, now, usize::MAX) {
             actions.extend(self.start(vip));
         }
-        let room = MAX_RUNNING.saturating_sub(self.running.len());
-        for vip in self.startable(&self.services_queue, now, room) {
+        let free_slots = MAX_RUNNING.saturating_sub(self.running.len());
+        for vip in self.startable(&self.services_queue, now, free_slots) {
             actions.extend(self.start(vip));
         }
         actions
@@ -261,8 +261,8 @@ impl Schedule {
             if change.failures > self.retries {
                 abandoned = Some(event);
             } else {
-                let delay = FIRST_DELAY * 2_u32.saturating_pow(change.failures - 1);
-                change.phase = Phase::Waiting(now + delay.min(MAX_DELAY));
+                let delay = MIN_RETRY_DELAY * 2_u32.saturating_pow(change.failures - 1);
+                change.phase = Phase::Waiting(now + delay.min(MAX_RETRY_DELAY));
             }
         }
         self.insert(change);

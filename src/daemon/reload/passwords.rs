@@ -59,7 +59,7 @@ fn read_password(path: &Path) -> Result<FilePassword, PasswordError> {
 struct PasswordFile {
     path: PathBuf,
     peers: Vec<PeerKey>,
-    seen: Result<SecretString, PasswordError>,
+    last_read: Result<SecretString, PasswordError>,
 }
 
 /// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
@@ -82,7 +82,7 @@ pub(crate) async fn follow(mut current: publish::Receiver<Config>, speaker: Spea
 
         // A hung network file system must not block a runtime worker.
         let read = tokio::task::spawn_blocking(move || {
-            let changes = files.changes();
+            let changes = files.poll_changes();
             (files, changes)
         });
         let Ok((returned, changes)) = read.await else { return Ok(()) };
@@ -104,7 +104,7 @@ impl PasswordFiles {
         for peer in &config.bgp.peers {
             let Some(path) = &peer.password_file else { continue };
             let Some(password) = &peer.password else { continue };
-            let new = || PasswordFile { path: path.clone(), peers: Vec::new(), seen: Ok(password.clone()) };
+            let new = || PasswordFile { path: path.clone(), peers: Vec::new(), last_read: Ok(password.clone()) };
             let key = PeerKey { host: peer.host.clone(), port: peer.port };
             files.entry(path).or_insert_with(new).peers.push(key);
         }
@@ -115,10 +115,10 @@ impl PasswordFiles {
         self.0.is_empty()
     }
 
-    fn changes(&mut self) -> Vec<(PeerKey, SecretString)> {
+    fn poll_changes(&mut self) -> Vec<(PeerKey, SecretString)> {
         let mut changes = Vec::new();
         for file in &mut self.0 {
-            if let Some(password) = file.change() {
+            if let Some(password) = file.poll_change() {
                 changes.extend(file.peers.iter().map(|peer| (peer.clone(), password.clone())));
             }
         }
@@ -128,17 +128,17 @@ impl PasswordFiles {
 
 impl PasswordFile {
     /// The new password, if the file changed and is valid.
-    fn change(&mut self) -> Option<SecretString> {
+    fn poll_change(&mut self) -> Option<SecretString> {
         let password = read_password(&self.path);
         let trimmed = password.as_ref().is_ok_and(|password| password.trimmed);
         let found = password.map(|password| password.secret);
-        if is_same(&found, &self.seen) {
+        if is_same(&found, &self.last_read) {
             return None;
         }
-        self.seen = found;
+        self.last_read = found;
 
         let path = self.path.display();
-        let password = match &self.seen {
+        let password = match &self.last_read {
             Ok(password) => password,
             Err(error) => {
                 tracing::error!(
@@ -206,11 +206,11 @@ mod tests {
     }
 
     fn watched(path: PathBuf, password: &str) -> PasswordFile {
-        PasswordFile { path, peers: Vec::new(), seen: Ok(password.into()) }
+        PasswordFile { path, peers: Vec::new(), last_read: Ok(password.into()) }
     }
 
-    fn change(file: &mut PasswordFile) -> Option<String> {
-        file.change().map(|password| password.expose_secret().to_owned())
+    fn poll_change(file: &mut PasswordFile) -> Option<String> {
+        file.poll_change().map(|password| password.expose_secret().to_owned())
     }
 
     #[test]
@@ -219,20 +219,20 @@ mod tests {
         dir.mount("..1", b"old\n");
         symlink("..data/password", dir.file("password")).unwrap();
         let mut file = watched(dir.file("password"), "old");
-        assert_eq!(change(&mut file), None);
+        assert_eq!(poll_change(&mut file), None);
         dir.mount("..2", b"new");
-        assert_eq!(change(&mut file).as_deref(), Some("new"));
+        assert_eq!(poll_change(&mut file).as_deref(), Some("new"));
         dir.mount("..3", b"new\n");
-        assert_eq!(change(&mut file), None);
+        assert_eq!(poll_change(&mut file), None);
     }
 
     #[test]
     fn invalid_content_keeps_the_previous_password() {
         let dir = Dir::new("none");
         let mut file = watched(dir.file("password"), "old");
-        let error_text = |file: &PasswordFile| file.seen.as_ref().unwrap_err().to_string();
+        let error_text = |file: &PasswordFile| file.last_read.as_ref().unwrap_err().to_string();
         let absent = "it cannot be read: file not found; a hostPath must exist and be mounted";
-        assert_eq!((change(&mut file), error_text(&file)), (None, absent.to_owned()));
+        assert_eq!((poll_change(&mut file), error_text(&file)), (None, absent.to_owned()));
         let cases: [(&[u8], &str); 4] = [
             (b"\n", "the password is empty; expected 1 to 80 bytes"),
             (b"GG\0", "the password contains a NUL byte"),
@@ -241,10 +241,10 @@ mod tests {
         ];
         for (content, expected) in cases {
             std::fs::write(&file.path, content).unwrap();
-            assert_eq!((change(&mut file), error_text(&file)), (None, expected.to_owned()));
+            assert_eq!((poll_change(&mut file), error_text(&file)), (None, expected.to_owned()));
         }
         // The previous password is reported again. The speaker finds it unchanged and keeps the session.
         std::fs::write(&file.path, b"old").unwrap();
-        assert_eq!(change(&mut file).as_deref(), Some("old"));
+        assert_eq!(poll_change(&mut file).as_deref(), Some("old"));
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn complete(
     loop {
         let provided = reported.get_and_update();
         // This reads files and may block.
-        match tokio::task::block_in_place(|| attempt(loader, &provided)) {
+        match tokio::task::block_in_place(|| try_load(loader, &provided)) {
             Ok(Checked { config, warnings, .. }) => {
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
@@ -38,7 +38,7 @@ pub(crate) async fn complete(
             }
             Err(incomplete) => {
                 let reason = incomplete.to_string();
-                if now() >= warn_from && logged.is_due(now(), &reason) {
+                if now() >= warn_from && logged.should_log(now(), &reason) {
                     tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
                 }
                 missing.send(reason);
@@ -62,7 +62,7 @@ enum Incomplete {
     Errors(Vec<String>),
 }
 
-fn attempt(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
+fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
     let mut errors = reported.errors();
     match loader.load(&reported.learned) {
         // A host name may resolve to no usable VIP.
@@ -85,7 +85,7 @@ struct WaitLog {
 
 impl WaitLog {
     /// Returns whether to log `text` at `now`, and records it if so.
-    fn is_due(&mut self, now: Instant, text: &str) -> bool {
+    fn should_log(&mut self, now: Instant, text: &str) -> bool {
         if let Some((logged_at, logged)) = &self.last {
             let interval = if logged == text { LOG_INTERVAL } else { MIN_LOG_INTERVAL };
             if now < *logged_at + interval {
@@ -145,12 +145,12 @@ mod tests {
     #[test]
     fn repeated_messages_are_throttled_more_than_new_ones() {
         let mut line = WaitLog::default();
-        let mut is_due = |seconds, text| line.is_due(Instant::from_boot(Duration::from_secs(seconds)), text);
-        assert!(is_due(100, "a"));
-        assert!(!is_due(101, "a"));
-        assert!(!is_due(104, "b"));
-        assert!(is_due(105, "b"));
-        assert!(!is_due(164, "b"));
-        assert!(is_due(165, "b"));
+        let mut should_log = |seconds, text| line.should_log(Instant::from_boot(Duration::from_secs(seconds)), text);
+        assert!(should_log(100, "a"));
+        assert!(!should_log(101, "a"));
+        assert!(!should_log(104, "b"));
+        assert!(should_log(105, "b"));
+        assert!(!should_log(164, "b"));
+        assert!(should_log(165, "b"));
     }
 }

@@ -107,7 +107,7 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
     if before.reload != after.reload {
         events.push((EventKind::Configuration, after.reload.text.clone()));
     }
-    if let Some(text) = drains(&before.drains, &after.drains) {
+    if let Some(text) = drain_message(&before.drains, &after.drains) {
         events.push((EventKind::Drain, text));
     }
     if let Some(text) = health_message(&before.condition, &after.condition) {
@@ -119,20 +119,20 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
         // Events of the main lease omit its name.
         let is_main = after.elections.main.as_ref() == Some(lease);
-        for text in handover(before, election).into_iter().chain(leadership_message(before, election)) {
+        for text in handover_message(before, election).into_iter().chain(leadership_message(before, election)) {
             events.push((EventKind::Lease, if is_main { text } else { format!("{lease}: {text}") }));
         }
     }
 
-    addresses(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
+    push_address_event(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
     for (key, peer) in after.peers.iter() {
-        peer_events(&mut events, key, before.peers.get(key), peer);
+        push_peer_events(&mut events, key, before.peers.get(key), peer);
     }
     for key in before.peers.keys().filter(|key| !after.peers.contains_key(key)) {
         events.push((EventKind::Peer, format!("peer {key} removed")));
     }
     events.extend(address_problems(before, after).into_iter().map(|(_, text)| (EventKind::Address, text)));
-    addresses(&mut events, "unbound", only_in(&before.announcer.bound, &after.announcer.bound));
+    push_address_event(&mut events, "unbound", only_in(&before.announcer.bound, &after.announcer.bound));
     events
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn address_problems(before: &Observation, after: &Observation) -> Vec
     problems
 }
 
-fn drains(before: &DrainState, after: &DrainState) -> Option<String> {
+fn drain_message(before: &DrainState, after: &DrainState) -> Option<String> {
     let text = match (before.is_wanted(), after.is_wanted()) {
         (false, true) if after.manual.is_some() => "drained manually",
         (false, true) => "drained because the node is cordoned",
@@ -172,7 +172,7 @@ pub(crate) fn health_message(before: &Condition, after: &Condition) -> Option<St
     }
 }
 
-fn handover(before: &ElectionState, after: &ElectionState) -> Option<String> {
+fn handover_message(before: &ElectionState, after: &ElectionState) -> Option<String> {
     if let Some(to) = successor(after)
         && successor(before) != Some(to)
     {
@@ -223,7 +223,7 @@ fn only_in<'a>(one: &'a Set<Vip>, other: &'a Set<Vip>) -> impl Iterator<Item = &
     one.changed_keys(other).filter(|vip| one.contains(*vip))
 }
 
-fn addresses<'a>(events: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
+fn push_address_event<'a>(events: &mut Vec<(EventKind, String)>, what: &str, vips: impl Iterator<Item = &'a Vip>) {
     let vips: Vec<String> = vips.map(|vip| vip.address().to_string()).collect();
     if let Some(vips) = summarize(&vips) {
         events.push((EventKind::Address, format!("{what} {vips}")));
@@ -253,7 +253,12 @@ impl SessionMessages {
     }
 }
 
-fn peer_events(events: &mut Vec<(EventKind, String)>, key: &PeerKey, before: Option<&PeerStatus>, after: &PeerStatus) {
+fn push_peer_events(
+    events: &mut Vec<(EventKind, String)>,
+    key: &PeerKey,
+    before: Option<&PeerStatus>,
+    after: &PeerStatus,
+) {
     let SessionMessages { down, up } = SessionMessages::new(key, before, after);
     let went_down = down.is_some();
     events.extend(down.into_iter().chain(up).map(|text| (EventKind::Peer, text)));

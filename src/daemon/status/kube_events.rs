@@ -54,6 +54,7 @@ impl EventRecorder {
             due.extend(self.limiter.admit(at, topic, notice));
         }
 
+        // An Event's name is a hash of its content, so without the time a recurrence would be rejected as a duplicate.
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in due {
             // Drop the Event if the queue is full. The change is also logged.

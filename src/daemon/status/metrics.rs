@@ -14,8 +14,8 @@ use crate::daemon::telemetry;
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
 /// The prefixes of kube-vip's session state labels. Older releases use none.
-const PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
-const STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
+const SESSION_STATE_PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
+const SESSION_STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
 
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
@@ -69,7 +69,7 @@ impl Scrape {
     }
 
     /// Adds a gauge without labels.
-    pub(super) fn one(&self, name: &str, help: &str, value: f64) {
+    pub(super) fn scalar(&self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, &[], [(vec![], value)]);
     }
 }
@@ -109,12 +109,12 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
 
     let state = (vec![health.state.clone()], 1.0);
     scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
-    scrape.one("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
+    scrape.scalar("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
 
     let refused = flag(configuration.refused.is_some());
-    scrape.one("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
+    scrape.scalar("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
-    scrape.one("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
+    scrape.scalar("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
 
     // Export zeros from the start, so that the first event of each kind shows as an increase.
     let events = EventKind::ALL.map(|kind| {
@@ -129,10 +129,10 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
 fn add_failover(scrape: &Scrape, failover: &Failover) {
     let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
     let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
-    scrape.one("vipcast_failover_degraded", help, flag(is_slow));
+    scrape.scalar("vipcast_failover_degraded", help, flag(is_slow));
     let help = "Number of nodes that monitor this node by heartbeats.";
-    scrape.one("vipcast_failover_successors", help, count(failover.successors.len()));
-    scrape.one(
+    scrape.scalar("vipcast_failover_successors", help, count(failover.successors.len()));
+    scrape.scalar(
         "vipcast_holdover",
         "Whether this node serves addresses without a valid lease.",
         flag(failover.holdover),
@@ -148,9 +148,13 @@ fn add_features(scrape: &Scrape, status: &NodeStatus) {
     }
 
     if let Some(priority) = &status.priority {
-        scrape.one("vipcast_node_priority", "This node's priority for the control-plane VIP.", priority.value.into());
+        scrape.scalar(
+            "vipcast_node_priority",
+            "This node's priority for the control-plane VIP.",
+            priority.value.into(),
+        );
         let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
-        scrape.one("vipcast_failback_pending", help, flag(priority.failback.is_some()));
+        scrape.scalar("vipcast_failback_pending", help, flag(priority.failback.is_some()));
     }
 
     if let Some(hooks) = &status.hooks {
@@ -159,8 +163,8 @@ fn add_features(scrape: &Scrape, status: &NodeStatus) {
         });
         let help = "Number of attempts to run a hook, by event and result.";
         scrape.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
-        scrape.one("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
-        scrape.one(
+        scrape.scalar("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
+        scrape.scalar(
             "vipcast_hooks_failing",
             "Number of VIPs whose hook failed at its last attempt.",
             count(hooks.failing.len()),
@@ -175,14 +179,14 @@ fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
     });
     let help = "Number of pods whose egress this node handles, by Service, address and state.";
     scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
-    scrape.one(
+    scrape.scalar(
         "vipcast_service_vlans",
         "Number of requested VLAN interfaces that this node has.",
         count(features.vlans.len()),
     );
 
     let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
-    scrape.one("vipcast_service_feature_problems", help, count(features.problems.len()));
+    scrape.scalar("vipcast_service_feature_problems", help, count(features.problems.len()));
 
     let help = "Number of stale conntrack entries deleted.";
     let deleted = total(features.conntrack_entries_deleted);
@@ -331,7 +335,7 @@ fn add_served(scrape: &Scrape, status: &NodeStatus) {
     scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
 
     let help = "Number of Services that no node serves in full.";
-    scrape.one("vipcast_services_down", help, count(status.services_down.len()));
+    scrape.scalar("vipcast_services_down", help, count(status.services_down.len()));
 }
 
 fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
@@ -391,8 +395,8 @@ fn peer_samples(peers: &[Peer], value: fn(&Peer) -> Option<f64>) -> Vec<Sample> 
 
 fn session_state_samples(peer: &Peer) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for prefix in PREFIXES {
-        for state in STATES {
+    for prefix in SESSION_STATE_PREFIXES {
+        for state in SESSION_STATES {
             let is_current = peer.state.eq_ignore_ascii_case(state);
             samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], flag(is_current)));
         }
@@ -401,6 +405,7 @@ fn session_state_samples(peer: &Peer) -> Vec<Sample> {
 }
 
 fn hold_seconds_left(peer: &Peer) -> Option<f64> {
+    // A hold time of 0 disables the timer.
     let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
     let last_received = peer.heard.as_ref()?;
     Some((total(hold) - last_received.seconds_ago).max(0.0))
@@ -416,8 +421,8 @@ fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sampl
     samples
 }
 
-fn flag(is: bool) -> f64 {
-    f64::from(u8::from(is))
+fn flag(is_set: bool) -> f64 {
+    f64::from(u8::from(is_set))
 }
 
 pub(super) fn count(number: usize) -> f64 {

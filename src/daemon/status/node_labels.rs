@@ -18,7 +18,7 @@ use crate::controller::DesiredServices;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::{CallError, Route, Vips};
 use crate::settings::Config;
-use desired::{DesiredLabels, HAS_IP, Labels, SERVICE};
+use desired::{DesiredLabels, HAS_IP, Labels, SERVICE_PREFIX};
 
 /// Timeout of one API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,26 +46,26 @@ pub(crate) fn watch(
         return None;
     }
     let route = kubernetes?.api.route("labels");
-    let (clean, clean_rx) = publish::channel(true);
+    let (all_removed, all_removed_rx) = publish::channel(true);
     let has_vips = !config.vips.is_empty();
     let has_services = config.services.is_some();
     // Another vipcast process on this node may manage the other labels.
-    let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE));
+    let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE_PREFIX));
     let node = config.node_name.clone();
-    tasks.spawn("node labeller", reconcile(route, node, is_ours, subscriptions, clean));
-    Some(clean_rx)
+    tasks.spawn("node labeller", reconcile(route, node, is_ours, subscriptions, all_removed));
+    Some(all_removed_rx)
 }
 
-/// Reconciles the labels until the process exits. `clean` is true while there are none.
+/// Reconciles the labels until the process exits. `all_removed` is true while there are none.
 async fn reconcile(
     mut route: Route,
     node: String,
     is_ours: impl Fn(&str) -> bool,
     Subscriptions { mut announcer, mut vips, mut services }: Subscriptions,
-    clean: publish::Sender<bool>,
+    all_removed: publish::Sender<bool>,
 ) -> Result<(), Error> {
     let mut timer = Timer::new()?;
-    let mut logged = LogThrottle::default();
+    let mut log_throttle = LogThrottle::default();
     let mut desired = DesiredLabels::default();
     // The labels that the Node has. `None` until they have been read, and after a failure.
     let mut written = None;
@@ -78,19 +78,19 @@ async fn reconcile(
             Some(written) => Ok(written),
             None => {
                 read_at = now() + RESYNC_INTERVAL;
-                read(&mut route, &node, &is_ours).await
+                read_labels(&mut route, &node, &is_ours).await
             }
         };
         let outcome = match current {
-            Ok(current) => write(&mut route, &node, &current, &wanted).await,
+            Ok(current) => patch_labels(&mut route, &node, &current, &wanted).await,
             Err(error) => Err(error),
         };
-        clean.set(outcome.is_ok() && wanted.is_empty());
+        all_removed.set(outcome.is_ok() && wanted.is_empty());
         match outcome {
             Ok(()) => written = Some(wanted),
             Err(error) => {
                 read_at = now() + RETRY_INTERVAL;
-                if logged.should_log(now(), &error.to_string()) {
+                if log_throttle.should_log(now(), &error.to_string()) {
                     tracing::warn!(
                         node,
                         reason = %error,
@@ -112,7 +112,7 @@ async fn reconcile(
 }
 
 /// Patches the labels from `current` to `wanted`.
-async fn write(route: &mut Route, node: &str, current: &Labels, wanted: &Labels) -> Result<(), CallError> {
+async fn patch_labels(route: &mut Route, node: &str, current: &Labels, wanted: &Labels) -> Result<(), CallError> {
     // In a merge patch, null removes a label.
     let changes: BTreeMap<&String, Option<&String>> =
         wanted.changes_since(current).map(|change| (change.key, change.new)).collect();
@@ -132,7 +132,7 @@ async fn write(route: &mut Route, node: &str, current: &Labels, wanted: &Labels)
 }
 
 /// Reads the labels that this process manages.
-async fn read(route: &mut Route, node: &str, is_ours: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
+async fn read_labels(route: &mut Route, node: &str, is_ours: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
     let found = route.call(REQUEST_TIMEOUT, |client| {
         let node = node.to_owned();
         async move { Api::<Node>::all(client).get_metadata(&node).await }

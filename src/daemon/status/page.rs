@@ -10,7 +10,7 @@ use super::document::{
 };
 use super::failover::Failover;
 use super::features::{self, LabelledLine};
-use super::table::{age, describe_lease, drain};
+use super::table::{age, describe_drain, describe_lease};
 use html::{Item, Tone, escape_html, section};
 
 const STYLE: &str = include_str!("page.css");
@@ -26,13 +26,13 @@ struct Page<'a>(&'a NodeStatus);
 
 impl Display for Page<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        header(f, self.0)?;
-        sections(f, self.0)?;
-        footer(f, self.0)
+        write_header(f, self.0)?;
+        write_sections(f, self.0)?;
+        write_footer(f, self.0)
     }
 }
 
-fn header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+fn write_header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     let (tone, headline) = match problem(status) {
         Some(problem) => (Tone::Bad, problem),
         None => (Tone::Good, summary(status)),
@@ -50,7 +50,7 @@ fn header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     writeln!(f, r#"<header class="{}"><h1>{node}</h1><p>{headline}</p></header>"#, tone.class())
 }
 
-fn sections(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+fn write_sections(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     section(f, "Virtual IPs", status.vips.iter().map(vip_item))?;
 
     let leases = status.leadership.iter().chain(&status.other_leases);
@@ -72,7 +72,7 @@ fn sections(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     section(f, "Events", status.events.iter().rev().map(event_item))
 }
 
-fn footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
+fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     let version = escape_html(&status.vipcast);
     let time = escape_html(&status.time);
     let links = r#"<a href="metrics">metrics</a>, <a href="status">JSON</a>"#;
@@ -216,7 +216,7 @@ fn node_item(status: &NodeStatus) -> Item {
     if let Some(error) = &health.last_error {
         item.add(format!("last failure {} ago: {}", age(&error.at), error.text));
     }
-    item.add(format!("drained: {}", drain(&status.drain)));
+    item.add(format!("drained: {}", describe_drain(&status.drain)));
     for error in configuration.refused.iter().flat_map(|refused| &refused.mistakes) {
         item.add(format!("reload failed: {error}"));
     }

@@ -25,15 +25,15 @@ pub(super) fn add(scrape: &Scrape) {
 
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let max_fds = getrlimit(Resource::Nofile).current.map_or(f64::INFINITY, total);
-    scrape.one("process_open_fds", "Number of open file descriptors.", count(open));
-    scrape.one("process_max_fds", "Maximum number of open file descriptors.", max_fds);
+    scrape.scalar("process_open_fds", "Number of open file descriptors.", count(open));
+    scrape.scalar("process_max_fds", "Maximum number of open file descriptors.", max_fds);
 
-    scrape.one("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
-    scrape.one("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
-    scrape.one("process_threads", "Number of OS threads in the process.", threads);
+    scrape.scalar("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
+    scrape.scalar("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
+    scrape.scalar("process_threads", "Number of OS threads in the process.", threads);
 
     let help = "Start time of the process since unix epoch in seconds.";
-    scrape.one("process_start_time_seconds", help, *BOOT_TIME + started / ticks_per_second);
+    scrape.scalar("process_start_time_seconds", help, *BOOT_TIME + started / ticks_per_second);
 }
 
 /// The fields of proc_pid_stat(5) that the metrics need. Times are in clock ticks.

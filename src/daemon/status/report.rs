@@ -25,7 +25,7 @@ use crate::protocols::bgp::{Direction, PeerKey, PeerStatus, StatusMessage};
 /// Why a member of the election is not ready.
 const NOT_VOTING: &str = "this election member is not voting yet";
 
-fn counts<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> document::Counts {
+fn counts_by_direction<K>(all: &BTreeMap<(Direction, K), u64>, name: fn(&K) -> String) -> document::Counts {
     let mut counts = document::Counts::default();
     for ((direction, key), count) in all {
         let by_name = match direction {
@@ -49,8 +49,8 @@ fn backend(server: &Backend) -> document::BalancerServer {
     document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
 }
 
-fn neighbour(neighbour: &election::OtherNode) -> document::OtherNode {
-    let election::OtherNode { node, condition, page } = neighbour.clone();
+fn other_node(other_node: &election::OtherNode) -> document::OtherNode {
+    let election::OtherNode { node, condition, page } = other_node.clone();
     let Condition { health, reason, .. } = condition;
     let reason = (!reason.is_empty()).then_some(reason);
     document::OtherNode { node, state: candidates::encode_health(health).to_owned(), reason, page }
@@ -93,7 +93,7 @@ impl Report<'_> {
             services_down: self.services_down(),
             leadership: main.map(|(lease, election)| self.leadership(lease, election)),
             other_leases: others.map(|(lease, election)| self.leadership(lease, election)).collect(),
-            other_nodes: snapshot.neighbours.iter().map(neighbour).collect(),
+            other_nodes: snapshot.other_nodes.iter().map(other_node).collect(),
             balancers: snapshot.balancers.iter().map(balancer).collect(),
             health: self.health(),
             drain: self.drain(),
@@ -108,7 +108,7 @@ impl Report<'_> {
     fn leadership(&self, lease: &ObjectName, election: &ElectionState) -> document::Leadership {
         let ElectionState { leadership, history, candidates, .. } = election;
         let now = self.moment.now;
-        let is_old = election.is_old(now);
+        let is_holder_stale = election.is_old(now);
 
         let standby = self.standby_until(lease);
         let holder = self.holder(election);
@@ -118,16 +118,17 @@ impl Report<'_> {
         };
         let role = self.role(leadership, holder.as_deref(), standby);
 
+        // A holder that has stopped renewing is reported as gone since its last renewal.
         let since = self.log.leadership_since.get(lease).copied().unwrap_or(self.started);
         let since = match &history.renewed {
-            Some(last) if is_old => last.at,
+            Some(last) if is_holder_stale => last.at,
             Some(_) | None => since,
         };
         let renewed = match &history.renewed {
             Some(last) if role == Role::Holder => Some(Since::new(last.at, &self.moment)),
             Some(_) | None => None,
         };
-        let last_holder = if is_old { &history.holder } else { &history.former };
+        let last_holder = if is_holder_stale { &history.holder } else { &history.former };
         let others = candidates.iter().map(|candidate| &candidate.node).filter(|node| Some(*node) != holder.as_ref());
 
         document::Leadership {
@@ -138,8 +139,8 @@ impl Report<'_> {
             term,
             seconds_left: until.map(|until| seconds(until - now)),
             since: Since::new(since, &self.moment),
-            last_holder: last_holder.as_ref().map(former),
-            handover: handover(leadership, history),
+            last_holder: last_holder.as_ref().map(to_last_holder),
+            handover: describe_handover(leadership, history),
             renewed,
             changes: history.changes,
             handovers: history.handovers,
@@ -224,14 +225,14 @@ impl Report<'_> {
 
     fn drain(&self) -> document::Drain {
         let drains = &self.snapshot.drains;
-        let holds_nothing = self.snapshot.peers.values().all(|peer| peer.outstanding.is_empty());
+        let is_withdrawn = self.snapshot.peers.values().all(|peer| peer.outstanding.is_empty());
         document::Drain {
             drained: drains.is_wanted(),
             by_hand: drains.manual.is_some(),
             persistent: drains.manual.is_some_and(|manual| manual.persistent),
             cordoned: drains.cordoned,
             since: drains.since.map(|since| Since::new(since, &self.moment)),
-            done: drains.is_effective && self.snapshot.announcer.bound.is_empty() && holds_nothing,
+            done: drains.is_effective && self.snapshot.announcer.bound.is_empty() && is_withdrawn,
         }
     }
 
@@ -240,6 +241,7 @@ impl Report<'_> {
         let message =
             |message: &Option<StatusMessage>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();
+        // A route that is meant for other peers is not a problem of this one.
         let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
 
         document::Peer {
@@ -261,8 +263,8 @@ impl Report<'_> {
                 .map(|(route, why)| document::Unsendable { route: route.to_string(), why: why.to_string() })
                 .collect(),
             heard: traffic.last_received_at.map(|at| Since::new(at, &self.moment)),
-            messages: counts(&traffic.messages, |kind| kind.name().to_owned()),
-            notifications: counts(&traffic.notifications, |(code, subcode)| format!("{code}/{subcode}")),
+            messages: counts_by_direction(&traffic.messages, |kind| kind.name().to_owned()),
+            notifications: counts_by_direction(&traffic.notifications, |(code, subcode)| format!("{code}/{subcode}")),
         }
     }
 
@@ -288,11 +290,11 @@ fn configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configurat
     }
 }
 
-fn former(former: &ObservedHolder) -> LastHolder {
+fn to_last_holder(former: &ObservedHolder) -> LastHolder {
     LastHolder { node: former.node.clone(), fenced: former.fenced }
 }
 
-fn handover(leadership: &Leadership, history: &History) -> Option<String> {
+fn describe_handover(leadership: &Leadership, history: &History) -> Option<String> {
     match leadership {
         Leadership::Held { successor: Some(successor), .. } => {
             Some(format!("{successor} has acquired the lease; this node announces until it takes over"))

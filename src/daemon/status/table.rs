@@ -27,26 +27,26 @@ pub(crate) fn render(status: &NodeStatus) -> String {
         text.blank();
         text.line("", "SERVICES not served by this node, or with errors");
         for service in &status.services {
-            service_remarks(&mut text, service);
+            add_service_remarks(&mut text, service);
         }
     }
     if !status.balancers.is_empty() {
         text.blank();
-        balancers(&mut text, &status.balancers);
+        add_balancers(&mut text, &status.balancers);
     }
     if !status.peers.is_empty() {
         text.blank();
         text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], status.peers.iter().map(peer_row));
         for peer in &status.peers {
-            peer_remarks(&mut text, peer);
+            add_peer_remarks(&mut text, peer);
         }
     }
     text.blank();
-    events(&mut text, &status.events);
+    add_events(&mut text, &status.events);
     text.0
 }
 
-fn balancers(text: &mut Text, balancers: &[Balancer]) {
+fn add_balancers(text: &mut Text, balancers: &[Balancer]) {
     let rows =
         balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| server_row(balancer.port, server)));
     text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], rows);
@@ -58,19 +58,19 @@ fn add_header(text: &mut Text, status: &NodeStatus) {
     let up = age(&status.started);
     text.line("", &format!("vipcast {} on {}, up {up}, {}", status.vipcast, status.node, status.time));
 
-    lease_fields(text, status);
-    health_fields(text, &status.health);
-    text.field("drain", &drain(&status.drain));
+    add_leases(text, status);
+    add_health(text, &status.health);
+    text.field("drain", &describe_drain(&status.drain));
     for (label, line) in features::describe(status) {
         text.field(label, &line);
     }
-    configuration(text, &status.configuration);
+    add_configuration(text, &status.configuration);
     text.blank();
 }
 
-fn lease_fields(text: &mut Text, status: &NodeStatus) {
+fn add_leases(text: &mut Text, status: &NodeStatus) {
     match (&status.leadership, status.mode) {
-        (Some(leadership), _) => main_lease(text, leadership, status),
+        (Some(leadership), _) => add_main_lease(text, leadership, status),
         (None, Mode::Anycast) => text.field("lease", "none: every node announces (anycast)"),
         (None, Mode::Lease) if status.other_leases.is_empty() => text.field("lease", "election not started"),
         (None, Mode::Lease) => text.field("lease", "several, spread over the nodes"),
@@ -84,7 +84,7 @@ fn lease_fields(text: &mut Text, status: &NodeStatus) {
     }
 }
 
-fn health_fields(text: &mut Text, health: &HealthReport) {
+fn add_health(text: &mut Text, health: &HealthReport) {
     let state = if health.state == "unchecked" {
         "not checked".to_owned()
     } else {
@@ -101,7 +101,7 @@ fn health_fields(text: &mut Text, health: &HealthReport) {
 }
 
 /// Reports a failed reload or a required restart, if any.
-fn configuration(text: &mut Text, configuration: &Configuration) {
+fn add_configuration(text: &mut Text, configuration: &Configuration) {
     let Configuration { since, refused, needs_restart } = configuration;
     let mut name = "config";
     if let Some(refused) = refused {
@@ -122,7 +122,7 @@ fn lease_line(leadership: &Leadership, node: &str) -> String {
     format!("{}: {}", leadership.lease, describe_lease(leadership, node))
 }
 
-fn main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
+fn add_main_lease(text: &mut Text, leadership: &Leadership, NodeStatus { node, peers, .. }: &NodeStatus) {
     let Leadership { role, last_holder, fit_others, handover, .. } = leadership;
     text.field("lease", &lease_line(leadership, node));
     if let Some(last) = last_holder {
@@ -161,7 +161,7 @@ pub(super) fn describe_lease(leadership: &Leadership, node: &str) -> String {
     format!("{message}, for {}", age(since))
 }
 
-pub(super) fn drain(drain: &Drain) -> String {
+pub(super) fn describe_drain(drain: &Drain) -> String {
     if !drain.drained {
         return "no".to_owned();
     }
@@ -176,7 +176,7 @@ pub(super) fn drain(drain: &Drain) -> String {
     format!("{cause}{since}{persistence}; {done}")
 }
 
-fn service_remarks(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
+fn add_service_remarks(text: &mut Text, Service { name, why_not, refused, .. }: &Service) {
     for remark in why_not.iter().chain(refused) {
         text.line("  ", &format!("{name}: {remark}"));
     }
@@ -247,7 +247,7 @@ fn peer_row(peer: &Peer) -> Vec<String> {
 }
 
 /// Adds the peer details that are not in its table row.
-fn peer_remarks(text: &mut Text, peer: &Peer) {
+fn add_peer_remarks(text: &mut Text, peer: &Peer) {
     let is_up = peer.state == "Established";
     let mut remarks: Vec<String> = Vec::new();
     let error = if is_up { None } else { peer.last_error.as_ref() };
@@ -290,7 +290,7 @@ fn timed_remark(label: &str, message: &TimedMessage) -> String {
     format!("{label} {} ago: {}", age(&message.at), message.text)
 }
 
-fn events(text: &mut Text, events: &[Event]) {
+fn add_events(text: &mut Text, events: &[Event]) {
     let shown = events.get(events.len().saturating_sub(MAX_EVENTS)..).unwrap_or_default();
     let more =
         if shown.len() < events.len() { format!(" (last {MAX_EVENTS}; use --json for all)") } else { String::new() };

@@ -210,7 +210,7 @@ fn idle_clients_time_out() {
     });
     assert!(waiting.join().unwrap().starts_with("{\"status\":{\"version\":1,"));
     let elapsed = crate::base::clock::now() - started;
-    assert!(elapsed >= READ_TIMEOUT / 2 && elapsed < DEADLINE, "{elapsed:?}");
+    assert!(elapsed >= READ_TIMEOUT / 2 && elapsed < CONNECTION_TIMEOUT, "{elapsed:?}");
     for stream in &mut idle {
         let mut answer = String::new();
         assert_eq!((stream.read_to_string(&mut answer).ok(), answer.as_str()), (Some(0), ""));

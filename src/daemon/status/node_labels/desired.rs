@@ -11,7 +11,7 @@ use crate::controller::ServiceVerdict;
 /// The label for control-plane VIPs.
 pub(super) const HAS_IP: &str = "kube-vip.io/has-ip";
 /// The label prefix for Services.
-pub(super) const SERVICE: &str = "service-provided.kube-vip.io/";
+pub(super) const SERVICE_PREFIX: &str = "service-provided.kube-vip.io/";
 /// The longest value of a label, and the longest name after its prefix.
 const MAX_LENGTH: usize = 63;
 
@@ -56,7 +56,7 @@ impl DesiredLabels {
             self.labels.put(HAS_IP.to_owned(), value);
         }
         for service in &dirty {
-            let Some(name) = label(service) else { continue };
+            let Some(name) = label_name(service) else { continue };
             let value = verdicts.get(service).and_then(|verdict| self.bound_value(&verdict.served));
             self.labels.put(name, value);
         }
@@ -68,7 +68,7 @@ impl DesiredLabels {
         let earlier = std::mem::replace(&mut self.verdicts, verdicts.clone());
         let mut changed = BTreeSet::new();
         for Change { key: service, old, new } in verdicts.changes_since(&earlier) {
-            if old.is_none() && label(service).is_none() {
+            if old.is_none() && label_name(service).is_none() {
                 tracing::warn!(
                     %service,
                     event = "node_label_too_long",
@@ -96,20 +96,20 @@ impl DesiredLabels {
 
     /// The label value for those of `addresses` that are bound. `None` if none is.
     fn bound_value(&self, addresses: &[IpAddr]) -> Option<String> {
-        let value = value(addresses.iter().filter(|address| self.bound.contains(&Vip::new(**address))));
+        let value = label_value(addresses.iter().filter(|address| self.bound.contains(&Vip::new(**address))));
         (!value.is_empty()).then_some(value)
     }
 }
 
-/// The name of a Service's label; `None`: it would be too long.
-fn label(service: &ObjectName) -> Option<String> {
+/// The name of a Service's label, or `None` if it would be too long.
+fn label_name(service: &ObjectName) -> Option<String> {
     let (namespace, name) = service.parts();
     let name = format!("{name}.{namespace}");
-    (name.len() <= MAX_LENGTH).then(|| format!("{SERVICE}{name}"))
+    (name.len() <= MAX_LENGTH).then(|| format!("{SERVICE_PREFIX}{name}"))
 }
 
 /// Joins as many addresses as fit in a label value. Colons are not allowed, so IPv6 uses 32 hex digits.
-fn value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
+fn label_value<'a>(addresses: impl Iterator<Item = &'a IpAddr>) -> String {
     let mut value = String::new();
     for address in addresses {
         let text = match address {

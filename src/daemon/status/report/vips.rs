@@ -67,6 +67,7 @@ impl Report<'_> {
         let is_refused = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
         let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
         let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
+        // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
         let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
         // The control plane's leader announces a VIP that it shares, so no placed address has to exist.
         let has_no_owner =
@@ -183,11 +184,13 @@ impl Report<'_> {
             return "this node is drained".to_owned();
         }
 
-        let is_old = election.is_some_and(|election| election.is_old(self.moment.now));
+        let is_holder_stale = election.is_some_and(|election| election.is_old(self.moment.now));
         let health = snapshot.condition.health;
         let reason = &snapshot.condition.reason;
         match (snapshot.facts.grant(&claim.nodes), holder) {
-            (Grant::Withdraw(Leftovers::Remove), Some(_)) if is_old => "the lease has no known holder".to_owned(),
+            (Grant::Withdraw(Leftovers::Remove), Some(_)) if is_holder_stale => {
+                "the lease has no known holder".to_owned()
+            }
             (Grant::Withdraw(Leftovers::Foreign), _) => {
                 "another process on this node holds the lease under this node's name".to_owned()
             }
@@ -231,8 +234,8 @@ impl Report<'_> {
             return warning;
         }
 
-        if let Some(moves) = &self.snapshot.moves {
-            let elastic_ip = moves.get(&vip).cloned().unwrap_or_default();
+        if let Some(elastic_ips) = &self.snapshot.elastic_ips {
+            let elastic_ip = elastic_ips.get(&vip).cloned().unwrap_or_default();
             if let Some(error) = &elastic_ip.failure {
                 return Some(format!("failed to {error}"));
             }
