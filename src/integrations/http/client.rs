@@ -156,7 +156,8 @@ impl Transport {
             None => Arc::new(DefaultServerNameResolver::default()),
         };
         let tls = tls::with_identity(self.tls.clone(), identity);
-        let connector = HttpsConnector::new(self.connector.clone(), tls, false, name);
+        let force_https = false;
+        let connector = HttpsConnector::new(self.connector.clone(), tls, force_https, name);
         Pool {
             identity: identity.cloned(),
             connections: legacy::Client::builder(TokioExecutor::new()).build(connector),

@@ -77,6 +77,7 @@ impl Service<Uri> for Connector {
     fn call(&mut self, server: Uri) -> Self::Future {
         let vips = self.vips.clone();
         let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(move |name| resolve(name, vips.clone())));
+        // TLS is layered on top of this connector, so it must accept other schemes than `http`.
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));

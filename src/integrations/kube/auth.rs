@@ -85,7 +85,7 @@ impl UserAuthenticator {
     /// is cancelled, so a plugin that is slower than a request's timeout still succeeds.
     async fn current(&self, rejected: Option<&Secrets>) -> SharedSecrets {
         let mut cache = self.0.clone().lock_owned().await;
-        if let Some(secrets) = cache.usable(rejected) {
+        if let Some(secrets) = cache.fresh_secrets(rejected) {
             return secrets;
         }
         tokio::task::spawn_blocking(move || cache.reload()).await.map_err(AuthError::from)?
@@ -100,7 +100,7 @@ impl Authenticator for UserAuthenticator {
 
 impl Cache {
     /// The result of the last reload, unless another one is due.
-    fn usable(&self, rejected: Option<&Secrets>) -> Option<SharedSecrets> {
+    fn fresh_secrets(&self, rejected: Option<&Secrets>) -> Option<SharedSecrets> {
         let Loaded { secrets, at, lifetime } = self.loaded.as_ref()?;
         let age = clock::now().saturating_since(*at);
         let is_rejected = rejected.is_some() && secrets.as_deref().ok() == rejected;

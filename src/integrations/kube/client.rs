@@ -54,6 +54,7 @@ impl ApiTransport {
             self.rejections.lock().await.record_success();
         }
 
+        // A server that is starting rejects valid requests, so `/readyz` decides whether a rejection is real.
         let prober = match status {
             _ if request.uri().path() == READYZ => return Ok(response),
             StatusCode::UNAUTHORIZED => &self.anonymous,

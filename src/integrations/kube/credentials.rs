@@ -63,7 +63,7 @@ pub(super) struct Credentials {
 }
 
 /// The default kubeconfig.
-pub(super) const KUBEADM: &str = "/etc/kubernetes/admin.conf";
+pub(super) const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
 /// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
 const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
 /// Tried next, relative to the home directory, as in kube-vip.
@@ -106,7 +106,7 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
         Ok(content) => content,
         Err(error) => {
             return match error.kind() {
-                io::ErrorKind::NotFound => match alternative(path) {
+                io::ErrorKind::NotFound => match fallback_kubeconfig(path) {
                     Some(other) => find(&other),
                     None => service_account(path),
                 },
@@ -128,9 +128,9 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
 }
 
 /// Another kubeconfig to use if `path` does not exist.
-fn alternative(path: &Path) -> Option<PathBuf> {
+fn fallback_kubeconfig(path: &Path) -> Option<PathBuf> {
     // A path that the operator has chosen is never replaced.
-    if path != Path::new(KUBEADM) {
+    if path != Path::new(KUBEADM_KUBECONFIG) {
         return None;
     }
 

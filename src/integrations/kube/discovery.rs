@@ -27,7 +27,7 @@ pub(super) async fn api_servers(client: Client) -> kube::Result<Vec<SocketAddr>>
 }
 
 pub(super) fn from_slices(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
-    sorted(slices.iter().flat_map(|slice| {
+    sorted_socket_addrs(slices.iter().flat_map(|slice| {
         let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
         slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).map(move |ip| (ip, port))
     }))
@@ -41,10 +41,10 @@ fn from_endpoints(objects: &[Endpoints]) -> Vec<SocketAddr> {
             addresses.push((&address.ip, port));
         }
     }
-    sorted(addresses.into_iter())
+    sorted_socket_addrs(addresses.into_iter())
 }
 
-fn sorted<'a>(addresses: impl Iterator<Item = (&'a String, Option<u16>)>) -> Vec<SocketAddr> {
+fn sorted_socket_addrs<'a>(addresses: impl Iterator<Item = (&'a String, Option<u16>)>) -> Vec<SocketAddr> {
     let parsed = addresses.filter_map(|(ip, port)| {
         let ip = ip.parse().ok()?;
         Some(SocketAddr::new(ip, port.unwrap_or(DEFAULT_PORT)))

@@ -207,6 +207,7 @@ async fn create(
     match written.await {
         Err(error @ CallError::Failed(_)) => Err(error),
         Err(CallError::Denied(_)) => {
+            // The cached review is out of date, so the next Event repeats it.
             permissions.0.remove(namespace);
             Ok(())
         }

@@ -34,10 +34,10 @@ use restore::{Cache, revision, went_back};
 pub use scope::{Selector, WatchScope, WatchUpdate};
 
 /// Server-side timeout of a watch.
-const WATCH_SECONDS: u32 = 290;
+const WATCH_TIMEOUT_SECONDS: u32 = 290;
 /// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts
 /// a `resourceVersion` that is ahead of etcd and then stays silent.
-const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_SECONDS as u64 - 10);
+const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - 10);
 /// Default idle timeout of a watch. The API server sends a bookmark every minute.
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The first retry delay.
@@ -250,6 +250,7 @@ where
             self.cache.mark_suspect();
         }
 
+        // The cache is read before the list, so that a write between the two cannot make it seem ahead of etcd.
         let cached = match self.cache {
             Cache::Trusted => None,
             Cache::Suspect | Cache::Ahead => self.cache_revision().await?,
@@ -268,7 +269,7 @@ where
         }
         self.revision = listed;
         if went_back(cached, listed) {
-            self.poll(now() - started);
+            self.schedule_poll(now() - started);
         } else {
             self.cache = Cache::Trusted;
             self.stage = Stage::Open { from: version.clone() };
@@ -295,7 +296,7 @@ where
     }
 
     /// Schedules another list in place of a watch.
-    fn poll(&mut self, list_duration: Duration) {
+    fn schedule_poll(&mut self, list_duration: Duration) {
         if self.cache != Cache::Ahead {
             let kind = &self.plural;
             let namespace = &self.scope.namespace;
@@ -313,7 +314,7 @@ where
 
     async fn open(&mut self, from: String) {
         let (field_selector, label_selector) = self.scope.select.selectors();
-        let timeout = Some(WATCH_SECONDS);
+        let timeout = Some(WATCH_TIMEOUT_SECONDS);
         let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
         let api = self.api;
         let namespace = &self.scope.namespace;
@@ -405,6 +406,7 @@ where
     fn record_failure(&mut self, error: &ListError) -> bool {
         let is_permanent = match error {
             ListError::Denied(_) => true,
+            // A new list fixes an expired version. Any other rejection would recur.
             ListError::Transient(CallError::Answer(refusal)) => *refusal != Rejection::Expired,
             ListError::Transient(CallError::Failed(_) | CallError::Denied(_)) => false,
         };

@@ -114,6 +114,7 @@ impl HttpProber {
     pub(crate) async fn check(&mut self) -> Result<(), ProbeError> {
         let result = self.try_check().await;
         if result.is_err() {
+            // A renewed certificate may be the cause, so the next check reads the files again.
             self.load_at = clock::now();
         }
         if matches!(result, Err(ProbeError::Refused(_))) {
@@ -162,6 +163,7 @@ impl HttpProber {
 
         // Start anonymously next time: the credentials may have expired.
         self.session = None;
+        // A restarted API server rejects valid requests until it has loaded its RBAC rules.
         if self.refused_at.is_some_and(|at| clock::now() < at + startup::RESTART_GRACE) {
             return Err(ProbeError::Failed(format!("{} (the server has just started)", response.status)));
         }

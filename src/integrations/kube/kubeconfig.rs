@@ -202,7 +202,7 @@ pub(super) struct File<'a> {
 impl<'a> File<'a> {
     pub fn parse(bytes: &[u8], path: &'a Path) -> Result<Self, KubeconfigError> {
         let text = decode(bytes).ok_or(KubeconfigError::Encoding)?;
-        Ok(Self { path, documents: documents(&text)? })
+        Ok(Self { path, documents: parse_documents(&text)? })
     }
 }
 
@@ -272,7 +272,7 @@ fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) 
     })
 }
 
-fn documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
+fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
     let mut budget = Budget::default();
     budget.max_total_scalar_bytes = MAX_BYTES as usize;
     budget.enforce_alias_anchor_ratio = false;
@@ -291,6 +291,7 @@ fn documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
     })
 }
 
+/// Decodes UTF-8, or UTF-16 if the file starts with its byte order mark.
 fn decode(bytes: &[u8]) -> Option<String> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),

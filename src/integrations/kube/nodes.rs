@@ -22,7 +22,7 @@ use crate::base::publish;
 /// Time after which an unresponsive API server is given up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The label that the kubelet sets to the hostname.
-const HOSTNAME: &str = "kubernetes.io/hostname";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The impact of a denied list of all Nodes.
 pub(crate) const WITHOUT_ADDRESSES: &str = "Service addresses are not checked against the addresses of other nodes";
 
@@ -240,12 +240,12 @@ impl Cache {
                     }
                 }
                 Err(ListError::Denied(_)) if is_from_all_nodes => self.publish_without_other_nodes(),
-                Err(error) => self.report(&error),
+                Err(error) => self.report_error(&error),
             }
         }
     }
 
-    fn report(&self, error: &ListError) {
+    fn report_error(&self, error: &ListError) {
         let reason = format!("failed to read the Node object {}: {error}", self.resolved);
         let is_pending = matches!(*self.local.get(), Lookup::Pending(_));
         match error {
@@ -255,6 +255,7 @@ impl Cache {
             ListError::Transient(_) if is_pending => {
                 self.local.set(Lookup::Pending(reason));
             }
+            // The last known state stays in effect during an API outage.
             ListError::Transient(_) => {}
         }
     }
@@ -290,6 +291,7 @@ impl Cache {
     }
 
     fn update_inventory(&self, change: &WatchUpdate<Node>) {
+        // Elections and placement identify nodes by their lowercase names.
         let key = |node: &Node| node.name_any().to_lowercase();
         match change {
             WatchUpdate::All { items, .. } => {
@@ -322,10 +324,10 @@ impl Cache {
             WatchUpdate::All { items, .. } => {
                 self.candidates.clear();
                 for node in items {
-                    self.consider(node);
+                    self.update_candidate(node);
                 }
             }
-            WatchUpdate::New(node) | WatchUpdate::Changed(node) => self.consider(node),
+            WatchUpdate::New(node) | WatchUpdate::Changed(node) => self.update_candidate(node),
             WatchUpdate::Gone(node) => {
                 self.candidates.remove(&node.name_any());
             }
@@ -335,8 +337,8 @@ impl Cache {
         let only = if candidates.len() == 1 { candidates.values().next() } else { None };
         let Some(node) = candidates.get(resolved).or_else(|| candidates.get(name)).or(only) else {
             let problem = match candidates.keys().map(String::as_str).collect::<Vec<_>>().as_slice() {
-                [] => format!("no Node is named {name} or has the label {HOSTNAME}={name}"),
-                several => format!("several Nodes have the label {HOSTNAME}={name}: {}", several.join(", ")),
+                [] => format!("no Node is named {name} or has the label {HOSTNAME_LABEL}={name}"),
+                several => format!("several Nodes have the label {HOSTNAME_LABEL}={name}: {}", several.join(", ")),
             };
             return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
         };
@@ -353,10 +355,10 @@ impl Cache {
         Lookup::Found(node.clone())
     }
 
-    fn consider(&mut self, node: Node) {
+    fn update_candidate(&mut self, node: Node) {
         let name = node.name_any();
         let labels = node.metadata.labels.unwrap_or_default();
-        let has_label = labels.get(HOSTNAME).is_some_and(|label| label.eq_ignore_ascii_case(&self.name));
+        let has_label = labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(&self.name));
         if has_label || name == self.name || name == self.resolved {
             let annotations = node.metadata.annotations.unwrap_or_default();
             let is_cordoned = node.spec.and_then(|spec| spec.unschedulable).unwrap_or_default();

@@ -108,7 +108,7 @@ impl Route {
     {
         self.await_endpoints(limit).await;
         let waited = self.await_retry_after(limit).await?;
-        let servers = self.callable();
+        let servers = self.unthrottled_endpoints();
         let Some(first) = servers.first().cloned() else {
             return Err(CallError::Failed("no API endpoint is known yet".to_owned()));
         };
@@ -129,14 +129,14 @@ impl Route {
         let Some(Response { server, result }) = response else {
             // Hedging did not help, so stay with the server whose connection attempt is the oldest.
             let error = CallError::timeout(timeout);
-            self.leave_for(&error, Some(first));
+            self.switch_after_error(&error, Some(first));
             return Err(error);
         };
         if result.is_ok() {
             self.last_success = Some(clock::now());
         }
         match &result {
-            Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.leave_for(error, None),
+            Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.switch_after_error(error, None),
             Ok(_) | Err(CallError::Answer(_)) if server.name == first.name => self.record_success(&server.name),
             Ok(_) | Err(CallError::Answer(_)) => {
                 let reason = format!("no response within {:?}; another server was faster", hedge::first_delay(timeout));
@@ -164,7 +164,7 @@ impl Route {
     /// The name of the endpoint in use.
     pub(super) fn server(&self) -> Option<String> {
         let list = self.list.get();
-        list.get(self.position(&list)).map(|endpoint| endpoint.name.clone())
+        list.get(self.current_index(&list)).map(|endpoint| endpoint.name.clone())
     }
 
     /// Switches to the server that another route has found ready.
@@ -184,12 +184,12 @@ impl Route {
 
     /// Fails over to the next endpoint and logs `reason`.
     pub fn leave(&mut self, reason: &str) {
-        self.leave_for(&CallError::Failed(reason.to_owned()), None);
+        self.switch_after_error(&CallError::Failed(reason.to_owned()), None);
     }
 
-    /// Fails over to `better`, or else to the next endpoint, and logs `error`.
-    fn leave_for(&mut self, error: &CallError, better: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(better) else { return };
+    /// Fails over to `target`, or else to the next endpoint, and logs `error`.
+    fn switch_after_error(&mut self, error: &CallError, target: Option<Endpoint>) {
+        let Some((previous, next)) = self.rotate(target) else { return };
         let errors = self.errors.entry(previous.name.clone()).or_default();
         if errors.should_log(clock::now(), error) {
             let reason = error.to_string();
@@ -209,8 +209,8 @@ impl Route {
         self.switch(reason, None);
     }
 
-    fn switch(&mut self, reason: &str, better: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(better) else { return };
+    fn switch(&mut self, reason: &str, target: Option<Endpoint>) {
+        let Some((previous, next)) = self.rotate(target) else { return };
         if previous.name == next.name {
             return;
         }
@@ -224,14 +224,14 @@ impl Route {
         );
     }
 
-    /// Switches to `better` or the next endpoint. Returns the previous and the new one.
-    fn rotate(&mut self, better: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
+    /// Switches to `target` or the next endpoint. Returns the previous and the new one.
+    fn rotate(&mut self, target: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
         self.trigger.fire();
         let list = self.list.get();
-        let position = self.position(&list);
+        let position = self.current_index(&list);
         let previous = list.get(position)?;
         let following = list.get(position.saturating_add(1)).or(list.first());
-        let next = better.unwrap_or_else(|| following.unwrap_or(previous).clone());
+        let next = target.unwrap_or_else(|| following.unwrap_or(previous).clone());
 
         self.current = Some(next.name.clone());
         self.probed_at.get_or_insert_with(clock::now);
@@ -248,7 +248,7 @@ impl Route {
         }
     }
 
-    fn position(&self, list: &[Endpoint]) -> usize {
+    fn current_index(&self, list: &[Endpoint]) -> usize {
         let current = self.current.as_ref();
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
     }
@@ -274,9 +274,9 @@ impl Route {
     }
 
     /// The endpoints that are not throttled, starting with the one in use.
-    fn callable(&self) -> Vec<Endpoint> {
+    fn unthrottled_endpoints(&self) -> Vec<Endpoint> {
         let mut list = self.list.get().to_vec();
-        let current = self.position(&list);
+        let current = self.current_index(&list);
         list.rotate_left(current);
         let now = clock::now();
         list.retain(|server| self.throttle.remaining(now, &server.name).is_zero());
@@ -285,7 +285,7 @@ impl Route {
 
     /// Probes the first endpoint in the background while another is in use, and returns to it once it is ready.
     async fn prefer_first(&mut self, list: &[Endpoint], limit: Duration) {
-        if self.position(list) == 0 {
+        if self.current_index(list) == 0 {
             self.probe = None;
             self.probed_at = None;
             return;

@@ -50,6 +50,7 @@ impl Staleness {
     /// Probes a server after a request to it was slow or failed. Its watches move if it is not ready and another server
     /// is, so they stay if all servers are slow.
     pub(super) fn suspect(&self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
+        // A probe is useful only if there is a watch to move, and another server to move it to.
         if servers.len() < 2 || self.failovers.receiver_count() == 0 {
             return;
         }
@@ -63,7 +64,7 @@ impl Staleness {
         // Limits the rate of probes if the server responds or refuses at once.
         let cooldown = tokio::time::sleep(PROBE_TIMEOUT);
         if !suspect.is_ready(PROBE_TIMEOUT).await
-            && let Some(to) = replacement(&suspect, &servers).await
+            && let Some(to) = find_replacement(&suspect, &servers).await
         {
             // The last watch may have ended meanwhile.
             let _ = self.failovers.send(Failover { from: suspect.name.clone(), to });
@@ -94,7 +95,7 @@ impl Staleness {
 }
 
 /// The first other server to pass `/readyz`.
-async fn replacement(failed: &Endpoint, servers: &[Endpoint]) -> Option<Endpoint> {
+async fn find_replacement(failed: &Endpoint, servers: &[Endpoint]) -> Option<Endpoint> {
     let mut probes = FuturesUnordered::new();
     for server in servers {
         if server.name != failed.name {

@@ -38,7 +38,7 @@ pub(super) fn requested_delay(error: &kube::Error) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds.into()).min(MAX_DELAY))
 }
 
-/// The servers that told one caller to wait, by endpoint name.
+/// When each server's `Retry-After` ends for one caller, by endpoint name.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(BTreeMap<String, Instant>);
 

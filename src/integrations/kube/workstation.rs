@@ -77,7 +77,7 @@ impl Selection {
 
         // Other credentials may belong to another cluster, so they never replace what the user has selected.
         let is_default = self.files.is_empty() && self.context.is_none();
-        if is_default && let Ok(source) = credentials::find(Path::new(credentials::KUBEADM)) {
+        if is_default && let Ok(source) = credentials::find(Path::new(credentials::KUBEADM_KUBECONFIG)) {
             return Ok(source.context);
         }
         let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();

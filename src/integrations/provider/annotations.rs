@@ -33,8 +33,8 @@ const FIELDS: [&str; 6] = [NODE_ASN, SRC_IP, PEER_ASN, PEER_IP, BGP_PASS, MULTI_
 /// # Errors
 /// One message for each missing or invalid annotation. Messages contain no passwords.
 pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
-    let given = gather(prefix, annotations);
-    let count = count(&given);
+    let given = collect_fields(prefix, annotations);
+    let count = count_peers(&given);
     if count > MAX_PEERS {
         return Err(vec![format!("{prefix}/… lists {count} peers; the maximum is {MAX_PEERS}")]);
     }
@@ -42,7 +42,7 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     let local_as = reader.local_as();
     let source = reader.source(0);
     if source.is_none() && reader.scalar(0, SRC_IP).is_none() {
-        reader.missing(SRC_IP, "0");
+        reader.report_missing(SRC_IP, "0");
     }
 
     let peers = reader.peers(source);
@@ -69,7 +69,7 @@ struct Annotation<'a> {
 /// The annotations by index and field. There are several if the keys are aliases.
 type Fields<'a> = BTreeMap<(u32, &'static str), Vec<Annotation<'a>>>;
 
-fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields<'a> {
+fn collect_fields<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields<'a> {
     let mut given = Fields::new();
     for (key, value) in annotations {
         let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
@@ -83,7 +83,7 @@ fn gather<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields
 }
 
 /// The number of listed peers, including duplicates, or the number of indexes if that is larger.
-fn count(given: &Fields<'_>) -> usize {
+fn count_peers(given: &Fields<'_>) -> usize {
     let lists = given.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
     let peers = lists.flat_map(|list| listed(list.value)).count();
     let indexes: BTreeSet<u32> = given.keys().map(|(index, _)| *index).collect();
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn missing(&mut self, field: &str, index: &str) {
+    fn report_missing(&mut self, field: &str, index: &str) {
         let prefix = self.prefix;
         self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
     }
@@ -128,6 +128,7 @@ impl<'a> Reader<'a> {
         let all = self.given.get(&(index, field))?;
         let first = *all.first()?;
         if let Some(other) = all.iter().copied().find(|other| other.value != first.value) {
+            // Messages must not quote a password.
             let differ = match field {
                 BGP_PASS => format!("{} and {} differ", first.key, other.key),
                 _ => format!(
@@ -167,7 +168,7 @@ impl<'a> Reader<'a> {
     /// The local AS number, which must be the same at every index.
     fn local_as(&mut self) -> Option<u32> {
         let Some(first) = self.scalar(0, NODE_ASN) else {
-            self.missing(NODE_ASN, "0");
+            self.report_missing(NODE_ASN, "0");
             return None;
         };
 
@@ -209,7 +210,7 @@ impl<'a> Reader<'a> {
     fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
         let mut indexes = self.indexes_with(PEER_IP);
         if indexes.is_empty() {
-            self.missing(PEER_IP, "N");
+            self.report_missing(PEER_IP, "N");
             // Continue, to report the other missing annotations too.
             indexes.push(0);
         }
@@ -225,7 +226,7 @@ impl<'a> Reader<'a> {
             }
         }
         if peers.is_empty() && self.errors.is_empty() {
-            self.missing(PEER_IP, "N");
+            self.report_missing(PEER_IP, "N");
         }
         peers
     }
@@ -234,7 +235,7 @@ impl<'a> Reader<'a> {
         let asn = match self.inherited(index, PEER_ASN) {
             Some(given) => self.asn(given),
             None => {
-                self.missing(PEER_ASN, "0");
+                self.report_missing(PEER_ASN, "0");
                 None
             }
         };
@@ -248,6 +249,7 @@ impl<'a> Reader<'a> {
                 let Some(address) = self.peer_address(key, number, text) else { continue };
                 let password = password.clone();
                 let label = format!("peer {address} ({key})");
+                // Without an AS number an error has been recorded, so this peer is never used.
                 let asn = asn.unwrap_or_default();
                 peers.push(ProvidedPeer { address, asn, password, multihop, source_ip, label });
             }

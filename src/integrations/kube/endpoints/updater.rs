@@ -62,7 +62,7 @@ pub struct EndpointUpdater {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ListSource {
     targets: Vec<Target>,
-    /// That of the credentials.
+    /// The fingerprint of the credentials.
     fingerprint: u64,
 }
 
@@ -209,7 +209,7 @@ impl EndpointUpdater {
         let first = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
         let credentials = credentials.clone();
         let vips = self.settings.vips.clone();
-        let built = spawn_blocking(move || endpoint(&credentials, &first, vips)).await;
+        let built = spawn_blocking(move || build_endpoint(&credentials, &first, vips)).await;
         let client = built.ok()?.ok()?.client;
         rbac::is_allowed(client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
     }
@@ -250,7 +250,7 @@ impl EndpointUpdater {
         }
         let targets = source.targets.clone();
         let vips = self.settings.vips.clone();
-        let list = spawn_blocking(move || endpoints(&credentials, &targets, &vips)).await??;
+        let list = spawn_blocking(move || build_endpoints(&credentials, &targets, &vips)).await??;
         tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
         self.published = source;
         self.list.send(list);
@@ -259,11 +259,11 @@ impl EndpointUpdater {
 }
 
 /// Builds the clients. Blocks if it reads the system's CAs.
-fn endpoints(credentials: &Credentials, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, UpdateError> {
-    targets.iter().map(|target| endpoint(credentials, target, vips.clone())).collect()
+fn build_endpoints(credentials: &Credentials, targets: &[Target], vips: &Vips) -> Result<Vec<Endpoint>, UpdateError> {
+    targets.iter().map(|target| build_endpoint(credentials, target, vips.clone())).collect()
 }
 
-fn endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Result<Endpoint, UpdateError> {
+fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Result<Endpoint, UpdateError> {
     let cluster = &credentials.options;
     let mut options = ClientOptions { url: BaseUrl::server(&target.url, "https")?, ..cluster.clone() };
     if target.origin != Origin::Proxied {

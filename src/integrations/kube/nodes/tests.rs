@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn node(name: &str, hostname: &str) -> Node {
-    serde_json::from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME: hostname}}})).unwrap()
+    serde_json::from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME_LABEL: hostname}}})).unwrap()
 }
 
 #[test]

@@ -58,10 +58,12 @@ impl Metal {
     /// If a request fails or the neighbour data is unusable.
     pub async fn neighbors(&mut self) -> Result<Provided, MetalError> {
         let device = self.device().await?;
-        let operation = format!("list the BGP neighbours of device {}", name(&device));
+        let operation = format!("list the BGP neighbours of device {}", display_name(&device));
         let result = self.get::<Neighbors>(&operation, &format!("/devices/{}/bgp/neighbors", device.id)).await;
         let neighbors = self.invalidate_on_404(result)?;
-        neighbors.provided(&name(&device)).map_err(|reason| MetalError::permanent(&operation, &reason.to_string()))
+        neighbors
+            .provided(&display_name(&device))
+            .map_err(|reason| MetalError::permanent(&operation, &reason.to_string()))
     }
 
     /// This node's device.
@@ -188,7 +190,7 @@ impl Metal {
     /// If the request fails. The API rejects an address that is already assigned.
     pub async fn attach(&mut self, address: IpAddr) -> Result<(), MetalError> {
         let device = self.device().await?;
-        let operation = format!("assign {address} to device {}", name(&device));
+        let operation = format!("assign {address} to device {}", display_name(&device));
         let body = format!(r#"{{"address":"{address}"}}"#);
         let path = format!("/devices/{}/ips", device.id);
         let result = self.call(&operation, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
@@ -297,7 +299,7 @@ fn request_error(operation: &str, error: &JsonError) -> MetalError {
     }
 }
 
-fn name(device: &Device) -> String {
+fn display_name(device: &Device) -> String {
     device.hostname.clone().unwrap_or_else(|| device.id.clone())
 }
 

@@ -171,7 +171,7 @@ pub fn find_project(projects: &[Project], name: &str) -> Result<String, Response
     match named.as_slice() {
         [project] if is_id(&project.id) => Ok(project.id.clone()),
         [] => {
-            let found = listed(projects.iter().map(|project| project.name.as_deref()));
+            let found = summarize_names(projects.iter().map(|project| project.name.as_deref()));
             Err(ResponseError::NoProject { name: name.to_owned(), found })
         }
         _ => Err(ResponseError::AmbiguousProject { name: name.to_owned(), count: named.len() }),
@@ -207,7 +207,7 @@ pub fn find_device<'a>(devices: &'a [Device], wanted: &MetalDevice) -> Result<&'
         }
     }
 
-    let found = listed(devices.iter().map(|device| device.hostname.as_deref()));
+    let found = summarize_names(devices.iter().map(|device| device.hostname.as_deref()));
     Err(ResponseError::NoDeviceWithName { names: names.join(" or "), found })
 }
 
@@ -233,7 +233,7 @@ fn is_same_host(one: &str, other: &str, form: NameForm) -> bool {
     !other.is_empty() && form.of(one).eq_ignore_ascii_case(form.of(other))
 }
 
-fn listed<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
+fn summarize_names<'a>(names: impl Iterator<Item = Option<&'a str>>) -> String {
     let names: Vec<&str> = names.flatten().collect();
     let more = names.len().saturating_sub(MAX_LISTED);
     let shown = names.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ");
@@ -336,15 +336,15 @@ pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result
         }
         blocks.push(block.to_string());
     }
-    let found = listed(blocks.iter().map(|block| Some(block.as_str())));
+    let found = summarize_names(blocks.iter().map(|block| Some(block.as_str())));
     Err(ResponseError::NoReservation { address, found })
 }
 
 impl Reservation {
     fn block(&self) -> Option<IpNetwork> {
         let address = self.network.or(self.address)?;
-        let whole = if address.is_ipv4() { 32 } else { 128 };
-        IpNetwork::new(address, self.cidr.unwrap_or(whole)).ok()
+        let host_prefix_length = if address.is_ipv4() { 32 } else { 128 };
+        IpNetwork::new(address, self.cidr.unwrap_or(host_prefix_length)).ok()
     }
 
     /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
