@@ -86,7 +86,7 @@ impl Metrics {
             match (old, new) {
                 (Some(old), Some(new)) if old.age() == new.age() => {
                     if !self.without_series.contains(&new.age()) {
-                        self.compare(Some(old), new);
+                        self.update_series(Some(old), new);
                     }
                 }
                 _ => {
@@ -105,7 +105,7 @@ impl Metrics {
             && let Some(oldest) = self.without_series.pop_first()
         {
             if let Some(verdict) = desired.verdicts.get(&oldest.service) {
-                self.compare(None, verdict);
+                self.update_series(None, verdict);
             }
         }
 
@@ -140,7 +140,7 @@ impl Metrics {
         }
     }
 
-    fn compare(&self, before: Option<&ServiceVerdict>, verdict: &ServiceVerdict) {
+    fn update_series(&self, before: Option<&ServiceVerdict>, verdict: &ServiceVerdict) {
         let (namespace, name) = verdict.name.parts();
         if !verdict.refusals.is_empty() && before.is_none_or(|before| before.refusals != verdict.refusals) {
             self.errors.with_label_values(&[namespace, name, INVALID]).inc();

@@ -77,7 +77,7 @@ impl Names {
 
     /// The adoption after a Service has changed from `before` to `object`.
     fn next_adoption(&self, before: &ServiceObject, object: &ServiceObject, current: Adoption) -> Adoption {
-        if items(before).ne(items(object)) {
+        if annotation_items(before).ne(annotation_items(object)) {
             return Adoption::None;
         }
         let ingress = object.ingress();
@@ -95,8 +95,8 @@ impl Names {
         unused.retain(|address| !is_listed(object, *address));
         let families = family_names(object);
 
-        for item in items(object) {
-            let Some(name) = as_name(item) else {
+        for item in annotation_items(object) {
+            let Some(name) = parse_dns_name(item) else {
                 texts.push(item.to_owned());
                 continue;
             };
@@ -234,20 +234,21 @@ fn family_names(object: &ServiceObject) -> Vec<&'static str> {
     families
 }
 
-fn items(object: &ServiceObject) -> impl Iterator<Item = &str> {
+/// The addresses and names in the annotation. One beyond the limit is kept, so that validation reports the excess.
+fn annotation_items(object: &ServiceObject) -> impl Iterator<Item = &str> {
     object.annotations.get(ADDRESSES).into_iter().flat_map(|text| listed(text)).take(MAX_ADDRESSES + 1)
 }
 
 fn is_listed(object: &ServiceObject, address: IpAddr) -> bool {
-    items(object).any(|item| item.parse() == Ok(address))
+    annotation_items(object).any(|item| item.parse() == Ok(address))
 }
 
 fn names(object: &ServiceObject) -> impl Iterator<Item = String> {
-    items(object).filter_map(as_name)
+    annotation_items(object).filter_map(parse_dns_name)
 }
 
 /// The last label must start with a letter, so that a mistyped address is reported as one.
-fn as_name(item: &str) -> Option<String> {
+fn parse_dns_name(item: &str) -> Option<String> {
     let name = item.strip_suffix('.').unwrap_or(item);
     let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
     (starts_with_letter && is_dns_subdomain(&name.to_lowercase())).then(|| item.to_lowercase())

@@ -15,7 +15,7 @@ use crate::integrations::kube::partial::{metadata, resource};
 use crate::ownership::placement::hints::Labels;
 
 /// The label of a slice that names its Service.
-const SERVICE: &str = "kubernetes.io/service-name";
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
 pub(super) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
 
@@ -145,14 +145,14 @@ pub(super) struct EndpointObject {
 
 impl EndpointObject {
     pub(super) fn of_slice(slice: Slice) -> Option<Self> {
-        let (service, name, readiness) = ready_of_slice(&slice)?;
+        let (service, name, readiness) = slice_readiness(&slice)?;
         let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready.unwrap_or(true));
         let summary = summary(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
         Some(Self { service, summary, pods: Vec::from_iter(pods_of_slice(&slice)) })
     }
 
     pub(super) fn of_endpoints(endpoints: Endpoints) -> Option<Self> {
-        let (service, name, readiness) = ready_of_endpoints(&endpoints)?;
+        let (service, name, readiness) = endpoints_readiness(&endpoints)?;
         let pods = Vec::from_iter(pods_of_endpoints(&endpoints));
         let ready = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
         let summary = summary(name, &readiness, ready.filter_map(|address| address.node_name.as_ref()));
@@ -170,9 +170,9 @@ fn summary<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator<I
 }
 
 /// The Service, name and readiness of a slice; `None` if it belongs to no Service.
-fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
+fn slice_readiness(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
     let meta = &slice.metadata;
-    let service = meta.labels.as_ref()?.get(SERVICE)?;
+    let service = meta.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
     let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
     for endpoint in &slice.endpoints {
         // An unset condition counts as true (see EndpointConditions).
@@ -181,6 +181,7 @@ fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
         readiness.add_endpoint(endpoint.node_name.as_deref(), ready, serves);
     }
     let service = ObjectName::new(meta.namespace.as_deref()?, service);
+    // This Service's endpoints are the API servers, whose addresses no Service may have.
     if service.parts() == ("default", "kubernetes") {
         let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
         readiness.servers = addresses.filter_map(|address| address.parse().ok()).collect();
@@ -189,7 +190,7 @@ fn ready_of_slice(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
 }
 
 /// The Service, name and readiness of an Endpoints object.
-fn ready_of_endpoints(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
+fn endpoints_readiness(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
     let namespace = endpoints.metadata.namespace.as_deref()?;
     let name = endpoints.metadata.name.as_deref()?;
     let mut readiness = Readiness::default();
@@ -256,7 +257,7 @@ mod tests {
     fn endpoints_yield_the_ready_nodes_and_the_api_servers() {
         let text = r#"{"metadata": {"name": "kubernetes", "namespace": "default"}, "subsets": [{
             "addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}], "notReadyAddresses": [{"ip": "10.0.0.2", "nodeName": "n2"}]}]}"#;
-        let (.., readiness) = ready_of_endpoints(&serde_json::from_str(text).unwrap()).unwrap();
+        let (.., readiness) = endpoints_readiness(&serde_json::from_str(text).unwrap()).unwrap();
         assert_eq!(*readiness.nodes(), ["n1".to_owned()].into());
         assert_eq!(readiness.servers, [[10, 0, 0, 1].into()].into());
         assert_eq!(
@@ -270,7 +271,7 @@ mod tests {
         let meta = r#"{"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
         let family = |kind: &str| {
             let text = format!(r#"{{"metadata": {meta}, "addressType": "{kind}", "endpoints": []}}"#);
-            ready_of_slice(&serde_json::from_str(&text).unwrap()).unwrap().2.is_v6
+            slice_readiness(&serde_json::from_str(&text).unwrap()).unwrap().2.is_v6
         };
         assert_eq!([family("IPv4"), family("IPv6")], [Some(false), Some(true)]);
     }
@@ -280,7 +281,7 @@ mod tests {
         let meta = r#""metadata": {"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
         let slice = |rest: &str| {
             let slice: Slice = serde_json::from_str(&format!("{{{meta}, {rest}}}")).unwrap();
-            ready_of_slice(&slice).unwrap().2.nodes().len()
+            slice_readiness(&slice).unwrap().2.nodes().len()
         };
         assert_eq!(slice(r#""endpoints": null"#), 0);
         assert_eq!(slice(r#""endpoints": [{"addresses": null, "conditions": null, "nodeName": "n1"}]"#), 1);

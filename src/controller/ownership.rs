@@ -77,7 +77,7 @@ impl Ownership {
         if self.reconciled.wait_for(|all| !all.desired.is_incomplete).await.is_err() {
             return std::future::pending().await;
         }
-        self.take_reconciled();
+        self.refresh_reconciled();
         self.needs.clone()
     }
 
@@ -89,7 +89,7 @@ impl Ownership {
             // A copy that is not followed would keep outdated claims in memory.
             self.owners = Owners::default();
         } else {
-            self.take_owners();
+            self.refresh_owners();
         }
 
         let mut locations = BTreeMap::new();
@@ -102,7 +102,7 @@ impl Ownership {
             // The plan takes precedence over the annotation, which follows it with a delay.
             let owner = self.owners.planned.get(&address).map(|node| &**node).or(named);
             let location = match owner {
-                _ if self.owners.is_here(Vip::new(address)) => Location::Here,
+                _ if self.owners.is_announced_locally(Vip::new(address)) => Location::Here,
                 Some(node) if node != self.node => Location::On(node.to_owned()),
                 Some(_) | None => Location::Nowhere,
             };
@@ -121,7 +121,7 @@ impl Ownership {
     pub(super) async fn changed(&mut self, deadline: Option<Instant>) {
         loop {
             let follows_owners = !self.located.is_empty();
-            if self.take_reconciled() || (follows_owners && self.take_owners()) {
+            if self.refresh_reconciled() || (follows_owners && self.refresh_owners()) {
                 return;
             }
             tokio::select! {
@@ -136,7 +136,7 @@ impl Ownership {
     }
 
     /// Adopts the latest reconciliation. Returns whether the needs or the control plane have changed.
-    fn take_reconciled(&mut self) -> bool {
+    fn refresh_reconciled(&mut self) -> bool {
         let current = self.reconciled.get_and_update();
         let mut is_changed = !Arc::ptr_eq(&current.needs, &self.needs);
         for change in current.desired.reserved.changes_since(&self.reserved) {
@@ -151,7 +151,7 @@ impl Ownership {
     }
 
     /// Adopts the latest state of ownership. Returns whether it may differ for an address that was last located.
-    fn take_owners(&mut self) -> bool {
+    fn refresh_owners(&mut self) -> bool {
         let announcer = self.announcer.get_and_update();
         let current = Owners {
             facts: Facts::clone(&self.facts.get_and_update()),
@@ -177,7 +177,7 @@ struct Owners {
 
 impl Owners {
     /// Whether this node announces an address. A standby route does not count.
-    fn is_here(&self, vip: Vip) -> bool {
+    fn is_announced_locally(&self, vip: Vip) -> bool {
         let is_active = self.bound.contains(&vip) || self.outstanding.contains(&vip);
         is_active && self.facts.claims_of(vip).any(|claim| may_announce(&self.facts, &claim.nodes))
     }
@@ -207,6 +207,7 @@ impl Owners {
 
 fn may_announce(facts: &Facts, nodes: &Nodes) -> bool {
     match facts.grant(nodes) {
+        // Under a lease, a route without a term is a standby route.
         Grant::Advertise { term, .. } => term.is_some() || *nodes == Nodes::All,
         Grant::Bind { .. } | Grant::Withdraw(_) => false,
     }

@@ -351,6 +351,7 @@ impl ServiceCache {
     }
 
     fn mark_endpoints_changed(&mut self, service: ObjectName) {
+        // The endpoints of default/kubernetes are the API servers, whose addresses are reserved.
         if self.request(&service).is_some() || service.parts() == ("default", "kubernetes") {
             self.dirty.services.insert(service);
         }

@@ -151,10 +151,10 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
     }
     let is_assigned = status.conditions.iter().any(|condition| condition.kind == ASSIGNED);
     if object.is_deleted || is_on(IGNORE) {
-        return released(object, is_assigned);
+        return cleanup_request(object, is_assigned);
     }
 
-    let mut refusals = ineffective(object);
+    let mut refusals = annotation_warnings(object);
     let ingress = object.ingress();
     let (mut texts, origin) = requested_addresses(annotations.get(ADDRESSES), spec, &ingress, is_assigned);
     let families: Vec<bool> = spec.ip_families.iter().map(|family| family == "IPv6").collect();
@@ -162,12 +162,12 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
     if let Some(record) = &record {
         texts = record.effective(&families).iter().map(ToString::to_string).collect();
     }
-    refusals.extend(overridden_request(object, &texts));
+    refusals.extend(override_warning(object, &texts));
 
-    let by_dhcp = by_dhcp(&mut texts, object, &mut refusals);
+    let by_dhcp = extract_dhcp_requests(&mut texts, object, &mut refusals);
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
-    let lease = annotations.get(LEASE).and_then(|text| lease(text, is_local, &object.namespace, &mut refusals));
-    let mut addresses = addresses(&texts, &families, &mut refusals);
+    let lease = annotations.get(LEASE).and_then(|text| parse_lease(text, is_local, &object.namespace, &mut refusals));
+    let mut addresses = parse_addresses(&texts, &families, &mut refusals);
     if origin == Origin::None && config.pool.is_some() {
         // `kubectl replace` drops the allocation but not the status, which applies until the allocator restores it.
         addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
@@ -175,11 +175,11 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
     let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
     let is_pooled = config.pool.is_some() && (record.is_some() || origin == Origin::None);
     if !one_is_enough && !is_pooled {
-        refusals.extend(missing_family(&addresses, &by_dhcp));
+        refusals.extend(missing_family_warning(&addresses, &by_dhcp));
     }
 
-    let interface = annotations.get(INTERFACE).and_then(|text| interface(text, config, &mut refusals));
-    let attributes = options(object, &mut refusals);
+    let interface = annotations.get(INTERFACE).and_then(|text| parse_interface(text, config, &mut refusals));
+    let attributes = parse_bgp_options(object, &mut refusals);
     Some(ServiceRequest {
         uid: object.uid.clone(),
         created: object.created,
@@ -206,7 +206,7 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
 }
 
 /// A warning if a Service that requires both IP families requests only one.
-fn missing_family(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<String> {
+fn missing_family_warning(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<String> {
     let has_v4 = addresses.iter().any(IpAddr::is_ipv4) || by_dhcp.iter().any(|request| !request.is_v6);
     let has_v6 = addresses.iter().any(IpAddr::is_ipv6) || by_dhcp.iter().any(|request| request.is_v6);
     if has_v4 == has_v6 {
@@ -217,7 +217,7 @@ fn missing_family(addresses: &[IpAddr], by_dhcp: &[DhcpRequest]) -> Option<Strin
 }
 
 /// A warning if the owner set a `loadBalancerIP` that is not among the `effective` addresses.
-fn overridden_request(object: &ServiceObject, effective: &[String]) -> Option<String> {
+fn override_warning(object: &ServiceObject, effective: &[String]) -> Option<String> {
     let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
     let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
@@ -230,8 +230,8 @@ fn overridden_request(object: &ServiceObject, effective: &[String]) -> Option<St
 }
 
 /// A warning for each annotation that is unsupported, misspelled, or a switch that is neither on nor off.
-fn ineffective(object: &ServiceObject) -> Vec<String> {
-    let mut errors = unsupported(&object.annotations);
+fn annotation_warnings(object: &ServiceObject) -> Vec<String> {
+    let mut errors = unsupported_warnings(&object.annotations);
     errors.extend(spelling::misspelled(&object.annotations));
     let mut annotations = Annotations { object, errors: &mut errors };
     for key in [IGNORE, OWN_ELECTION, WITHOUT_ENDPOINTS, SKIP_PORT_FILTER] {
@@ -241,13 +241,13 @@ fn ineffective(object: &ServiceObject) -> Vec<String> {
 }
 
 /// A warning for each unsupported annotation.
-fn unsupported(annotations: &BTreeMap<String, String>) -> Vec<String> {
+fn unsupported_warnings(annotations: &BTreeMap<String, String>) -> Vec<String> {
     let is_set = |key: &str| annotations.get(key).is_some_and(|text| !matches!(text.trim(), "" | "false"));
     UNSUPPORTED.iter().filter(|(key, _)| is_set(key)).map(|(key, why)| format!("{key} has no effect: {why}")).collect()
 }
 
 /// The request of a deleted or ignored Service; `None` if there is nothing to clean up.
-fn released(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
+fn cleanup_request(object: &ServiceObject, is_assigned: bool) -> Option<ServiceRequest> {
     if !object.is_deleted && !is_assigned {
         return None;
     }
@@ -270,24 +270,29 @@ fn requested_addresses(
 ) -> (Vec<String>, Origin) {
     let requested = spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
     if let Some(text) = annotation.map(|text| text.trim()).filter(|text| !text.is_empty()) {
+        // One item beyond the limit is kept, so that `parse_addresses` reports the excess.
         return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
     }
 
     let requested_family = requested.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
-    let of_others = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != requested_family);
-    let of_others: Vec<String> = of_others.map(ToString::to_string).collect();
-    let origin = if !of_others.is_empty() {
+    let foreign = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != requested_family);
+    let foreign: Vec<String> = foreign.map(ToString::to_string).collect();
+    let origin = if !foreign.is_empty() {
         Origin::Status
     } else if requested.is_some() {
         Origin::Words
     } else {
         Origin::None
     };
-    (requested.map(str::to_owned).into_iter().chain(of_others).collect(), origin)
+    (requested.map(str::to_owned).into_iter().chain(foreign).collect(), origin)
 }
 
 /// Turns `0.0.0.0` and `::` into DHCP requests, and replaces them in `texts` with the leased addresses.
-fn by_dhcp(texts: &mut Vec<String>, object: &ServiceObject, refusals: &mut Vec<String>) -> Vec<DhcpRequest> {
+fn extract_dhcp_requests(
+    texts: &mut Vec<String>,
+    object: &ServiceObject,
+    refusals: &mut Vec<String>,
+) -> Vec<DhcpRequest> {
     let annotation = |key: &str| object.annotations.get(key).map(|text| text.trim()).filter(|text| !text.is_empty());
     let mut wanted = Vec::new();
     for (placeholder, leased) in ["0.0.0.0", "::"].into_iter().zip(LEASED) {
@@ -319,14 +324,14 @@ fn by_dhcp(texts: &mut Vec<String>, object: &ServiceObject, refusals: &mut Vec<S
 }
 
 fn configured_mac(text: &str, refusals: &mut Vec<String>) -> Option<[u8; 6]> {
-    let mac = mac(text);
+    let mac = parse_mac(text);
     if mac.is_none() {
         refusals.push(format!("{MAC_ADDRESS}: {} is not a valid MAC address; using a generated one", shortened(text)));
     }
     mac
 }
 
-fn mac(text: &str) -> Option<[u8; 6]> {
+fn parse_mac(text: &str) -> Option<[u8; 6]> {
     let octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16).ok()).collect::<Option<Vec<u8>>>()?;
     octets.try_into().ok()
 }
@@ -341,7 +346,7 @@ pub(super) fn has_family(families: &[bool], address: IpAddr) -> bool {
     families.is_empty() || families.contains(&address.is_ipv6())
 }
 
-fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
+fn parse_addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
@@ -366,7 +371,7 @@ fn addresses(texts: &[String], families: &[bool], refusals: &mut Vec<String>) ->
     addresses
 }
 
-fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
+fn parse_interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) -> Option<Interface> {
     let name = text.trim();
     if config.interface == Interface::None || name.is_empty() || name == "auto" {
         return None;
@@ -382,7 +387,7 @@ fn interface(text: &str, config: &ServicesConfig, refusals: &mut Vec<String>) ->
 }
 
 /// The shared lease that an annotation names. A prefix keeps it apart from the leases of other programs.
-fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>) -> Option<ObjectName> {
+fn parse_lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>) -> Option<ObjectName> {
     if is_local {
         let why = "the pods of Services that share a lease may be on different nodes";
         refusals.push(format!("{LEASE} has no effect with externalTrafficPolicy Local: {why}"));
@@ -398,7 +403,7 @@ fn lease(text: &str, is_local: bool, namespace: &str, refusals: &mut Vec<String>
 }
 
 /// The BGP attributes; `None` if the annotation is invalid.
-fn options(object: &ServiceObject, refusals: &mut Vec<String>) -> Option<Attributes> {
+fn parse_bgp_options(object: &ServiceObject, refusals: &mut Vec<String>) -> Option<Attributes> {
     let Some(text) = object.annotations.get(OPTIONS) else { return Some(Attributes::default()) };
     match attributes(text) {
         Ok(attributes) => Some(attributes),

@@ -127,20 +127,20 @@ pub(crate) fn start(
         return outputs;
     };
 
-    let is_elected = config.election.is_some() || services.lease.is_some();
-    if !is_elected {
-        outputs.neighbours = Some(neighbours(config, nodes.addresses(&api)));
+    let has_election = config.election.is_some() || services.lease.is_some();
+    if !has_election {
+        outputs.neighbours = Some(watch_neighbours(config, nodes.addresses(&api)));
     }
 
     let controller = Controller { config, services, api: &api, nodes, inputs: &inputs, interface };
     let pool = controller.watch_pools(tasks, &notices);
-    let reconciled = controller.reconcile(tasks, initial, pool.clone(), &outputs.placements);
+    let reconciled = controller.spawn_reconciler(tasks, initial, pool.clone(), &outputs.placements);
 
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
     controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
     let lease = services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease);
-    controller.write(tasks, pool, notices, &reconciled, &outputs, &lease);
+    controller.spawn_writers(tasks, pool, notices, &reconciled, &outputs, &lease);
 
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
@@ -199,7 +199,7 @@ impl Controller<'_> {
     }
 
     /// Starts reconciliation and the watch of this host's state.
-    fn reconcile(
+    fn spawn_reconciler(
         &self,
         tasks: &mut Tasks,
         initial: DesiredServices,
@@ -220,12 +220,15 @@ impl Controller<'_> {
 
         let (reconciled_tx, reconciled) = publish::channel(Reconciled { desired: initial, ..Reconciled::default() });
         let links = self.inputs.links.clone();
-        tasks.spawn("Service watch", run_reconciler(self.cache(), self.api.clone(), host, links, pool, reconciled_tx));
+        tasks.spawn(
+            "Service watch",
+            run_reconciler(self.new_cache(), self.api.clone(), host, links, pool, reconciled_tx),
+        );
         reconciled
     }
 
     /// An empty cache with the optional features applied.
-    fn cache(&self) -> ServiceCache {
+    fn new_cache(&self) -> ServiceCache {
         let Self { config, services, .. } = *self;
         let mut cache = ServiceCache::new(services.clone());
         cache.selects_interface = config.selects_interface;
@@ -274,7 +277,7 @@ impl Controller<'_> {
     }
 
     /// Starts the tasks that write addresses, statuses and Events.
-    fn write(
+    fn spawn_writers(
         &self,
         tasks: &mut Tasks,
         pool: Option<PoolSource>,
@@ -296,7 +299,7 @@ impl Controller<'_> {
         tasks.spawn("Service DHCP client", leaser.run());
 
         if let (Some(source), Some(lease)) = (pool, &services.lease) {
-            self.allocate(tasks, source, lease, &writer);
+            self.spawn_allocator(tasks, source, lease, &writer);
         }
 
         let reporting = Reporting::new(outputs.placements.clone());
@@ -323,7 +326,7 @@ impl Controller<'_> {
     }
 
     /// Starts the allocator, and the tasks that report the usage of pools and MetalLB's statuses.
-    fn allocate(&self, tasks: &mut Tasks, source: PoolSource, lease: &LeaseConfig, writer: &ServiceWriter) {
+    fn spawn_allocator(&self, tasks: &mut Tasks, source: PoolSource, lease: &LeaseConfig, writer: &ServiceWriter) {
         let (usage, usage_rx) = publish::channel(BTreeMap::new());
         if let Some(namespace) = &self.config.metallb_namespace {
             let statuses = metallb::StatusWriter {
@@ -362,7 +365,7 @@ fn default_lease() -> LeaseConfig {
 }
 
 /// The other nodes with their status page URLs, assuming that they use the same port as this node.
-fn neighbours(config: &Config, mut nodes: publish::Receiver<NodeAddresses>) -> publish::Receiver<Vec<OtherNode>> {
+fn watch_neighbours(config: &Config, mut nodes: publish::Receiver<NodeAddresses>) -> publish::Receiver<Vec<OtherNode>> {
     let (neighbours, neighbours_rx) = publish::channel(Vec::new());
     let own = config.node_name.clone();
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());

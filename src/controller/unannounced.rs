@@ -33,8 +33,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of Events from one check.
 const MAX_EVENTS: usize = 100;
 
-const ONLY_NODES: &str = "no BGP session is established, and all peers are cluster nodes; peer with a router, or set \
-                          --bgpAttachIPToInterface to serve the address on the LAN as kube-vip did before v1.2.2";
+const NO_ROUTER_REASON: &str = "no BGP session is established, and all peers are cluster nodes; peer with a router, \
+    or set --bgpAttachIPToInterface to serve the address on the LAN as kube-vip did before v1.2.2";
 
 pub(super) struct UnannouncedCheck {
     pub(super) writer: ServiceWriter,
@@ -89,7 +89,7 @@ impl UnannouncedCheck {
         let mut reasons = BTreeMap::new();
         if is_disconnected && !self.binds_addresses && self.peers_only_with_nodes() {
             let served = reconciled.desired.verdicts.values().filter(|verdict| !verdict.served.is_empty());
-            reasons.extend(served.map(|verdict| (&verdict.name, ONLY_NODES.to_owned())));
+            reasons.extend(served.map(|verdict| (&verdict.name, NO_ROUTER_REASON.to_owned())));
         }
 
         self.members.expire();

@@ -42,6 +42,7 @@ impl Vlan {
 
         // The kernel treats a percent sign in a name as a template.
         let is_valid = is_interface_name(parent) && !parent.contains('%') && text.len() <= MAX_NAME_LENGTH;
+        // The text must be the name of the interface, which rules out tags such as `0100` and `+100`.
         (is_valid && *vlan.name() == *text).then_some(vlan)
     }
 

@@ -137,9 +137,9 @@ impl ParsedBgp {
         }
 
         let selection = Selection::new(spec.pools, spec.pool_selectors, spec.node_selectors, spec.service_selectors)?;
-        let form = Self { selection, advertisement };
-        form.check_aggregates(pools, pool_labels, warnings)?;
-        Ok(form)
+        let parsed = Self { selection, advertisement };
+        parsed.check_aggregates(pools, pool_labels, warnings)?;
+        Ok(parsed)
     }
 
     /// Warns of each selected pool that is smaller than an aggregate. Fails if all of them are.

@@ -51,7 +51,7 @@ pub(crate) struct Problem {
 pub(crate) enum Effect {
     /// It is invalid and does not apply.
     Rejected,
-    /// It is invalid, and its last valid form applies.
+    /// It is invalid, and its last valid version applies.
     Outdated,
     /// It applies, apart from one field.
     Partial,
@@ -73,10 +73,10 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The last valid form of each object of one kind, by name. In a form, references are resolved but selectors are not.
-type Forms<T> = BTreeMap<String, T>;
+/// The last valid version of each object of one kind, by name. Its references are resolved but selectors are not.
+type ParsedObjects<T> = BTreeMap<String, T>;
 
-/// The spec of each form.
+/// The spec from which each last valid version was parsed.
 type Specs = BTreeMap<Kind, BTreeMap<String, Value>>;
 
 /// Which of two conflicting objects applies: the first in this order, and then the older.
@@ -91,12 +91,12 @@ enum Precedence {
 /// Remembers what a translation cannot derive from the current objects.
 #[derive(Default)]
 pub(crate) struct Translator {
-    aliases: Forms<Aliases>,
-    profiles: Forms<BfdSettings>,
-    pools: Forms<ParsedPool>,
-    l2: Forms<ParsedL2>,
-    bgp: Forms<ParsedBgp>,
-    peers: Forms<ParsedPeer>,
+    aliases: ParsedObjects<Aliases>,
+    profiles: ParsedObjects<BfdSettings>,
+    pools: ParsedObjects<ParsedPool>,
+    l2: ParsedObjects<ParsedL2>,
+    bgp: ParsedObjects<ParsedBgp>,
+    peers: ParsedObjects<ParsedPeer>,
     /// Includes deleted pools, whose addresses Services keep.
     pool_labels: BTreeMap<PoolId, Labels>,
     specs: Specs,
@@ -105,8 +105,8 @@ pub(crate) struct Translator {
 impl Translator {
     pub(crate) fn translate(&mut self, store: &Store, nodes: &NodeView<'_>) -> Translation {
         let mut pass = Pass { store, specs: std::mem::take(&mut self.specs), problems: BTreeSet::new() };
-        let pools = self.pools(&mut pass);
-        let aliases = self.aliases(&mut pass);
+        let pools = self.translate_pools(&mut pass);
+        let aliases = self.translate_aliases(&mut pass);
         pass.update(Kind::L2Advertisement, &mut self.l2, ParsedL2::parse, no_conflict);
         let parse = |object: &Object, warnings: &mut Vec<String>| {
             ParsedBgp::parse(object, &aliases, &pools, &self.pool_labels, warnings)
@@ -114,8 +114,8 @@ impl Translator {
         pass.update(Kind::BgpAdvertisement, &mut self.bgp, parse, no_conflict);
 
         let candidates = Candidates { pools: &self.pool_labels, nodes: eligible_nodes(nodes) };
-        let l2 = self.l2.values().map(|form| form.resolve(&candidates)).collect();
-        let bgp: Vec<_> = self.bgp.values().map(|form| form.resolve(&candidates, &pools)).collect();
+        let l2 = self.l2.values().map(|parsed| parsed.resolve(&candidates)).collect();
+        let bgp: Vec<_> = self.bgp.values().map(|parsed| parsed.resolve(&candidates, &pools)).collect();
         let names: Vec<&String> = self.bgp.keys().collect();
         for (name, text) in advertisements::conflicts(&names, &bgp) {
             if let Some(object) = store.get(Kind::BgpAdvertisement, name) {
@@ -123,35 +123,35 @@ impl Translator {
             }
         }
 
-        let peers = self.peers(&mut pass, &with_speaker_label(nodes.local));
+        let peers = self.translate_peers(&mut pass, &with_speaker_label(nodes.local));
         self.specs = pass.specs;
         Translation { model: Model { pools, l2, bgp }, peers, problems: pass.problems }
     }
 
-    fn pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
+    fn translate_pools(&mut self, pass: &mut Pass<'_>) -> Vec<AddressPool> {
         pass.update(Kind::Pool, &mut self.pools, ParsedPool::parse, ParsedPool::overlap);
         for object in pass.store.objects(Kind::Pool) {
             self.pool_labels.insert(object.name().into(), object.labels().clone());
         }
         let namespaces = pass.store.objects(Kind::Namespace);
-        self.pools.values().map(|form| form.resolve(&namespaces)).collect()
+        self.pools.values().map(|parsed| parsed.resolve(&namespaces)).collect()
     }
 
-    fn aliases(&mut self, pass: &mut Pass<'_>) -> Aliases {
+    fn translate_aliases(&mut self, pass: &mut Pass<'_>) -> Aliases {
         pass.update(Kind::Community, &mut self.aliases, advertisements::aliases, advertisements::repeated_alias);
         self.aliases.values().flat_map(Clone::clone).collect()
     }
 
     /// The peers that select the node with these labels, the oldest first.
-    fn peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
+    fn translate_peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
         let store = pass.store;
         pass.update(Kind::BfdProfile, &mut self.profiles, peers::bfd, no_conflict);
         let parse =
             |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
         pass.update(Kind::Peer, &mut self.peers, parse, no_conflict);
 
-        let forms = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
-        forms.filter(|form| form.nodes.matches(labels)).map(|form| form.peer.clone()).collect()
+        let accepted = store.objects(Kind::Peer).into_iter().filter_map(|object| self.peers.get(object.name()));
+        accepted.filter(|parsed| parsed.nodes.matches(labels)).map(|parsed| parsed.peer.clone()).collect()
     }
 }
 
@@ -163,16 +163,16 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Replaces `forms` with those of the current objects. An object that `parse` rejects, or that has a `conflict`
-    /// with one of higher precedence, keeps its last form if that has none.
+    /// Parses the current objects into `accepted`. An object that `parse` rejects, or that has a `conflict`
+    /// with one of higher precedence, keeps its last valid version unless that conflicts too.
     fn update<T>(
         &mut self,
         kind: Kind,
-        forms: &mut Forms<T>,
+        accepted: &mut ParsedObjects<T>,
         parse: impl Fn(&Object, &mut Vec<String>) -> Result<T, Invalid>,
-        conflict: fn(&T, &Forms<T>) -> Option<Invalid>,
+        conflict: fn(&T, &ParsedObjects<T>) -> Option<Invalid>,
     ) {
-        let mut earlier = std::mem::take(forms);
+        let mut earlier = std::mem::take(accepted);
         let specs = self.specs.entry(kind).or_default();
         let mut objects = self.store.objects(kind);
         objects.sort_by_key(|object| match specs.get(object.name()) {
@@ -184,32 +184,32 @@ impl Pass<'_> {
 
         for object in objects {
             let mut warnings = Vec::new();
-            let parsed = parse(object, &mut warnings).and_then(|form| match conflict(&form, forms) {
+            let result = parse(object, &mut warnings).and_then(|parsed| match conflict(&parsed, accepted) {
                 Some(error) => Err(error),
-                None => Ok(form),
+                None => Ok(parsed),
             });
-            let form = match parsed {
-                Ok(form) => {
+            let parsed = match result {
+                Ok(parsed) => {
                     specs.insert(object.name().to_owned(), object.spec.clone());
-                    Some(form)
+                    Some(parsed)
                 }
                 Err(Invalid(text)) => {
-                    let last = earlier.remove(object.name()).filter(|last| conflict(last, forms).is_none());
+                    let last = earlier.remove(object.name()).filter(|last| conflict(last, accepted).is_none());
                     let effect = if last.is_some() { Effect::Outdated } else { Effect::Rejected };
                     self.problems.insert(Problem::new(kind, object, effect, text));
                     last
                 }
             };
-            if let Some(form) = form {
-                forms.insert(object.name().to_owned(), form);
+            if let Some(parsed) = parsed {
+                accepted.insert(object.name().to_owned(), parsed);
             }
             self.problems.extend(warnings.into_iter().map(|text| Problem::new(kind, object, Effect::Partial, text)));
         }
-        specs.retain(|name, _| forms.contains_key(name));
+        specs.retain(|name, _| accepted.contains_key(name));
     }
 }
 
-const fn no_conflict<T>(_: &T, _: &Forms<T>) -> Option<Invalid> {
+const fn no_conflict<T>(_: &T, _: &ParsedObjects<T>) -> Option<Invalid> {
     None
 }
 

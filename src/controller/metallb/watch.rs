@@ -28,7 +28,7 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed request.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The most updates that one translation covers.
-const BATCH: usize = 256;
+const MAX_BATCH: usize = 256;
 /// Leaves out Helm's release records, which are large.
 const NOT_HELM: &str = "owner!=helm";
 
@@ -76,7 +76,8 @@ struct Watch {
 
 impl Watch {
     async fn run(mut self) {
-        let mut updates = stream::select_all(self.unlisted.iter().map(|kind| self.open(*kind))).ready_chunks(BATCH);
+        let mut updates =
+            stream::select_all(self.unlisted.iter().map(|kind| self.watch_kind(*kind))).ready_chunks(MAX_BATCH);
         let mut inventory = self.inputs.nodes.inventory(&self.inputs.api);
         let mut local = self.inputs.nodes.local(&self.inputs.api);
         let mut peer_problems = self.inputs.peer_problems.clone();
@@ -111,7 +112,7 @@ impl Watch {
         }
     }
 
-    fn open(&self, kind: Kind) -> BoxStream<'static, Update> {
+    fn watch_kind(&self, kind: Kind) -> BoxStream<'static, Update> {
         let (select, impact) = match kind {
             Kind::Secret => (Selector::Labels(NOT_HELM.to_owned()), "BGPPeers with a passwordSecret are not applied"),
             Kind::Namespace => (Selector::All, "namespaceSelectors match nothing"),
@@ -152,8 +153,8 @@ impl Watch {
 
     /// Keeps the objects that were deleted only because their CRD or namespace was.
     async fn keep_orphans(&mut self, kind: Kind, deleted: Vec<Object>) {
-        let definition = self.container(Kind::Definition, kind.definition()).await;
-        let namespace = self.container(Kind::Namespace, self.inputs.namespace.clone()).await;
+        let definition = self.read_parent(Kind::Definition, kind.definition()).await;
+        let namespace = self.read_parent(Kind::Namespace, self.inputs.namespace.clone()).await;
         for object in deleted {
             if definition.has_removed(&object) || namespace.has_removed(&object) {
                 let kind_name = kind.name();
@@ -170,17 +171,17 @@ impl Watch {
     }
 
     /// Reads a CRD or namespace. Nothing is published until an API server has responded.
-    async fn container(&mut self, kind: Kind, name: String) -> Container {
+    async fn read_parent(&mut self, kind: Kind, name: String) -> Parent {
         loop {
             let read = self.route.call(REQUEST_TIMEOUT, |client| {
                 let name = name.clone();
                 async move { kind.api(client, "").get(&name).await }
             });
             match read.await {
-                Ok(object) if object.metadata.deletion_timestamp.is_none() => return Container::Present(object.into()),
-                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Container::Gone,
+                Ok(object) if object.metadata.deletion_timestamp.is_none() => return Parent::Present(object.into()),
+                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Parent::Gone,
                 // The route logs the missing permission.
-                Err(CallError::Denied(_) | CallError::Answer(_)) => return Container::Unknown,
+                Err(CallError::Denied(_) | CallError::Answer(_)) => return Parent::Unknown,
                 Err(CallError::Failed(_)) => sleep_until(now() + RETRY_INTERVAL).await,
             }
         }
@@ -189,7 +190,7 @@ impl Watch {
     fn publish(&mut self, nodes: &NodeView<'_>) {
         let translation = self.translator.translate(&self.store, nodes);
         for problem in translation.problems.difference(&self.reported) {
-            let notice = self.record(problem);
+            let notice = self.record_event(problem);
             tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
         }
         self.reported = translation.problems;
@@ -197,17 +198,17 @@ impl Watch {
         self.model.set(Some(translation.model));
     }
 
-    /// The speaker has logged these itself.
+    /// Records Events for the speaker's problems, which it has logged itself.
     fn report_speaker(&self, problems: &PeerProblems) {
         for (name, text) in problems {
             if let Some(object) = self.store.get(Kind::Peer, name) {
-                self.record(&Problem::new(Kind::Peer, object, Effect::Partial, text.clone()));
+                self.record_event(&Problem::new(Kind::Peer, object, Effect::Partial, text.clone()));
             }
         }
     }
 
     /// Queues the Event about a problem, and returns it.
-    fn record(&self, problem: &Problem) -> Notice {
+    fn record_event(&self, problem: &Problem) -> Notice {
         let Problem { kind, name, uid, effect, .. } = problem;
         let subject = Subject::custom(kind.api_version(), kind.name(), &self.inputs.namespace, name, uid);
         let reason = if *effect == Effect::Partial { "UnsupportedField" } else { "InvalidConfiguration" };
@@ -219,18 +220,19 @@ impl Watch {
 }
 
 /// The state of a CRD or namespace, whose deletion deletes its objects.
-enum Container {
+enum Parent {
     Present(Box<Object>),
     /// Deleted or terminating.
     Gone,
     Unknown,
 }
 
-impl Container {
+impl Parent {
+    /// Whether `object` was deleted together with this CRD or namespace.
     fn has_removed(&self, object: &Object) -> bool {
         match self {
             // It has been recreated since.
-            Self::Present(container) => container.metadata.creation_timestamp > object.metadata.creation_timestamp,
+            Self::Present(parent) => parent.metadata.creation_timestamp > object.metadata.creation_timestamp,
             Self::Gone => true,
             Self::Unknown => false,
         }

@@ -69,7 +69,7 @@ pub(crate) struct PlacementSetup {
     settings: AgentSettings,
     services: ServicesConfig,
     /// The parts of the profile that never change.
-    fixed: Profile,
+    static_profile: Profile,
     peering: Receiver<Option<Peering>>,
     /// The number of BGP sessions whose hold timer is about to expire.
     silent_sessions: Receiver<usize>,
@@ -123,7 +123,7 @@ impl PlacementSetup {
         Self {
             settings,
             services: services.clone(),
-            fixed: Profile {
+            static_profile: Profile {
                 interface: interface.to_owned(),
                 asn: bgp.map(|bgp| bgp.local_as),
                 stale_seconds,
@@ -161,14 +161,14 @@ impl PlacementSetup {
         }
 
         self.settings.instance.clone_from(&elections_handle.services.instance);
-        let (handle, stage, reply) = ShutdownHandle::new(self.settings.lease.duration);
+        let (handle, stage, shutdown_progress) = ShutdownHandle::new(self.settings.lease.duration);
         let driver = Driver {
             placer: Placer::new(self.settings.clone()),
             heartbeats: Heartbeats::new(&self.channels.liveness, self.records.clone(), &self.settings.node),
             member: Slot::Idle(MemberSession { store: self.store.session(RENEWALS), last: None }),
             coordinator: Slot::Idle(self.store.session("placement")),
             watch: None,
-            idle: Sender::new(GONE_AFTER),
+            idle_timeout: Sender::new(GONE_AFTER),
             condition,
             proxy,
             elections: elections_handle.elections.clone(),
@@ -176,7 +176,7 @@ impl PlacementSetup {
             census: elections_handle.services.census.clone(),
             observes: elections_handle.services.observes.clone(),
             stage,
-            reply,
+            shutdown_progress,
             service_leases: Leases::new(),
             logger: StateLogger::new(),
             setup: self,
@@ -242,7 +242,7 @@ struct Driver {
     coordinator: Slot<Box<dyn LeaseStore>, Result<(), RequestFailure>>,
     watch: Option<(WatchScope, BoxStream<'static, WatchEvent>)>,
     /// How long the watch may be silent before it lists again.
-    idle: Sender<Duration>,
+    idle_timeout: Sender<Duration>,
     condition: Receiver<Condition>,
     proxy: Receiver<Proxy>,
     elections: Receiver<Elections>,
@@ -252,7 +252,7 @@ struct Driver {
     /// Whether this node watches the other candidates for the Services lease.
     observes: Sender<bool>,
     stage: Receiver<ShutdownStage>,
-    reply: Sender<ShutdownProgress>,
+    shutdown_progress: Sender<ShutdownProgress>,
     /// The per-Service leases as last published.
     service_leases: Leases,
     logger: StateLogger,
@@ -262,7 +262,7 @@ impl Driver {
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
         let mut is_node_changed = true;
-        let is_elected = self.is_elected();
+        let uses_plan = self.uses_plan();
         loop {
             let deadline = self.step(is_node_changed);
             // A task whose inputs are always ready keeps its worker. Renewals need it for I/O and for the announcer.
@@ -285,11 +285,11 @@ impl Driver {
                     false
                 }
                 // Each step finds out what has changed in these.
-                Ok(()) = self.heartbeats.evidence.changed(), if is_elected => false,
+                Ok(()) = self.heartbeats.evidence.changed(), if uses_plan => false,
                 Ok(()) = reconciled.changed() => false,
-                Ok(()) = announcer.changed(), if is_elected => false,
-                Ok(()) = peers.changed(), if is_elected => false,
-                Ok(()) = self.elections.changed(), if is_elected => false,
+                Ok(()) = announcer.changed(), if uses_plan => false,
+                Ok(()) = peers.changed(), if uses_plan => false,
+                Ok(()) = self.elections.changed(), if uses_plan => false,
 
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = links.changed() => true,
@@ -304,7 +304,8 @@ impl Driver {
         }
     }
 
-    const fn is_elected(&self) -> bool {
+    /// Whether the configuration lets a plan assign addresses to nodes.
+    const fn uses_plan(&self) -> bool {
         self.setup.settings.strategy.is_some()
     }
 
@@ -314,7 +315,7 @@ impl Driver {
         let stage = *self.stage.get();
         let affects_profile = self.read_changes();
         if is_node_changed || affects_profile {
-            let profile = inventory.as_deref().and_then(|inventory| self.observe(inventory, stage));
+            let profile = inventory.as_deref().and_then(|inventory| self.current_profile(inventory, stage));
             self.placer.set_profile(profile);
         }
         if stage == ShutdownStage::Release {
@@ -328,7 +329,7 @@ impl Driver {
         let deadline = actions.deadline;
         let is_holder = lease.term.is_some();
 
-        if self.is_elected() {
+        if self.uses_plan() {
             self.heartbeats.follow(&self.placer.agent, actions.is_changed, actions.command.as_ref());
         }
         if actions.is_watch_stale {
@@ -350,10 +351,10 @@ impl Driver {
     /// Applies the inputs that change often. Returns whether the profile or a lease's holder may have changed.
     fn read_changes(&mut self) -> bool {
         self.update_evidence();
-        let is_elected = self.is_elected();
+        let uses_plan = self.uses_plan();
         let Channels { reconciled, announcer, peers, .. } = &mut self.setup.channels;
         let affects_profile = self.placer.set_services(&reconciled.get_and_update());
-        if !is_elected {
+        if !uses_plan {
             return affects_profile;
         }
 
@@ -368,7 +369,7 @@ impl Driver {
         self.placer.agent.set_evidence(now(), evidence);
     }
 
-    fn observe(&self, inventory: &Inventory, stage: ShutdownStage) -> Option<Profile> {
+    fn current_profile(&self, inventory: &Inventory, stage: ShutdownStage) -> Option<Profile> {
         if self.placer.is_loading() {
             return None;
         }
@@ -386,12 +387,12 @@ impl Driver {
             links: &self.setup.channels.links.get(),
             named: self.placer.interfaces(),
         };
-        observed.profile(&self.setup.fixed)
+        observed.profile(&self.setup.static_profile)
     }
 
     /// The current state of the Services lease.
     fn services_lease(&self) -> ServicesLease {
-        if !self.is_elected() {
+        if !self.uses_plan() {
             return ServicesLease::UNKNOWN;
         }
         let name = self.setup.settings.lease.lease();
@@ -440,14 +441,14 @@ impl Driver {
         // The coordinator's heartbeat, or this node's own, shows that the watch works.
         let has_heartbeat = self.placer.agent.mode() == PlacementMode::Placed
             || self.placer.agent.membership().stored_state() == Some(MemberState::Active);
-        let idle = if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER };
-        self.idle.set(idle);
+        let idle_timeout = if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER };
+        self.idle_timeout.set(idle_timeout);
         self.observes.set(!matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_))));
 
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
             self.watch = scope.map(|scope| {
                 let store = self.setup.store.session("placement watch");
-                let events = self.setup.records.watch(store, scope, self.idle.subscribe());
+                let events = self.setup.records.watch(store, scope, self.idle_timeout.subscribe());
                 (scope, events)
             });
             self.placer.agent.restart_watch(scope);

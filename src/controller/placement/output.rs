@@ -41,14 +41,14 @@ pub(crate) struct Output {
     /// The number of claims with each role.
     roles: BTreeMap<Role, usize>,
     /// The inputs of the last rendering.
-    keyed: KeyedInputs,
+    tables: InputTables,
     context: Context,
     inventory: Inventory,
 }
 
-/// The inputs in which a change affects only some addresses or Services.
+/// The inputs that are indexed by address or Service, so that a change affects only some of them.
 #[derive(Clone, Debug, Default)]
-struct KeyedInputs {
+struct InputTables {
     reconciled: Reconciled,
     entries: Map<IpAddr, Entry>,
     duties: Map<IpAddr, Duty>,
@@ -91,7 +91,7 @@ struct Dirty {
 
 /// The inputs of one rendering, in the form in which they are compared with those of the last.
 struct RenderPass<'a> {
-    keyed: KeyedInputs,
+    tables: InputTables,
     context: Context,
     inventory: &'a Inventory,
     /// Supplies only what never changes.
@@ -112,7 +112,7 @@ impl RenderPass<'_> {
             output.put_service(name.clone(), self.service(&name));
         }
 
-        let desired = &self.keyed.reconciled.desired;
+        let desired = &self.tables.reconciled.desired;
         for lease in leases {
             let eligible = if self.keeps_lease(&lease) { desired.leases.get(&lease) } else { None };
             output.desired.leases.put(lease, eligible.cloned());
@@ -122,23 +122,23 @@ impl RenderPass<'_> {
 
         if *self.inventory != output.inventory {
             output.inventory.clone_from(self.inventory);
-            output.placements.turn = turn(&self.agent.settings().node, self.inventory);
+            output.placements.turn = write_position(&self.agent.settings().node, self.inventory);
         }
-        output.keyed = self.keyed;
+        output.tables = self.tables;
         output.context = self.context;
         count
     }
 
     fn dirty(&self, output: &Output) -> Dirty {
         let mut dirty = Dirty::default();
-        dirty.add_changes(&self.keyed, &output.keyed);
+        dirty.add_changes(&self.tables, &output.tables);
         // Of the inventory only the labels count, so the failure of a Node renders just its addresses.
         if self.context != output.context || labels(self.inventory).ne(labels(&output.inventory)) {
-            dirty.add_changes(&self.keyed, &KeyedInputs::default());
+            dirty.add_changes(&self.tables, &InputTables::default());
         }
 
         // A claim depends on the verdict of its Service, and a verdict on the state of its addresses.
-        let verdicts = dirty.services.iter().filter_map(|name| self.keyed.reconciled.desired.verdicts.get(name));
+        let verdicts = dirty.services.iter().filter_map(|name| self.tables.reconciled.desired.verdicts.get(name));
         let requested: Vec<IpAddr> = verdicts.flat_map(|verdict| &verdict.request.addresses).copied().collect();
         let demands = dirty.addresses.iter().flat_map(|address| self.demands_at(*address));
         dirty.services.extend(demands.map(|demand| demand.service.clone()));
@@ -151,8 +151,8 @@ fn labels(inventory: &Inventory) -> impl Iterator<Item = (&String, &BTreeMap<Str
     inventory.iter().map(|(name, node)| (name, &node.labels))
 }
 
-/// Nodes write in the order of their names, ready ones first.
-fn turn(node: &str, inventory: &Inventory) -> Option<usize> {
+/// The position of a node among those that write to Services: ready nodes first, then by name.
+fn write_position(node: &str, inventory: &Inventory) -> Option<usize> {
     let is_ready = inventory.get(node)?.is_ready;
     let mut position = 0;
     for (name, other) in inventory {
@@ -173,11 +173,11 @@ impl Renderer<'_> {
         output.placements.conflicts = self.conflicts(&context);
 
         let Self { inventory, agent, is_placed, .. } = *self;
-        RenderPass { keyed: self.keyed_inputs(), context, inventory, agent, is_placed }.render(output);
+        RenderPass { tables: self.input_tables(), context, inventory, agent, is_placed }.render(output);
     }
 
-    fn keyed_inputs(&self) -> KeyedInputs {
-        KeyedInputs {
+    fn input_tables(&self) -> InputTables {
+        InputTables {
             reconciled: self.reconciled.clone(),
             entries: self.agent.plan().map(|plan| plan.entries.clone()).unwrap_or_default(),
             duties: self.agent.duties().clone(),
@@ -232,7 +232,7 @@ impl Renderer<'_> {
 }
 
 impl Dirty {
-    fn add_changes(&mut self, current: &KeyedInputs, earlier: &KeyedInputs) {
+    fn add_changes(&mut self, current: &InputTables, earlier: &InputTables) {
         let desired = &current.reconciled.desired;
         let earlier_desired = &earlier.reconciled.desired;
         self.addresses.extend(desired.claims.changed_keys(&earlier_desired.claims).map(|vip| vip.address()));

@@ -191,17 +191,17 @@ impl Placer {
     /// Decides whether the addresses without a successor stay bound after the process exits.
     pub(crate) fn decide_lingering(&mut self, now: Instant) {
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
-        self.lingers = uses_arp && self.is_entitled(now) && self.output.is_serving();
+        self.lingers = uses_arp && self.has_valid_membership(now) && self.output.is_serving();
     }
 
     /// Whether every address that has a successor has moved.
     pub(crate) fn is_handed_over(&self, now: Instant) -> bool {
         let node = self.agent.settings().node.as_str();
         let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
-        !self.is_entitled(now) || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
+        !self.has_valid_membership(now) || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
     }
 
-    fn is_entitled(&self, now: Instant) -> bool {
+    fn has_valid_membership(&self, now: Instant) -> bool {
         self.agent.membership().until().is_some_and(|until| now < until)
     }
 }

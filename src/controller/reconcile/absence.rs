@@ -21,23 +21,23 @@ pub(super) enum Absence {
     /// Placement sees this from the node's interfaces or the Service's endpoints.
     Ineligible(String),
     /// Only this node knows.
-    Here(String),
+    NodeLocal(String),
 }
 
 impl Absence {
     /// Whether the reason applies to all nodes and is not reported elsewhere.
-    pub(super) const fn is_general(&self) -> bool {
+    pub(super) const fn is_cluster_wide(&self) -> bool {
         matches!(self, Self::Everywhere(_))
     }
 
     /// The reason, if other nodes cannot see it.
     pub(super) fn local_problem(&self) -> Option<String> {
-        if let Self::Here(reason) = self { Some(reason.clone()) } else { None }
+        if let Self::NodeLocal(reason) = self { Some(reason.clone()) } else { None }
     }
 
     pub(super) fn into_reason(self) -> String {
         match self {
-            Self::Everywhere(reason) | Self::Ineligible(reason) | Self::Here(reason) => reason,
+            Self::Everywhere(reason) | Self::Ineligible(reason) | Self::NodeLocal(reason) => reason,
             Self::NoAddress(reason) => reason.to_owned(),
             Self::InvalidOptions => format!("annotation {OPTIONS} is invalid"),
         }
@@ -71,7 +71,7 @@ impl ServiceCache {
             && !host.peers.is_empty()
             && selected.is_disjoint(&host.peers)
         {
-            return Some(Absence::Here(format!("annotation {OPTIONS} selects none of this node's peers")));
+            return Some(Absence::NodeLocal(format!("annotation {OPTIONS} selects none of this node's peers")));
         }
 
         if wanted.is_local && !readiness.nodes().contains(&host.node) {

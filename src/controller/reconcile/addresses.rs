@@ -81,14 +81,14 @@ impl<'a> AddressUsage<'a> {
 }
 
 /// The use of addresses during one reconciliation.
-struct AddressUse<'a> {
+struct Allocations<'a> {
     /// By the Services that have them in their status. These take precedence over older Services.
     kept: AddressUsages<'a>,
     /// By the Services that have been admitted so far.
     admitted: AddressUsages<'a>,
 }
 
-impl<'a> AddressUse<'a> {
+impl<'a> Allocations<'a> {
     fn users(&self, address: IpAddr) -> &[&'a ObjectName] {
         let usage = self.kept.get(&address).or(self.admitted.get(&address));
         usage.map_or(&[], |usage| &usage.users)
@@ -125,9 +125,9 @@ impl ServiceCache {
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
         let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();
         by_age.sort_by_key(|(name, wanted)| (wanted.created, *name));
-        let mut used = AddressUse { kept: self.holders(&by_age), admitted: AddressUsages::new() };
+        let mut used = Allocations { kept: self.kept_addresses(&by_age), admitted: AddressUsages::new() };
         let limit = self.address_limit;
-        let mut room = limit.saturating_sub(self.results.kept_addresses.len());
+        let mut free_slots = limit.saturating_sub(self.results.kept_addresses.len());
 
         let mut evaluations = Vec::with_capacity(by_age.len());
         for (name, wanted) in by_age {
@@ -144,14 +144,14 @@ impl ServiceCache {
                 let is_unused = used.users(address).is_empty();
                 if let Some(refusal) = self.refusal(&service, address, &used) {
                     service.refusals.push(format!("{address} {refusal}; choose a different address"));
-                } else if is_unused && room == 0 {
+                } else if is_unused && free_slots == 0 {
                     service.refusals.push(format!(
                         "{address} would exceed the limit of {limit} Service addresses; delete a Service, or share an \
                          address"
                     ));
                 } else {
                     if is_unused {
-                        room -= 1;
+                        free_slots -= 1;
                     }
                     service.addresses.push(address);
                 }
@@ -167,16 +167,16 @@ impl ServiceCache {
     }
 
     /// The first reason why a Service cannot use an address, as a phrase that follows the address.
-    fn refusal(&self, service: &Admitted<'_>, address: IpAddr, used: &AddressUse<'_>) -> Option<String> {
+    fn refusal(&self, service: &Admitted<'_>, address: IpAddr, used: &Allocations<'_>) -> Option<String> {
         self.admission
             .refusal(service.wanted, address)
-            .or_else(|| self.reservation(self.reserved_by(address)?, service.wanted))
+            .or_else(|| self.reservation_refusal(self.reserved_by(address)?, service.wanted))
             .or_else(|| self.admission.strict_refusal(service.name, service.wanted, address, used.users(address)))
             .or_else(|| used.refusal(service, address))
     }
 
     /// Why a Service cannot use a reserved address, as a phrase that follows the address.
-    fn reservation(&self, reserved_by: ReservedBy, wanted: &ServiceRequest) -> Option<String> {
+    fn reservation_refusal(&self, reserved_by: ReservedBy, wanted: &ServiceRequest) -> Option<String> {
         let reason = match reserved_by {
             ReservedBy::ApiServer => "belongs to an API server",
             ReservedBy::ClusterIp => "is a Service's ClusterIP",
@@ -188,7 +188,7 @@ impl ServiceCache {
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
-    fn holders<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
+    fn kept_addresses<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
         let mut order = by_age.to_vec();
         order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
 

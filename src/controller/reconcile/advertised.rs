@@ -150,7 +150,7 @@ impl ServiceCache {
 
     /// Says so if this node has no peer to send its routes to.
     pub(super) fn peer_absence(&self) -> Option<Absence> {
-        self.host.peers.is_empty().then(|| Absence::Here("no BGPPeer selects this node".to_owned()))
+        self.host.peers.is_empty().then(|| Absence::NodeLocal("no BGPPeer selects this node".to_owned()))
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.
@@ -162,6 +162,9 @@ impl ServiceCache {
             return None;
         }
         let names: Vec<&str> = advertised.interfaces().into_iter().flatten().collect();
-        Some(Absence::Here(format!("this node has none of the L2Advertisement's interfaces: {}", names.join(", "))))
+        Some(Absence::NodeLocal(format!(
+            "this node has none of the L2Advertisement's interfaces: {}",
+            names.join(", ")
+        )))
     }
 }

@@ -63,6 +63,7 @@ impl ServiceCache {
 
     /// Who announces an address, as far as the Service and its endpoints tell.
     fn holder(&self, name: &ObjectName, wanted: &ServiceRequest, nodes: &Nodes, address: IpAddr) -> Holder {
+        // Egress uses the unspecified address while the Service has none, and no node announces that.
         if address.is_unspecified() {
             return Holder::Elected(None);
         }

@@ -82,7 +82,8 @@ impl ServiceCache {
         } else {
             self.previous_addresses.remove(&address)
         };
-        if is_changed && (self.host.addresses.contains(&address) || self.is_in_node(address)) {
+        // `is_node_address` depends on this, so the next reconciliation has to check the address again.
+        if is_changed && (self.host.addresses.contains(&address) || self.is_in_node_status(address)) {
             self.dirty.addresses.insert(address);
         }
     }
@@ -92,7 +93,7 @@ impl ServiceCache {
         self.by_address.get(&address).iter().filter_map(|name| self.request(name))
     }
 
-    fn is_in_node(&self, address: IpAddr) -> bool {
+    fn is_in_node_status(&self, address: IpAddr) -> bool {
         self.host.nodes.as_ref().is_some_and(|nodes| nodes.contains(&address))
     }
 
@@ -104,14 +105,16 @@ impl ServiceCache {
         }
 
         // Addresses left by kube-vip carry no mark. Only a Service's status shows that they are not the host's own.
-        let is_in_node = self.is_in_node(address);
-        let is_leftover = host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node;
+        let is_in_node_status = self.is_in_node_status(address);
+        let is_leftover =
+            host.floating.contains(&address) && !self.host_addresses.contains(&address) && !is_in_node_status;
         if host.addresses.contains(&address) && !is_leftover {
             return true;
         }
 
         // An assigned address stays with its Service even if a kubelet reports it as a node address.
         let mut assigned = self.requests_with(address).filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some());
-        is_in_node && !assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
+        is_in_node_status
+            && !assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
     }
 }

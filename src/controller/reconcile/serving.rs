@@ -69,7 +69,7 @@ impl ServiceCache {
         }
         let readiness = self.readiness(name, &[address]);
         let mut absence = self.absence(&readiness, wanted, address);
-        if absence.as_ref().is_some_and(Absence::is_general) {
+        if absence.as_ref().is_some_and(Absence::is_cluster_wide) {
             return absence;
         }
         let Some(attributes) = &wanted.attributes else { return absence };

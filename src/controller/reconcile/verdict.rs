@@ -57,7 +57,7 @@ impl ServiceCache {
         let is_bound =
             interface == Interface::None || served.iter().all(|address| host.bound.contains(&Vip::new(*address)));
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
-        let is_awaited = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
+        let awaits_binding = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
 
         let needs_address = match pooled {
             Some((pooled, applicant)) => wanted.origin != Origin::Over && applicant.needs_allocation(&pooled.model),
@@ -68,10 +68,10 @@ impl ServiceCache {
             request: wanted.clone(),
             pool_request: pool_request.cloned(),
             nodes,
-            is_general: why_not.as_ref().is_some_and(Absence::is_general),
+            is_general: why_not.as_ref().is_some_and(Absence::is_cluster_wide),
             why_not: why_not.map(Absence::into_reason),
             refusals,
-            is_status_wrong: is_outdated && !is_served_elsewhere && !is_awaited,
+            is_status_wrong: is_outdated && !is_served_elsewhere && !awaits_binding,
             is_here: !served.is_empty() && is_bound,
             needs_address,
             awaits_cleanup: wanted.awaits_cleanup && self.config.pool.is_some(),

@@ -81,7 +81,7 @@ pub(in crate::controller) fn read(
         return Some(PooledService { request, pool_request: PoolRequest::default() });
     }
 
-    request.addresses = usable(&request.ingress, &request.families);
+    request.addresses = usable_addresses(&request.ingress, &request.families);
     if !request.ingress.is_empty() {
         request.origin = Origin::Status;
     }
@@ -112,7 +112,7 @@ pub(in crate::controller) fn read(
 }
 
 /// The addresses in a status that the Service can be served at.
-fn usable(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
+fn usable_addresses(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
     let mut addresses = Vec::with_capacity(ingress.len());
     for address in ingress.iter().take(super::MAX_ADDRESSES) {
         let is_valid = has_family(families, *address) && is_valid_vip(*address);

@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before a failed write is retried on another API server.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
 /// Delay before a forbidden write is retried.
-const DENIED_FOR: Duration = Duration::from_secs(60);
+const DENIED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An update of one Service.
 #[derive(Clone, Debug)]
@@ -121,7 +121,7 @@ impl WriteQueue {
         match outcome {
             Outcome::Answered => {}
             // A denial may concern one namespace, object or field, so other writes continue.
-            Outcome::Denied => self.repeat_at.insert(service.clone(), now + DENIED_FOR),
+            Outcome::Denied => self.repeat_at.insert(service.clone(), now + DENIED_RETRY_INTERVAL),
             Outcome::Failed => {
                 self.not_before = Some(now + FAILOVER_DELAY);
                 self.written.remove(service);
@@ -153,8 +153,11 @@ mod tests {
 
     #[test]
     fn a_write_without_effect_is_repeated_after_a_delay_that_suits_its_outcome() {
-        let cases =
-            [(Outcome::Answered, RETRY_INTERVAL), (Outcome::Denied, DENIED_FOR), (Outcome::Failed, FAILOVER_DELAY)];
+        let cases = [
+            (Outcome::Answered, RETRY_INTERVAL),
+            (Outcome::Denied, DENIED_RETRY_INTERVAL),
+            (Outcome::Failed, FAILOVER_DELAY),
+        ];
         for (outcome, delay) in cases {
             let (mut queue, view) = writing();
             queue.finish(START, &view, &name("web-0"), outcome);

@@ -11,15 +11,15 @@ use crate::ownership::placement::Placements;
 
 /// Without a leader and a list of Nodes, each node delays its write by a different part of this, so that usually only
 /// one writes.
-const SPREAD_MILLIS: u64 = 100;
+const MAX_JITTER_MILLIS: u64 = 100;
 
 /// The delay between successive groups of nodes. Each group is larger than the previous one, so one node writes if the
 /// first is running, and few do after a short delay if it is not.
-const TURN: Duration = Duration::from_millis(300);
+const GROUP_DELAY: Duration = Duration::from_millis(300);
 /// The factor by which each group is larger than the previous one.
 const GROUP_GROWTH: usize = 4;
 /// The number of distinct delays within one group.
-const SLOTS_PER_TURN: u32 = 256;
+const SLOTS_PER_GROUP: u32 = 256;
 
 #[derive(Debug, Default)]
 pub(in crate::controller) struct View {
@@ -82,12 +82,12 @@ impl View {
 /// nodes of a group.
 fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
     match turn {
-        None => Duration::from_millis(hash % SPREAD_MILLIS),
+        None => Duration::from_millis(hash % MAX_JITTER_MILLIS),
         Some(0) => Duration::ZERO,
         Some(position) => {
             let group = position.ilog(GROUP_GROWTH) + 1;
-            let slot = u32::try_from(hash % u64::from(SLOTS_PER_TURN)).unwrap_or_default();
-            TURN * group + TURN * slot / SLOTS_PER_TURN
+            let slot = u32::try_from(hash % u64::from(SLOTS_PER_GROUP)).unwrap_or_default();
+            GROUP_DELAY * group + GROUP_DELAY * slot / SLOTS_PER_GROUP
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::ownership::placement::shutdown::{ShutdownProgress, ShutdownStage};
 
 impl Driver {
     pub(super) fn publish_facts(&self) {
-        let standby = self.standby();
+        let standby = self.standby_grant();
         self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), standby, facts));
     }
 
@@ -50,12 +50,12 @@ impl Driver {
     /// The leases that are needed whatever Services exist.
     fn permanent_leases(&self) -> Vec<ObjectName> {
         let services = &self.setup.services;
-        let coordinator = if self.is_elected() { services.lease.as_ref() } else { None };
+        let coordinator = if self.uses_plan() { services.lease.as_ref() } else { None };
         coordinator.into_iter().chain(services.for_all()).map(|lease| lease.lease()).collect()
     }
 
     /// The grant for standby routes. They last as long as those of the Services lease would.
-    fn standby(&self) -> Option<Grant> {
+    fn standby_grant(&self) -> Option<Grant> {
         let prepend = self.setup.standby?;
         if self.condition.get().health != NodeHealth::Healthy {
             return None;
@@ -67,7 +67,8 @@ impl Driver {
 
     /// Decides, once, whether the addresses without a successor stay bound after the process exits.
     pub(super) fn decide_lingering(&mut self, stage: ShutdownStage) {
-        let is_undecided = matches!(*self.reply.get(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
+        let is_undecided =
+            matches!(*self.shutdown_progress.get(), ShutdownProgress::Running | ShutdownProgress::HandedOver);
         if stage == ShutdownStage::Stop && is_undecided {
             self.placer.decide_lingering(now());
         }
@@ -76,13 +77,13 @@ impl Driver {
     /// Reports how far the shutdown has come.
     pub(super) fn report_shutdown(&self, stage: ShutdownStage) {
         let lingers = self.placer.lingers();
-        let reply = match stage {
+        let progress = match stage {
             ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
             ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
             ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { lingers },
             ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
-        self.reply.set(reply);
+        self.shutdown_progress.set(progress);
     }
 
     /// Whether this node's epoch has ended, or waiting for that is pointless.

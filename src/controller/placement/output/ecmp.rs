@@ -14,36 +14,37 @@ use crate::ownership::placement::hints::NODE_SELECTOR;
 struct Withheld {
     reason: String,
     /// Whether the reason applies to all nodes.
-    is_general: bool,
+    is_cluster_wide: bool,
 }
 
 impl RenderPass<'_> {
     pub(super) fn is_withheld(&self, claim: &Claim) -> bool {
         let Owner::Service(name) = &claim.owner else { return false };
-        let Some(verdict) = self.keyed.reconciled.desired.verdicts.get(name) else { return false };
-        claim.nodes == Nodes::All && self.withhold(verdict, claim.vip.address()).is_some()
+        let Some(verdict) = self.tables.reconciled.desired.verdicts.get(name) else { return false };
+        claim.nodes == Nodes::All && self.withholding_reason(verdict, claim.vip.address()).is_some()
     }
 
     /// Takes the addresses that this node withholds out of a verdict.
     pub(super) fn apply_withholding(&self, verdict: &mut Arc<ServiceVerdict>) {
-        let Some(first) = verdict.addresses.iter().find_map(|address| self.withhold(verdict, *address)) else {
+        let Some(first) = verdict.addresses.iter().find_map(|address| self.withholding_reason(verdict, *address))
+        else {
             return;
         };
         let mut served = verdict.served.clone();
-        served.retain(|address| self.withhold(verdict, *address).is_none());
+        served.retain(|address| self.withholding_reason(verdict, *address).is_none());
 
         let verdict = Arc::make_mut(verdict);
         verdict.why_not = Some(first.reason);
-        verdict.is_general = first.is_general;
+        verdict.is_general = first.is_cluster_wide;
         verdict.is_here &= !served.is_empty();
         verdict.served = served;
-        verdict.is_status_wrong = self.keyed.reconciled.outdated.contains(&verdict.name);
+        verdict.is_status_wrong = self.tables.reconciled.outdated.contains(&verdict.name);
     }
 
     /// Every node advertises, unless the Service does not select it or a healthier node can serve instead.
-    fn withhold(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<Withheld> {
+    fn withholding_reason(&self, verdict: &ServiceVerdict, address: IpAddr) -> Option<Withheld> {
         let demand = self.demands_at(address).iter().find(|demand| demand.service == verdict.name)?;
-        if let Some(withheld) = self.unselected(demand) {
+        if let Some(withheld) = self.selector_mismatch(demand) {
             return Some(withheld);
         }
 
@@ -52,18 +53,21 @@ impl RenderPass<'_> {
             return None;
         }
         let (node, _) = self.context.healthier.iter().find(|(node, profile)| self.can_serve(node, profile, demand))?;
-        Some(Withheld { reason: format!("this node is unhealthy and {node} is not"), is_general: false })
+        Some(Withheld { reason: format!("this node is unhealthy and {node} is not"), is_cluster_wide: false })
     }
 
     /// Withholds an address whose node selector excludes this node.
-    fn unselected(&self, demand: &Demand) -> Option<Withheld> {
+    fn selector_mismatch(&self, demand: &Demand) -> Option<Withheld> {
         let selector = &demand.hints.selector;
         if selector.matches(self.labels(self.node())) {
             return None;
         }
         if self.inventory.values().any(|node| selector.matches(Some(&node.labels))) {
-            return Some(Withheld { reason: format!("this node does not match {NODE_SELECTOR}"), is_general: false });
+            return Some(Withheld {
+                reason: format!("this node does not match {NODE_SELECTOR}"),
+                is_cluster_wide: false,
+            });
         }
-        Some(Withheld { reason: explain(demand, Some(&Obstacle::NotSelected)), is_general: true })
+        Some(Withheld { reason: explain(demand, Some(&Obstacle::NotSelected)), is_cluster_wide: true })
     }
 }

@@ -22,13 +22,14 @@ impl RenderPass<'_> {
     pub(super) fn placed_claims(&self, address: IpAddr, assignment: impl Fn(&Demand) -> Assignment) -> Vec<Claim> {
         let mut claims = Vec::new();
         for demand in self.demands_at(address) {
-            if let Some(verdict) = self.keyed.reconciled.desired.verdicts.get(&demand.service)
+            if let Some(verdict) = self.tables.reconciled.desired.verdicts.get(&demand.service)
                 && (self.is_placed)(&verdict.nodes)
             {
                 claims.push(Claim {
                     owner: Owner::Service(demand.service.clone()),
                     interface: demand.binding.clone(),
                     attributes: verdict.request.attributes.clone().unwrap_or_default(),
+                    // With pool objects only ARP and NDP are placed. BGP routes have a separate claim.
                     via: if verdict.pool_request.is_some() { Via::Lan } else { Via::Flags },
                     ..Claim::new(Vip::new(address), Nodes::Placed(assignment(demand)))
                 });
@@ -38,16 +39,17 @@ impl RenderPass<'_> {
     }
 
     pub(super) fn entry(&self, address: IpAddr) -> Option<&Entry> {
-        self.keyed.entries.get(&address)
+        self.tables.entries.get(&address)
     }
 
     /// This node's part in a placed address.
     pub(super) fn assignment(&self, demand: &Demand) -> Assignment {
-        if let Some(interim) = self.keyed.interim.get(&demand.address) {
+        // This node replaces a failed owner during an API outage. It keeps that term, so any later owner outranks it.
+        if let Some(interim) = self.tables.interim.get(&demand.address) {
             let role = Role::Interim { is_defended: interim.is_defended };
             return Assignment { term: interim.term, ..Assignment::passive(role) };
         }
-        if let Some(duty) = self.keyed.duties.get(&demand.address)
+        if let Some(duty) = self.tables.duties.get(&demand.address)
             && demand.local_problem.is_none()
         {
             return self.agent.assignment(*duty);
@@ -60,7 +62,7 @@ impl RenderPass<'_> {
         // An address that is not placed yet may come to this node.
         let Some(entry) = self.entry(demand.address) else { return Role::Await };
         // This node has a duty that it cannot fulfil.
-        if self.keyed.duties.contains_key(&demand.address) {
+        if self.tables.duties.contains_key(&demand.address) {
             return Role::Idle;
         }
         // The address is being released, so no route may remain.
@@ -81,7 +83,7 @@ impl RenderPass<'_> {
     pub(super) fn apply_plan(&self, verdict: &mut ServiceVerdict) -> Option<ServiceOwner> {
         // The steps below need the addresses with a conflict too, so `served` includes them until the end.
         verdict.served = self.demanded_addresses(verdict);
-        let is_outdated = self.keyed.reconciled.outdated.contains(&verdict.name);
+        let is_outdated = self.tables.reconciled.outdated.contains(&verdict.name);
         verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict);
         self.apply_reason(verdict);
 
@@ -101,16 +103,17 @@ impl RenderPass<'_> {
     /// Until the LAN is probed, the status must not make kube-proxy capture the traffic of an address.
     fn awaits_probe(&self, verdict: &ServiceVerdict) -> bool {
         // No probe is coming, or it has already found another host.
-        if self.keyed.unserved.contains_key(&verdict.name) || has_conflict(verdict) {
+        if self.tables.unserved.contains_key(&verdict.name) || has_conflict(verdict) {
             return false;
         }
+        // An address that is not placed yet may still be probed, but only if it is announced by ARP or NDP.
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
         verdict.served.iter().any(|address| self.entry(*address).map_or(uses_arp, |entry| entry.needs_probe))
     }
 
     /// Sets why the Service is not served.
     fn apply_reason(&self, verdict: &mut ServiceVerdict) {
-        if let Some(reason) = self.keyed.unserved.get(&verdict.name) {
+        if let Some(reason) = self.tables.unserved.get(&verdict.name) {
             verdict.why_not = Some(reason.clone());
             verdict.is_general = true;
             return;
@@ -127,7 +130,7 @@ impl RenderPass<'_> {
 
     /// The owner of a Service, once it announces all addresses that have no conflict.
     fn owner(&self, verdict: &ServiceVerdict) -> Option<ServiceOwner> {
-        if self.keyed.unserved.contains_key(&verdict.name) {
+        if self.tables.unserved.contains_key(&verdict.name) {
             return None;
         }
         let mut usable = verdict.served.iter().filter(|address| verdict.addresses.contains(address));

@@ -25,14 +25,14 @@ pub(super) struct RenderedService {
 impl RenderPass<'_> {
     /// The claims for one address.
     pub(super) fn claims(&self, address: IpAddr) -> Option<Arc<[Claim]>> {
-        let reconciled = self.keyed.reconciled.desired.claims.get(&Vip::new(address));
+        let reconciled = self.tables.reconciled.desired.claims.get(&Vip::new(address));
         let mut claims = reconciled.map(|claims| claims.to_vec()).unwrap_or_default();
         match self.context.mode {
             RenderMode::Incomplete => {}
             RenderMode::Ecmp => claims.retain(|claim| !self.is_withheld(claim)),
             // An address that this node had by the plan stays for the overlap.
             RenderMode::Leases => {
-                if let Some(duty) = self.keyed.duties.get(&address) {
+                if let Some(duty) = self.tables.duties.get(&address) {
                     claims.extend(self.placed_claims(address, |_| self.agent.assignment(*duty)));
                 }
             }
@@ -52,7 +52,7 @@ impl RenderPass<'_> {
 
     /// The verdict and the owner of one Service.
     pub(super) fn service(&self, name: &ObjectName) -> Option<RenderedService> {
-        let verdict = self.keyed.reconciled.desired.verdicts.get(name)?;
+        let verdict = self.tables.reconciled.desired.verdicts.get(name)?;
         let mut service = RenderedService { verdict: verdict.clone(), is_placed: false, owner: None };
         match self.context.mode {
             RenderMode::Ecmp if verdict.nodes == Nodes::All => self.apply_withholding(&mut service.verdict),
@@ -102,7 +102,7 @@ impl RenderPass<'_> {
     }
 
     pub(super) fn demands_at(&self, address: IpAddr) -> &[Demand] {
-        self.keyed.reconciled.demands.get(&address).map_or(&[], |demands| demands)
+        self.tables.reconciled.demands.get(&address).map_or(&[], |demands| demands)
     }
 
     /// Whether a node meets the requirements of a demand, wherever its subnet is attached.

@@ -20,7 +20,7 @@ use crate::settings::Election;
 const PLAN: RenderMode = RenderMode::Plan { is_known: true, has_lease_follower: false };
 
 struct Inputs {
-    keyed: KeyedInputs,
+    tables: InputTables,
     context: Context,
     inventory: Inventory,
     agent: Agent,
@@ -39,12 +39,12 @@ impl Inputs {
             limits: StorageLimits::DEFAULT,
         });
         let context = Context { mode, profile: Some(Profile::default()), healthier: Vec::new() };
-        Self { keyed: KeyedInputs::default(), context, inventory: Inventory::new(), agent }
+        Self { tables: InputTables::default(), context, inventory: Inventory::new(), agent }
     }
 
     fn render(&self, output: &mut Output) -> usize {
         let pass = RenderPass {
-            keyed: self.keyed.clone(),
+            tables: self.tables.clone(),
             context: self.context.clone(),
             inventory: &self.inventory,
             agent: &self.agent,
@@ -73,13 +73,13 @@ impl Inputs {
                 cache.apply_endpoints(name(&service), "slice".to_owned(), Some(readiness));
             }
             8 | 9 => {
-                self.keyed.entries.put(address, is_present.then(|| entry(&node, value)));
+                self.tables.entries.put(address, is_present.then(|| entry(&node, value)));
             }
             10 | 11 => {
-                self.keyed.duties.put(address, is_present.then(|| duty(value)));
+                self.tables.duties.put(address, is_present.then(|| duty(value)));
             }
             12 => {
-                self.keyed.unserved.put(name(&service), is_present.then(|| "no node".to_owned()));
+                self.tables.unserved.put(name(&service), is_present.then(|| "no node".to_owned()));
             }
             13 => {
                 let labels = [("rack".to_owned(), if is_present { "a" } else { "b" }.to_owned())].into();
@@ -91,7 +91,7 @@ impl Inputs {
             _ if key == 1 => self.context.mode = RenderMode::Leases,
             _ => self.context.mode = RenderMode::Plan { is_known: is_present, has_lease_follower: key == 2 },
         }
-        self.keyed.reconciled = cache.reconcile(&host());
+        self.tables.reconciled = cache.reconcile(&host());
     }
 }
 
@@ -133,7 +133,7 @@ fn a_change_renders_only_its_address_and_its_service() {
     let address = IpAddr::from([10, 1, 0, 7]);
     for mode in [RenderMode::Ecmp, PLAN] {
         let mut inputs = Inputs::new(mode);
-        inputs.keyed.reconciled = numbered_services(1000);
+        inputs.tables.reconciled = numbered_services(1000);
         inputs.inventory.insert("n2".to_owned(), NodeInfo::default());
         let mut output = Output::default();
         assert_eq!(inputs.render(&mut output), 2000);
@@ -141,9 +141,9 @@ fn a_change_renders_only_its_address_and_its_service() {
 
         inputs.inventory.insert("n2".to_owned(), NodeInfo { is_ready: true, ..NodeInfo::default() });
         assert_eq!(inputs.render(&mut output), 0);
-        inputs.keyed.entries.insert(address, entry("n2", 4));
+        inputs.tables.entries.insert(address, entry("n2", 4));
         assert_eq!(inputs.render(&mut output), 2);
-        inputs.keyed.reconciled.desired.claims.remove(&Vip::new(address));
+        inputs.tables.reconciled.desired.claims.remove(&Vip::new(address));
         assert_eq!(inputs.render(&mut output), 2);
     }
 }
