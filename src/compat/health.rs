@@ -64,9 +64,9 @@ pub enum Ability {
 #[must_use]
 pub fn condition(health: &Health, ability: Ability, hearing: Hearing, drained: bool) -> Condition {
     let ability = match ability {
-        Ability::Able => health::Ability::Able,
-        Ability::Hampered(reason) => health::Ability::Degraded(reason),
-        Ability::Unable(reason) => health::Ability::Unable(reason),
+        Ability::Able => health::ServingStatus::Healthy,
+        Ability::Hampered(reason) => health::ServingStatus::Degraded(reason),
+        Ability::Unable(reason) => health::ServingStatus::Failed(reason),
     };
     let connectivity = match hearing {
         Hearing::Heard => Connectivity::Connected,
@@ -161,10 +161,10 @@ impl Serving {
     /// The node's ability at `now`.
     #[must_use]
     pub fn ability(&self, now: Instant) -> Ability {
-        match self.ability_at(now) {
-            health::Ability::Able => Ability::Able,
-            health::Ability::Degraded(reason) => Ability::Hampered(reason),
-            health::Ability::Unable(reason) => Ability::Unable(reason),
+        match self.status_at(now) {
+            health::ServingStatus::Healthy => Ability::Able,
+            health::ServingStatus::Degraded(reason) => Ability::Hampered(reason),
+            health::ServingStatus::Failed(reason) => Ability::Unable(reason),
         }
     }
 }

@@ -30,7 +30,7 @@ pub use connectivity::{ConnectivityTracker, SESSION_LOSS_GRACE, STARTUP_GRACE};
 pub use gate::{CheckPolicy, CheckResult, Failure, Gate, Health, HealthState};
 #[cfg(feature = "daemon")]
 pub(crate) use probe::{HealthCheck, probe};
-pub(crate) use serving::{Ability, Coverage};
+pub(crate) use serving::{Coverage, ServingStatus};
 pub use serving::{FAILURE_GRACE, INITIAL_PENALTY, ServingTracker};
 #[cfg(feature = "daemon")]
 pub(crate) use tracker::{ConditionTracker, Observation, PathState};
@@ -39,9 +39,14 @@ use crate::base::vip::{Condition, NodeHealth};
 
 /// Combines the inputs. In order of precedence: the health check, draining, the ability to serve VIPs, connectivity.
 #[must_use]
-pub(crate) fn condition(health: &Health, ability: Ability, connectivity: Connectivity, drained: bool) -> Condition {
+pub(crate) fn condition(
+    health: &Health,
+    serving: ServingStatus,
+    connectivity: Connectivity,
+    drained: bool,
+) -> Condition {
     let error = health.last_error.as_ref().map(|error| error.text.clone());
-    let (state, reason) = match (health.state, ability, connectivity) {
+    let (state, reason) = match (health.state, serving, connectivity) {
         (HealthState::Unknown, _, _) => {
             (NodeHealth::Unknown, error.unwrap_or_else(|| "waiting for the first health check".to_owned()))
         }
@@ -49,19 +54,19 @@ pub(crate) fn condition(health: &Health, ability: Ability, connectivity: Connect
         (HealthState::Off | HealthState::Good, _, _) if drained => {
             (NodeHealth::Drained, "drained by the operator".to_owned())
         }
-        (HealthState::Off | HealthState::Good, Ability::Unable(reason), _) => {
+        (HealthState::Off | HealthState::Good, ServingStatus::Failed(reason), _) => {
             (NodeHealth::Unhealthy, format!("failed to {reason}"))
         }
         (HealthState::Off | HealthState::Good, _, Connectivity::Disconnected(reason)) => {
             (NodeHealth::Disconnected, reason)
         }
-        (HealthState::Off | HealthState::Good, Ability::Degraded(reason), _) => {
+        (HealthState::Off | HealthState::Good, ServingStatus::Degraded(reason), _) => {
             (NodeHealth::Disconnected, format!("failed to {reason}"))
         }
-        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Starting) => {
+        (HealthState::Off | HealthState::Good, ServingStatus::Healthy, Connectivity::Starting) => {
             (NodeHealth::Starting, "waiting for the first BGP session".to_owned())
         }
-        (HealthState::Off | HealthState::Good, Ability::Able, Connectivity::Connected) => {
+        (HealthState::Off | HealthState::Good, ServingStatus::Healthy, Connectivity::Connected) => {
             (NodeHealth::Healthy, String::new())
         }
     };
@@ -85,10 +90,11 @@ mod tests {
         };
         let disconnected = || Connectivity::Disconnected("no session".to_owned());
         let expected = |health, reason: &str| Condition { health, reason: reason.to_owned(), ..Condition::default() };
-        let combine = |state, connectivity, drained| condition(&health(state), Ability::Able, connectivity, drained);
+        let combine =
+            |state, connectivity, drained| condition(&health(state), ServingStatus::Healthy, connectivity, drained);
         assert_eq!(combine(HealthState::Bad, disconnected(), true), expected(NodeHealth::Unhealthy, "500"));
         assert_eq!(combine(HealthState::Unknown, disconnected(), true), expected(NodeHealth::Unknown, "500"));
-        let first = condition(&Health::UNKNOWN, Ability::Able, disconnected(), false);
+        let first = condition(&Health::UNKNOWN, ServingStatus::Healthy, disconnected(), false);
         assert_eq!(first, expected(NodeHealth::Unknown, "waiting for the first health check"));
         assert_eq!(
             combine(HealthState::Good, disconnected(), true),
@@ -105,10 +111,10 @@ mod tests {
         assert_eq!(combine(HealthState::Bad, Connectivity::Starting, false), expected(NodeHealth::Unhealthy, "500"));
         assert_eq!(combine(HealthState::Good, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
         assert_eq!(combine(HealthState::Off, Connectivity::Connected, false), expected(NodeHealth::Healthy, ""));
-        let serves = |ability, connectivity| condition(&health(HealthState::Good), ability, connectivity, false);
-        let unable = Ability::Unable("all".to_owned());
-        let degraded = Ability::Degraded("some".to_owned());
-        assert_eq!(serves(unable, disconnected()), expected(NodeHealth::Unhealthy, "failed to all"));
+        let serves = |serving, connectivity| condition(&health(HealthState::Good), serving, connectivity, false);
+        let serves_none = ServingStatus::Failed("all".to_owned());
+        let degraded = ServingStatus::Degraded("some".to_owned());
+        assert_eq!(serves(serves_none, disconnected()), expected(NodeHealth::Unhealthy, "failed to all"));
         assert_eq!(serves(degraded.clone(), disconnected()), expected(NodeHealth::Disconnected, "no session"));
         assert_eq!(serves(degraded, Connectivity::Starting), expected(NodeHealth::Disconnected, "failed to some"));
     }

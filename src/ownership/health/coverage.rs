@@ -22,7 +22,7 @@ pub(super) struct CoverageTracker {
     announcer: AnnouncerState,
     sessions: Vec<SessionRoutes>,
     /// The addresses that depend on each grant.
-    governed: BTreeMap<Nodes, BTreeSet<Vip>>,
+    vips_by_grant: BTreeMap<Nodes, BTreeSet<Vip>>,
     active: ActiveGrants,
     /// The addresses that have no error, or that clients reach despite one.
     served: BTreeSet<Vip>,
@@ -46,7 +46,7 @@ impl CoverageTracker {
             facts: Facts::default(),
             announcer: AnnouncerState::default(),
             sessions: Vec::new(),
-            governed: BTreeMap::new(),
+            vips_by_grant: BTreeMap::new(),
             active: ActiveGrants::default(),
             served: BTreeSet::new(),
             unbound: BTreeSet::new(),
@@ -89,14 +89,14 @@ impl CoverageTracker {
     fn apply_claims(&mut self, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
         for vip in facts.changed_vips(&self.facts) {
             for claim in owned_claims(&self.facts, self.owners, vip) {
-                let Some(vips) = self.governed.get_mut(&claim.nodes) else { continue };
+                let Some(vips) = self.vips_by_grant.get_mut(&claim.nodes) else { continue };
                 vips.remove(&vip);
                 if vips.is_empty() {
-                    self.governed.remove(&claim.nodes);
+                    self.vips_by_grant.remove(&claim.nodes);
                 }
             }
             for claim in owned_claims(facts, self.owners, vip) {
-                self.governed.entry(claim.nodes.clone()).or_default().insert(vip);
+                self.vips_by_grant.entry(claim.nodes.clone()).or_default().insert(vip);
             }
             dirty.insert(vip);
         }
@@ -113,7 +113,7 @@ impl CoverageTracker {
 
         for nodes in changed {
             if self.active.set(now, &nodes, facts.grant(&nodes))
-                && let Some(vips) = self.governed.get(&nodes)
+                && let Some(vips) = self.vips_by_grant.get(&nodes)
             {
                 dirty.extend(vips);
             }

@@ -64,7 +64,7 @@ pub(crate) fn watch(
     inputs: Subscriptions,
     interface: &str,
 ) -> Conditions {
-    let health = check(tasks, config, inputs.vips.clone());
+    let health = spawn_health_check(tasks, config, inputs.vips.clone());
     let for_services = match &config.services {
         Some(services) => watch_for_services(tasks, config, services, services_listed, &inputs, interface),
         None => publish::constant(Condition::default()),
@@ -140,7 +140,7 @@ fn spawn_monitor(
 }
 
 /// Starts the health check, if there is one.
-fn check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish::Receiver<Health> {
+fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish::Receiver<Health> {
     let (tx, health) = publish::channel(Health::OFF);
     let Some(check) = config.health.clone() else {
         // The sender is dropped, so the state stays `Off`.

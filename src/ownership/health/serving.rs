@@ -29,13 +29,13 @@ pub(crate) enum Coverage {
 
 /// Whether this node can serve its VIPs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ability {
-    /// It can.
-    Able,
+pub(crate) enum ServingStatus {
+    /// No failure is being reported.
+    Healthy,
     /// Degraded, for this reason: a healthy node should take over.
     Degraded(String),
     /// It serves none, for this reason: any other node should take over.
-    Unable(String),
+    Failed(String),
 }
 
 /// Debounces and remembers failures to serve.
@@ -52,9 +52,9 @@ enum Phase {
     /// Failing, which is reported from `grace_until`.
     Failing {
         grace_until: Instant,
-        ability: Ability,
+        status: ServingStatus,
     },
-    /// It failed, and serves nothing now.
+    /// The node failed and has no VIPs assigned now. It stays degraded until its penalty ends.
     Failed {
         until: Instant,
         reason: String,
@@ -70,15 +70,15 @@ impl Default for ServingTracker {
 impl ServingTracker {
     /// Records what is currently served.
     pub(crate) fn update(&mut self, now: Instant, coverage: Coverage) {
-        let ability = match coverage {
+        let status = match coverage {
             Coverage::Complete => {
                 // Only a success resets the penalty.
                 *self = Self::default();
                 return;
             }
             Coverage::Idle => return self.become_idle(now),
-            Coverage::Partial(reason) => Ability::Degraded(reason),
-            Coverage::Failed(reason) => Ability::Unable(reason),
+            Coverage::Partial(reason) => ServingStatus::Degraded(reason),
+            Coverage::Failed(reason) => ServingStatus::Failed(reason),
         };
         let grace_until = match &self.phase {
             Phase::Healthy => now + FAILURE_GRACE,
@@ -86,12 +86,12 @@ impl ServingTracker {
             // A node that has failed recently gets no second grace period.
             Phase::Failed { .. } => now,
         };
-        self.phase = Phase::Failing { grace_until, ability };
+        self.phase = Phase::Failing { grace_until, status };
     }
 
     fn become_idle(&mut self, now: Instant) {
         match &self.phase {
-            Phase::Failing { grace_until, ability: Ability::Degraded(reason) | Ability::Unable(reason) }
+            Phase::Failing { grace_until, status: ServingStatus::Degraded(reason) | ServingStatus::Failed(reason) }
                 if now >= *grace_until =>
             {
                 self.phase = Phase::Failed { until: now + self.penalty, reason: reason.clone() };
@@ -102,13 +102,15 @@ impl ServingTracker {
         }
     }
 
-    /// The node's ability at `now`.
+    /// The status to report at `now`.
     #[must_use]
-    pub(crate) fn ability_at(&self, now: Instant) -> Ability {
+    pub(crate) fn status_at(&self, now: Instant) -> ServingStatus {
         match &self.phase {
-            Phase::Failing { grace_until, ability } if now >= *grace_until => ability.clone(),
-            Phase::Failed { until, reason } if now < *until => Ability::Degraded(format!("{reason} (recent failure)")),
-            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => Ability::Able,
+            Phase::Failing { grace_until, status } if now >= *grace_until => status.clone(),
+            Phase::Failed { until, reason } if now < *until => {
+                ServingStatus::Degraded(format!("{reason} (recent failure)"))
+            }
+            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => ServingStatus::Healthy,
         }
     }
 
@@ -138,16 +140,16 @@ mod tests {
     fn a_failure_counts_after_the_grace_period() {
         let mut serving = ServingTracker::default();
         serving.update(at(10), failed());
-        assert_eq!((serving.ability_at(at(11)), serving.next_deadline(at(11))), (Ability::Able, Some(at(12))));
+        assert_eq!((serving.status_at(at(11)), serving.next_deadline(at(11))), (ServingStatus::Healthy, Some(at(12))));
         serving.update(at(11), Coverage::Partial("bind one".to_owned()));
-        assert_eq!(serving.ability_at(at(12)), Ability::Degraded("bind one".to_owned()));
+        assert_eq!(serving.status_at(at(12)), ServingStatus::Degraded("bind one".to_owned()));
         serving.update(at(12), failed());
         assert_eq!(
-            (serving.ability_at(at(12)), serving.next_deadline(at(12))),
-            (Ability::Unable("bind it".to_owned()), None)
+            (serving.status_at(at(12)), serving.next_deadline(at(12))),
+            (ServingStatus::Failed("bind it".to_owned()), None)
         );
         serving.update(at(13), Coverage::Complete);
-        assert_eq!((serving.ability_at(at(13)), serving.next_deadline(at(13))), (Ability::Able, None));
+        assert_eq!((serving.status_at(at(13)), serving.next_deadline(at(13))), (ServingStatus::Healthy, None));
     }
 
     #[test]
@@ -157,8 +159,8 @@ mod tests {
             serving.update(at(from), failed());
             serving.update(at(from + 2), Coverage::Idle);
             let end = serving.next_deadline(at(from + 2)).unwrap();
-            assert_eq!(serving.ability_at(at(from + 2)), Ability::Degraded("bind it (recent failure)".to_owned()));
-            assert_eq!(serving.ability_at(end), Ability::Able);
+            assert_eq!(serving.status_at(at(from + 2)), ServingStatus::Degraded("bind it (recent failure)".to_owned()));
+            assert_eq!(serving.status_at(end), ServingStatus::Healthy);
             serving.update(end, after);
             (end - at(from + 2)).as_secs()
         };
@@ -171,6 +173,6 @@ mod tests {
         let mut serving = ServingTracker::default();
         serving.update(at(10), failed());
         serving.update(at(11), Coverage::Idle);
-        assert_eq!((serving.ability_at(at(12)), serving.next_deadline(at(12))), (Ability::Able, None));
+        assert_eq!((serving.status_at(at(12)), serving.next_deadline(at(12))), (ServingStatus::Healthy, None));
     }
 }

@@ -84,9 +84,9 @@ impl ConditionTracker {
         // Without an election, draining takes precedence over the health check.
         let off = Health::OFF;
         let health = if observation.is_drained && !self.is_elected { &off } else { observation.health };
-        let ability = self.serving.ability_at(now);
+        let serving = self.serving.status_at(now);
         let connectivity = self.connectivity.connectivity(now);
-        let mut current = condition(health, ability, connectivity, observation.is_drained);
+        let mut current = condition(health, serving, connectivity, observation.is_drained);
         current.established_sessions = observation.path.established_sessions;
 
         let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);

@@ -169,7 +169,7 @@ fn incremental_updates_agree_with_a_fresh_tracker() {
             assert_eq!(tracker.served, fresh.served, "seed {seed}, step {step}");
             assert_eq!(tracker.unbound, fresh.unbound, "seed {seed}, step {step}");
             assert_eq!(tracker.errors, fresh.errors, "seed {seed}, step {step}");
-            assert_eq!(tracker.governed, fresh.governed, "seed {seed}, step {step}");
+            assert_eq!(tracker.vips_by_grant, fresh.vips_by_grant, "seed {seed}, step {step}");
         }
     }
 }
