@@ -91,6 +91,7 @@ impl Liveness {
         self.interests.update_if(|all| {
             id = all.last_key_value().map_or(0, |(last, _)| last + 1);
             all.insert(id, Interest::default());
+            // An empty interest is no reason to wake the detector.
             false
         });
         Client { liveness: self.clone(), id, lease, protection: None }

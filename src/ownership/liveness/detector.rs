@@ -23,16 +23,16 @@ use uplink::UplinkMonitor;
 use watcher::Watcher;
 
 /// The length of a promise in intervals, from the receipt of the heartbeat.
-const PROMISED: u32 = 5;
+const PROMISE_INTERVALS: u32 = 5;
 /// The leader relies on a promise for this many intervals after it sent the heartbeat. The rest is for the withdrawal.
-const RELIED_ON: u32 = 4;
+const SELF_FENCE_INTERVALS: u32 = 4;
 /// After this many intervals without a heartbeat or an acknowledgement, a node tests its own path.
-const SUSPECTED: u32 = 2;
+const SUSPICION_INTERVALS: u32 = 2;
 /// The number of peers, apart from silent leaders, whose hosts are probed.
 const PROBED_PEERS: usize = 2;
 /// After a dead path has recovered, leaders get this long to send heartbeats again. The fault may have affected all
 /// nodes.
-const RECOVERY: Duration = Duration::from_millis(2500);
+const PATH_RECOVERY_TIME: Duration = Duration::from_millis(2500);
 
 /// On which pairs of addresses a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -323,7 +323,7 @@ impl Detector {
 
     /// Restarts all suspicions, and returns from when a leader may count as silent again.
     fn discard_observations(&mut self, now: Instant) -> Instant {
-        let recovered_at = now + RECOVERY.max(self.interval * PROMISED);
+        let recovered_at = now + PATH_RECOVERY_TIME.max(self.interval * PROMISE_INTERVALS);
         self.probing.forget_misses();
         for watcher in self.watchers.values_mut() {
             watcher.postpone(now, recovered_at);
@@ -333,12 +333,12 @@ impl Detector {
 
     /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.
     fn unhealthy_at(&self) -> Option<Instant> {
-        self.died_at.map(|at| at + self.interval * SUSPECTED)
+        self.died_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
     fn unaddressed_at(&self) -> Option<Instant> {
-        self.lost_at.map(|at| at + self.interval * SUSPECTED)
+        self.lost_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// Selects the hosts to probe, and returns when to do so.

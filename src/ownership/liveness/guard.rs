@@ -228,8 +228,8 @@ impl Guard {
         // Successors that are shutting down must be removed from the record before they exit.
         let has_successors = self.named().next().is_some();
         let is_any_running = self.candidates.iter().any(|contact| self.is_named(contact));
-        let is_deserted = has_successors && !is_any_running;
-        if !self.is_threatened() && !is_deserted {
+        let are_successors_leaving = has_successors && !is_any_running;
+        if !self.is_threatened() && !are_successors_leaving {
             return renew_at;
         }
 

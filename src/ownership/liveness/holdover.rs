@@ -8,9 +8,9 @@ use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::Config;
 
 /// How far ahead ownership is extended. It leaves room for an address lifetime of 3 s.
-const HORIZON: Duration = Duration::from_millis(3500);
+const EXTENSION_TIME: Duration = Duration::from_millis(3500);
 /// Ownership is extended when this much is left, so that the address lifetime is refreshed in time.
-const MARGIN: Duration = Duration::from_millis(2500);
+const EXTENSION_LEAD: Duration = Duration::from_millis(2500);
 /// A request that takes longer than this counts as failing.
 const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(500);
 
@@ -103,7 +103,7 @@ impl Holdover {
 
     /// Ownership that rests on no Lease.
     pub(crate) fn unleased(now: Instant) -> Self {
-        Self { leased_until: Some(now), extended_until: Some(now + HORIZON) }
+        Self { leased_until: Some(now), extended_until: Some(now + EXTENSION_TIME) }
     }
 
     /// Whether the owner would be withdrawing by now without holdover.
@@ -120,12 +120,12 @@ impl Holdover {
     /// process, it stays so.
     pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
         let Some(end) = self.end() else { return };
-        let is_about_to_end = now < end && end <= now + MARGIN;
+        let is_about_to_end = now < end && end <= now + EXTENSION_LEAD;
 
         // A write that waited out the outage succeeds without granting anything, so the extension must continue.
         let depends_on_extension = self.extended_until.is_some() && self.has_expired(now);
         if is_about_to_end && (store.is_failing(now) || depends_on_extension) {
-            self.extended_until = Some(now + HORIZON);
+            self.extended_until = Some(now + EXTENSION_TIME);
         }
     }
 
@@ -136,7 +136,7 @@ impl Holdover {
             return None;
         }
 
-        let extended_at = self.extended_until.map(|until| until.saturating_sub(HORIZON));
+        let extended_at = self.extended_until.map(|until| until.saturating_sub(EXTENSION_TIME));
         let since = extended_at.or(guard.fenced_at())?;
         // A fenced owner has lost the protection of its Lease, even if the entitlement has time left.
         let is_unleased = guard.is_fenced() || self.has_expired(now);
@@ -146,7 +146,7 @@ impl Holdover {
     /// When to call [`Self::extend`] and [`Self::extension`] again.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let end = self.end()?;
-        let extend_at = end.saturating_sub(MARGIN);
+        let extend_at = end.saturating_sub(EXTENSION_LEAD);
         let unleased_at = self.extended_until.and(self.leased_until).map(|until| until.saturating_sub(WITHDRAW_LEAD));
         [extend_at, end].into_iter().chain(unleased_at).filter(|at| now < *at).min()
     }

@@ -97,10 +97,10 @@ struct PathFinder {
 impl PathFinder {
     fn find(&self, before: Option<&DataPath>) -> DataPath {
         if let Some(name) = &self.lan {
-            return on_lan(&self.links.get(), name, self.prefers_v6, before);
+            return lan_path(&self.links.get(), name, self.prefers_v6, before);
         }
         let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
-        by_sessions(&self.links.get(), &self.peers.get(), default_source, before)
+        bgp_path(&self.links.get(), &self.peers.get(), default_source, before)
     }
 
     async fn run(mut self, path: Sender<DataPath>) {
@@ -119,7 +119,7 @@ impl PathFinder {
 
 /// In ARP mode, the node's address on the VIPs' interface. The family never changes, so that losing the address counts
 /// as a failure.
-fn on_lan(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
+fn lan_path(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
     let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
     let own: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
@@ -156,7 +156,7 @@ fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
 ///
 /// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source
 /// address of the default route.
-fn by_sessions(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
+fn bgp_path(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
     let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
     let sockets = established.iter().filter_map(|(_, peer)| peer.local);
     let locals: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
@@ -291,15 +291,15 @@ mod tests {
         let all = [("lo", "10.9.0.1/32"), ("up1", "10.1.0.1/31"), ("up2", "10.2.0.1/31"), ("mgmt", "10.3.0.1/24")];
         let management = Identity { v4: Some([10, 3, 0, 1].into()), v6: None };
         let both = sessions(&[("10.1.0.1", "10.1.0.0"), ("10.2.0.1", "10.2.0.0")]);
-        let first = by_sessions(&links(&all), &both, management, None);
+        let first = bgp_path(&links(&all), &both, management, None);
         assert_eq!(first.addresses, Ok(ips(&["10.1.0.1", "10.9.0.1", "10.2.0.1"])));
         assert_eq!(first.rack, Rack::default());
 
-        let without_sessions = by_sessions(&links(&all), &sessions(&[]), management, Some(&first));
+        let without_sessions = bgp_path(&links(&all), &sessions(&[]), management, Some(&first));
         assert_eq!(without_sessions, first);
-        let one_link = by_sessions(&links(&[all[0], all[2]]), &sessions(&[]), management, Some(&first));
+        let one_link = bgp_path(&links(&[all[0], all[2]]), &sessions(&[]), management, Some(&first));
         assert_eq!(one_link.addresses, Ok(ips(&["10.2.0.1", "10.9.0.1"])));
-        let no_link = by_sessions(&links(&[all[0]]), &sessions(&[]), management, Some(&one_link));
+        let no_link = bgp_path(&links(&[all[0]]), &sessions(&[]), management, Some(&one_link));
         assert!(no_link.addresses.is_err());
     }
 
@@ -307,21 +307,21 @@ mod tests {
     fn an_ipv6_session_that_comes_up_first_does_not_decide_the_family() {
         let all = links(&[("bond0", "10.66.0.1/31"), ("bond0", "2001:db8::1/127")]);
         let mut peers = sessions(&[("2001:db8::1", "2001:db8::"), ("10.66.0.1", "169.254.255.1")]);
-        let both = by_sessions(&all, &peers, Identity::default(), None);
+        let both = bgp_path(&all, &peers, Identity::default(), None);
         assert_eq!(both.addresses, Ok(ips(&["10.66.0.1"])));
         peers.first_entry().unwrap().get_mut().state = StateName::Connect;
-        assert!(by_sessions(&all, &peers, Identity::default(), None).addresses.is_err());
+        assert!(bgp_path(&all, &peers, Identity::default(), None).addresses.is_err());
     }
 
     #[test]
     fn with_a_router_on_the_host_heartbeats_use_the_node_address_or_the_default_route() {
         let local = sessions(&[("127.0.0.2", "127.0.0.1")]);
         let source = Identity { v4: Some([10, 1, 0, 5].into()), v6: None };
-        let on_lan = by_sessions(&links(&[("lo", "127.0.0.1/8"), ("eth0", "10.1.0.5/24")]), &local, source, None);
+        let on_lan = bgp_path(&links(&[("lo", "127.0.0.1/8"), ("eth0", "10.1.0.5/24")]), &local, source, None);
         assert_eq!(on_lan.addresses, Ok(ips(&["10.1.0.5"])));
         assert_eq!(on_lan.rack.subnets, [([10, 1, 0, 0].into(), 24)].into());
         assert_eq!(on_lan.witnesses, BEYOND_THE_GATEWAY.into());
-        let routed = by_sessions(&links(&[("lo", "10.9.0.1/32"), ("eth0", "10.1.0.5/31")]), &local, source, None);
+        let routed = bgp_path(&links(&[("lo", "10.9.0.1/32"), ("eth0", "10.1.0.5/31")]), &local, source, None);
         assert_eq!(routed.addresses, Ok(ips(&["10.9.0.1"])));
     }
 
@@ -329,7 +329,7 @@ mod tests {
     fn the_other_family_does_not_replace_a_lost_address() {
         let with = |all: &[&str], before: Option<&DataPath>| {
             let networks: Vec<IpNetwork> = all.iter().map(|text| text.parse().unwrap()).collect();
-            on_lan(&[(2, Link::new("eth0", true, &networks))].into(), "eth0", false, before)
+            lan_path(&[(2, Link::new("eth0", true, &networks))].into(), "eth0", false, before)
         };
         let first = with(&["fe80::1/64", "2001:db8::1/64", "10.0.0.9/32", "10.0.0.1/24"], None);
         assert_eq!(first.addresses, Ok(ips(&["10.0.0.1"])));

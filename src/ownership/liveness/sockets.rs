@@ -15,7 +15,7 @@ use super::contact::Key;
 use super::detector::Paths;
 
 /// The number of consecutive ports that are tried, because several processes may run on one host.
-const PORTS: u16 = 8;
+const MAX_PORT_ATTEMPTS: u16 = 8;
 /// DSCP CS6, network control.
 const TRAFFIC_CLASS: u32 = 0xc0;
 
@@ -142,7 +142,7 @@ impl Sockets {
 
 /// Binds the first free port, starting at `first`.
 fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<std::net::UdpSocket> {
-    let last = first.saturating_add(PORTS - 1);
+    let last = first.saturating_add(MAX_PORT_ATTEMPTS - 1);
     for port in first..last {
         match std::net::UdpSocket::bind((ip, port)) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}

@@ -16,7 +16,7 @@ const QUICK_PROBES: u8 = 3;
 const DEAD_AFTER: u8 = 2;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether it has a witness.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How many probes a witness that once answered gets at the slow interval. It is probably restarting, and until it is
 /// found again this node would look healthy during a fault that all nodes share.
 const WITNESS_PROBES: u8 = 120;
@@ -151,7 +151,7 @@ impl Probing {
         } else if is_suspicious || is_witness_failing {
             SLOW_INTERVAL
         } else {
-            SEARCH_INTERVAL
+            WITNESS_CHECK_INTERVAL
         }
     }
 

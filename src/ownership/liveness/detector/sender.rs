@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{PROMISED, Paths, RELIED_ON, SUSPECTED};
+use super::{PROMISE_INTERVALS, Paths, SELF_FENCE_INTERVALS, SUSPICION_INTERVALS};
 use crate::base::time::Instant;
 use crate::ownership::liveness::evidence::{Promise, Quality};
 use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
@@ -47,16 +47,16 @@ impl Sender {
     }
 
     fn suspected_at(&self) -> Option<Instant> {
-        self.after_halves(2 * SUSPECTED)
+        self.after_halves(2 * SUSPICION_INTERVALS)
     }
 
     /// Half an interval after [`Self::suspected_at`].
     fn overdue_at(&self) -> Option<Instant> {
-        self.after_halves(2 * SUSPECTED + 1)
+        self.after_halves(2 * SUSPICION_INTERVALS + 1)
     }
 
     fn expires_at(&self) -> Option<Instant> {
-        self.after_halves(2 * RELIED_ON)
+        self.after_halves(2 * SELF_FENCE_INTERVALS)
     }
 
     fn send_at(&self) -> Instant {
@@ -86,6 +86,7 @@ impl Sender {
             return None;
         }
 
+        // After a miss the working path may have failed, so all are tried before the successor suspects the leader.
         let paths = if self.is_acknowledged() { Paths::Working } else { Paths::All };
         self.sent = Some(now);
         Some(paths)
@@ -105,7 +106,7 @@ impl Sender {
 
         let before = self.promise(now);
         if before.is_none_or(|promise| promise.quality == Quality::Overdue) {
-            self.steady_at = now + self.interval * PROMISED;
+            self.steady_at = now + self.interval * PROMISE_INTERVALS;
         }
 
         // After a gap a new series begins, which does not cover the records that were sent before it.

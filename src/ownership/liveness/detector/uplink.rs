@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::PROMISED;
+use super::PROMISE_INTERVALS;
 use crate::base::time::Instant;
 use crate::ownership::liveness::contact::{Contact, Key, LossId, Uplink};
 use crate::ownership::liveness::message::STAMP_RESOLUTION;
@@ -19,14 +19,14 @@ const MAX_QUERIED: usize = 16;
 const QUICK_ROUNDS: u32 = 30;
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// A report that is this old may be a failed node's, whose Lease stays for ever. It is checked only rarely.
-const OLD_REPORT: Duration = Duration::from_secs(300);
+const OLD_REPORT_AGE: Duration = Duration::from_secs(300);
 const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// A node counts as reachable until it has missed this many queries.
 const MISSED_QUERIES: u32 = 4;
 /// How long a third rack must be reachable before a loss is confirmed. Routing converges within this time.
 const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 /// The same if this node had lost the other racks too. After a spine's restart, the leaves return in any order.
-const SHARED_DELAY: Duration = Duration::from_secs(30);
+const SHARED_FAULT_DELAY: Duration = Duration::from_secs(30);
 
 /// A loss that another node has reported.
 #[derive(Debug)]
@@ -97,6 +97,7 @@ impl UplinkMonitor {
     }
 
     fn begin_report(&mut self, now: Instant, rack: &Rack) -> Report {
+        // The nodes of a rack share its uplink, so this node checks too.
         if self.rack.distance(rack) == Distance::SameRack {
             self.begin_loss(now);
         }
@@ -140,6 +141,7 @@ impl UplinkMonitor {
         }
         let last = self.answered.entry(from).or_insert(sent);
         *last = sent.max(*last);
+        // Only a request that was sent since the loss shows that the uplink works again.
         if self.lost_at.is_some_and(|at| sent + STAMP_RESOLUTION > at) {
             self.lost_at = None;
         }
@@ -147,7 +149,7 @@ impl UplinkMonitor {
 
     fn period(&self, now: Instant) -> Duration {
         let is_quick = self.quick_until.is_some_and(|until| now < until);
-        let are_reports_old = self.reports.values().all(|report| now >= report.seen_at + OLD_REPORT);
+        let are_reports_old = self.reports.values().all(|report| now >= report.seen_at + OLD_REPORT_AGE);
         if is_quick {
             self.interval
         } else if self.lost_at.is_none() && are_reports_old {
@@ -185,8 +187,8 @@ impl UplinkMonitor {
         if !self.is_cut_off(now, &report.rack) {
             return None;
         }
-        let is_prompt = now <= report.seen_at + self.interval * PROMISED;
-        let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_DELAY };
+        let is_prompt = now <= report.seen_at + self.interval * PROMISE_INTERVALS;
+        let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_FAULT_DELAY };
         Some(report.confirm_at.unwrap_or(now + delay))
     }
 
@@ -218,7 +220,7 @@ impl UplinkMonitor {
     /// This node's loss, once the other racks have had time to answer.
     fn loss(&self, now: Instant) -> Option<LossId> {
         let lost_at = self.lost_at?;
-        (now >= lost_at + self.interval * PROMISED).then(|| LossId::new(lost_at))
+        (now >= lost_at + self.interval * PROMISE_INTERVALS).then(|| LossId::new(lost_at))
     }
 
     /// What this node publishes.

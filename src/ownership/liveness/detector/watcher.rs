@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{PROMISED, SUSPECTED};
+use super::{PROMISE_INTERVALS, SUSPICION_INTERVALS};
 use crate::base::time::Instant;
 use crate::ownership::liveness::contact::Key;
 use crate::ownership::liveness::evidence::{Opinion, Silence};
@@ -72,7 +72,7 @@ impl Watcher {
     }
 
     fn promise_ends_at(&self) -> Instant {
-        self.promised_at + self.interval * PROMISED
+        self.promised_at + self.interval * PROMISE_INTERVALS
     }
 
     /// Returns whether the heartbeat is to be acknowledged.
@@ -96,7 +96,7 @@ impl Watcher {
         if !self.is_monitoring() || self.is_suspected() {
             return None;
         }
-        Some(self.promised_at + self.interval * SUSPECTED)
+        Some(self.promised_at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// Returns whether a suspicion begins now.
@@ -106,7 +106,7 @@ impl Watcher {
         }
 
         // If this node was paused, the leader may have been too, and gets time to send again.
-        let silent_from = self.promise_ends_at().max(now + self.interval * SUSPECTED);
+        let silent_from = self.promise_ends_at().max(now + self.interval * SUSPICION_INTERVALS);
         self.suspicion = Some(Suspicion::new(self.promised_at, silent_from));
         true
     }
@@ -125,7 +125,7 @@ impl Watcher {
     fn query_at(&self) -> Option<Instant> {
         let suspicion = self.suspicion.as_ref()?;
         let Some(last) = suspicion.queried_at else { return Some(suspicion.silent_from) };
-        let is_in_burst = last < suspicion.silent_from + self.interval * SUSPECTED;
+        let is_in_burst = last < suspicion.silent_from + self.interval * SUSPICION_INTERVALS;
         let pause = if is_in_burst { self.interval / BURST_QUERIES } else { self.interval };
         Some(last + pause)
     }
@@ -170,7 +170,7 @@ impl Watcher {
         for other in self.others.iter().flatten() {
             let answer = suspicion.answers.get(other);
             let unanswered_since = answer.map_or(suspicion.silent_from, |answer| answer.queried_at);
-            if now >= unanswered_since + self.interval * PROMISED {
+            if now >= unanswered_since + self.interval * PROMISE_INTERVALS {
                 opinions.insert(*other, Opinion::Absent);
             } else if let Some(answer) = answer {
                 opinions.insert(*other, answer.opinion);
