@@ -106,6 +106,7 @@ impl Member {
         operation: Operation<Value>,
         limit: Duration,
     ) -> Result<Option<Versioned<Value>>, ProposalError> {
+        // The member that creates a Lease is its first leader, so the preferred one goes first.
         if let Operation::Replace(None, _) = &operation {
             self.wait_for_head_start().await;
         }
