@@ -200,18 +200,18 @@ impl Fence {
         if self.engage_at().is_none_or(|at| now < at) {
             return;
         }
-        let full = self.full_margin();
+        let full_margin = self.full_margin();
         if let Some(held) = &mut self.held {
-            held.path = Some(full);
+            held.path = Some(full_margin);
         }
         self.routes.remove(&0);
     }
 
     /// Restores the full margin once all stale routes have expired.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
-        let full = self.full_margin();
+        let full_margin = self.full_margin();
         let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
-        held.path = Some(full);
+        held.path = Some(full_margin);
         held.clear_at = None;
         Some(Notice::Restored)
     }
@@ -262,7 +262,7 @@ impl Fence {
     }
 
     fn full_margin(&self) -> u8 {
-        self.step().full()
+        self.step().full_prepend()
     }
 
     fn record_route(&mut self, now: Instant, path: u8, lifetime: Duration) {

@@ -179,7 +179,7 @@ impl<'a> Chooser<'a> {
 
         let best = eligible.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
         choice.node = best.map(|(node, _)| node.clone());
-        self.shift(current, choice.node.as_ref(), unit.len() - choice.unserved.len());
+        self.move_load(current, choice.node.as_ref(), unit.len() - choice.unserved.len());
         choice
     }
 
@@ -201,6 +201,7 @@ impl<'a> Chooser<'a> {
                 return order.is_lt();
             }
             choice.is_balanced = true;
+            // A move must even out the load, so the owner keeps at least the average.
             let remaining = self.load(stay.node).saturating_sub(stay.size);
             return remaining >= self.average && self.load(node) < remaining;
         }
@@ -299,6 +300,7 @@ impl<'a> Chooser<'a> {
     /// the older Services that it shares an address with.
     fn eligible<'d>(&self, unit: &[&'d Demand], current: Option<&Node>) -> (Members<'a>, Vec<(&'d Demand, String)>) {
         let mut nodes = self.alive.clone();
+        // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
         nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
 
         let mut unserved = Vec::new();
@@ -375,7 +377,7 @@ impl<'a> Chooser<'a> {
         self.load.get(node).copied().unwrap_or_default()
     }
 
-    fn shift(&mut self, from: Option<&Node>, to: Option<&Node>, count: usize) {
+    fn move_load(&mut self, from: Option<&Node>, to: Option<&Node>, count: usize) {
         if let Some(load) = from.and_then(|node| self.load.get_mut(node)) {
             *load = load.saturating_sub(count);
         }

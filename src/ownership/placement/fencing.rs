@@ -10,7 +10,7 @@ use crate::ownership::session::FenceStep;
 pub(crate) struct Fence {
     pub(crate) step: FenceStep,
     /// The prepend count while routers have no stale route. Zero if the fence is off.
-    pub(crate) full: u8,
+    pub(crate) full_prepend: u8,
 }
 
 impl Fence {
@@ -20,7 +20,7 @@ impl Fence {
         // it.
         let step = FenceStep::new(configured);
         let is_on = configured.is_some() || is_needed(roster);
-        Self { step, full: if is_on { step.full() } else { 0 } }
+        Self { step, full_prepend: if is_on { step.full_prepend() } else { 0 } }
     }
 }
 

@@ -24,6 +24,7 @@ impl Grace {
 
     /// Notes that an API request has failed or was slow.
     pub(crate) fn note_outage(&mut self, now: Instant) {
+        // Two retry periods let the other owners renew before their epochs are revoked.
         self.until = now + self.retry_period * 2;
     }
 

@@ -92,18 +92,12 @@ pub(crate) struct ReportContent<'a> {
 /// What is known about the stored Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum StoredLease {
-    Nothing,
+    /// It has to be read before the next write.
+    Unknown,
     /// It can be written at this version, or created. `report` is the last write of this process.
-    Writable {
-        version: Option<Version>,
-        report: Option<Box<Report>>,
-    },
+    Writable { version: Option<Version>, report: Option<Box<Report>> },
     /// Another process with this node's name holds it until `free_at`.
-    Taken {
-        version: Version,
-        free_at: Instant,
-        is_same_host: bool,
-    },
+    Taken { version: Version, free_at: Instant, is_same_host: bool },
 }
 
 /// A request that awaits its response.
@@ -151,7 +145,7 @@ impl Membership {
             config,
             node: node.to_owned(),
             instance: instance.to_owned(),
-            known: StoredLease::Nothing,
+            known: StoredLease::Unknown,
             epoch: None,
             inherited_until: None,
             in_flight: None,
@@ -225,13 +219,14 @@ impl Membership {
     pub(crate) fn stored_state(&self) -> Option<MemberState> {
         match &self.known {
             StoredLease::Writable { report, .. } => report.as_ref().map(|report| report.state),
-            StoredLease::Nothing | StoredLease::Taken { .. } => None,
+            StoredLease::Unknown | StoredLease::Taken { .. } => None,
         }
     }
 
     /// Starts a new epoch, which invalidates all assignments to this node.
     pub(crate) fn renew_epoch(&mut self, at: Moment) {
         let next = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
+        // The wall clock keeps a process that does not know the last epoch from reusing it.
         let wall_millis = u64::try_from(at.wall.0 / 1000).unwrap_or_default();
         self.epoch = Some(Epoch(next.max(wall_millis)));
     }
@@ -254,7 +249,8 @@ impl Membership {
         let state = if is_inheriting { MemberState::Active } else { content.state };
         let content = ReportContent { state, ..content };
 
-        let is_current = stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.shows(stored, content));
+        let is_current =
+            stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
         let write_at = self.session.write_at(self.renew_at);
         // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
         if (is_current || self.session.is_fenced()) && now < write_at {
@@ -290,7 +286,7 @@ impl Membership {
 
     /// Whether `stored` has everything that must not wait for the next renewal. The successors can, and so can the
     /// coordinator's moves, because every node receives its writes.
-    fn shows(&self, stored: &Report, content: ReportContent<'_>) -> bool {
+    fn is_up_to_date(&self, stored: &Report, content: ReportContent<'_>) -> bool {
         let cell_id = |cell: &CellReport| cell.id;
         stored.state == content.state
             && stored.profile == *content.profile
@@ -325,7 +321,7 @@ impl Membership {
         };
 
         match (response, report) {
-            (Response::Read(stored), _) => self.learn(at, stored),
+            (Response::Read(stored), _) => self.handle_read(at, stored),
             (Response::Wrote(version), Some(report)) => {
                 // The time counts from now, because the fault may have delayed this write and those of the others.
                 if is_tentative {
@@ -333,7 +329,7 @@ impl Membership {
                 }
                 self.handle_write(at.now, sent, version, report);
             }
-            (Response::Wrote(_), None) => self.known = StoredLease::Nothing,
+            (Response::Wrote(_), None) => self.known = StoredLease::Unknown,
             (Response::Failed(failure), _) => self.handle_failure(at.now, sent, &failure),
         }
     }
@@ -361,7 +357,7 @@ impl Membership {
         };
         // The stored version is unknown now, so the next request is a read.
         if !self.is_taken() {
-            self.known = StoredLease::Nothing;
+            self.known = StoredLease::Unknown;
         }
     }
 
@@ -377,7 +373,7 @@ impl Membership {
     }
 
     /// Applies a consistent read.
-    fn learn(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
+    fn handle_read(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
         let version = stored.as_ref().map(|stored| stored.version.clone());
         let report = stored.and_then(|stored| stored.value);
         let is_first = self.epoch.is_none() && !self.is_taken();

@@ -108,9 +108,9 @@ pub(crate) struct Planner {
     /// Since when no node has been eligible for a placed address.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// When recently created entries stop being spread to newcomers.
-    young_until: Schedule<Instant>,
+    spread_until: Schedule<Instant>,
     /// The nodes that have served an address and have had their share of the recent ones.
-    veterans: BTreeSet<Node>,
+    established_nodes: BTreeSet<Node>,
     /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
     unfenced: BTreeSet<IpAddr>,
     /// The term of the Services lease in the last round.
@@ -189,14 +189,15 @@ impl<'a> Round<'a> {
         Some(match &entry.phase {
             Phase::Releasing { .. } if is_done => {
                 // If routers may have a stale route, the next owner must know the prepend count.
-                if entry.prepend < self.fence.full {
+                if entry.prepend < self.fence.full_prepend {
                     self.orphans.insert(address, entry);
                 }
                 return None;
             }
+            // The owner has agreed to yield. If its successor has failed meanwhile, it keeps the address.
             Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
                 Some(member) if member.is_alive(inputs.at.now) => {
-                    self.succeed(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
+                    self.reassign(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
                 }
                 Some(_) | None => self.restart(&entry),
             },
@@ -211,7 +212,7 @@ impl<'a> Round<'a> {
 
     /// The entry that makes the owner announce its address in a new term.
     fn restart(&self, entry: &Entry) -> Entry {
-        self.succeed(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
+        self.reassign(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
     }
 
     /// Whether `at` has passed. If not, schedules a round for it.
@@ -231,7 +232,8 @@ impl<'a> Round<'a> {
     }
 
     /// The entry that gives `previous`'s address to `owner`.
-    fn succeed(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
+    fn reassign(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
+        // A new owner needs a shorter AS path, because routers may still have its predecessor's route.
         let prepend =
             if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
         Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
@@ -257,8 +259,8 @@ impl Planner {
             silent_since: BTreeMap::new(),
             uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
-            young_until: Schedule::default(),
-            veterans: BTreeSet::new(),
+            spread_until: Schedule::default(),
+            established_nodes: BTreeSet::new(),
             unfenced: BTreeSet::new(),
             term: 0,
             vacant_since: BTreeMap::new(),
@@ -299,7 +301,8 @@ impl Planner {
             self.term = inputs.term;
         }
         // A node that was removed from the cluster joins as a new one.
-        self.veterans.retain(|node| inputs.roster.get(node).is_some() || inputs.inventory.contains_key(&**node));
+        self.established_nodes
+            .retain(|node| inputs.roster.get(node).is_some() || inputs.inventory.contains_key(&**node));
 
         let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);
@@ -327,7 +330,7 @@ impl Planner {
         }
         self.cache.wakeups.put(address, None);
         self.cache.contested.remove(&address);
-        self.cache.restless.remove(&address);
+        self.cache.load_dependent.remove(&address);
         self.cache.uncompared.remove(&address);
 
         let entry = match self.cache.ledger.entries().get(&address).cloned() {

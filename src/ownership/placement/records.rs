@@ -95,6 +95,7 @@ impl Records {
     pub(crate) fn new(lease: &LeaseConfig, services: &ServicesConfig) -> Self {
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let selects_all = services.namespace.is_none() && services.class.name == DEFAULT_CLASS;
+        // The suffix gives deployments that select different Services separate plans.
         let base = if selects_all {
             lease.name.clone()
         } else {
@@ -304,6 +305,7 @@ impl Records {
         let mut lease = self.lease(lease, &self.member(&report.node), REPORT, text, is_in);
         if let Some(cell) = report.cell() {
             let labels = lease.metadata.labels.get_or_insert_default();
+            // The coordinator keeps the label's broadcast value, because all nodes watch it.
             labels.entry(WatchScope::Cell(cell).label().to_owned()).or_insert_with(|| self.cell_value(cell));
         }
         lease

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The address that sorts before all others.
 pub(crate) const FIRST_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// At most one value for each address.
+/// A map from addresses to values that can also be searched by value.
 #[derive(Clone, Debug)]
 pub(crate) struct Schedule<T> {
     by_address: BTreeMap<IpAddr, T>,

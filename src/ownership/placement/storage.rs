@@ -170,7 +170,7 @@ impl PlanStore {
         self.head.as_ref().map(|lease| &lease.version)
     }
 
-    /// What the plan has to observe, depending on whether an older release is among the members.
+    /// The constraint on the plan, which depends on whether an older release is among the members.
     pub(crate) fn compatibility(&self, has_older_member: bool) -> Compatibility {
         if !has_older_member {
             return Compatibility::Current;
@@ -187,6 +187,7 @@ impl PlanStore {
 
     /// Applies the Lease of one slot, or its deletion. Returns whether that may have changed the plan.
     pub(crate) fn observe_shard(&mut self, slot: usize, lease: Option<ShardLease>) -> bool {
+        // A head that has not arrived yet may name the shard that this event replaces.
         let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
         if let Some(Stored { value: Some(shard), .. }) = self.slots.remove(&slot)
             && shard.revision > revision

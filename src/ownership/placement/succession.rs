@@ -27,7 +27,7 @@ struct Vacancy {
     /// The owner's member Lease as last seen.
     version: Version,
     /// A live successor that ranks before this node, and takes the addresses that it can serve.
-    senior: Option<Node>,
+    preceding_successor: Option<Node>,
     is_host_silent: bool,
 }
 
@@ -225,11 +225,14 @@ impl Succession {
         let mut vacant = BTreeMap::new();
         for (owner, vacancy) in &self.vacancies {
             let links = inputs.profile_of(owner).map(|profile| profile.links.clone()).unwrap_or_default();
-            let senior = vacancy.senior.as_ref().and_then(|node| {
+            let preceding_successor = vacancy.preceding_successor.as_ref().and_then(|node| {
                 let profile = inputs.profile_of(node)?;
                 Some(inputs.successor(node, profile))
             });
-            vacant.insert(owner.clone(), VacantOwner { links, senior, is_host_silent: vacancy.is_host_silent });
+            vacant.insert(
+                owner.clone(),
+                VacantOwner { links, preceding_successor, is_host_silent: vacancy.is_host_silent },
+            );
         }
 
         let mut resumed = BTreeSet::new();
@@ -287,6 +290,7 @@ impl Succession {
 
     /// Until when this node may serve the interim addresses.
     pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
+        // These addresses rest on no Lease, so no successor is named for them and nothing fences them.
         self.holdover.extension(now, &Guard::default())
     }
 
@@ -302,14 +306,14 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
     let rank = group.rank(own.key)?;
     let silence = evidence.silent.get(&group.leader.key)?;
 
-    let mut senior = None;
+    let mut preceding_successor = None;
     if let Some(other) = group.other(own.key) {
         // Nothing is decided until the other successor has answered or counts as absent.
         let opinion = silence.opinions.get(&other.key)?;
         match opinion {
             // The other successor can revoke the epoch, or still reaches the owner.
             Opinion::Agrees { is_store_failing: false, .. } | Opinion::Disagrees => return None,
-            Opinion::Agrees { .. } if rank > 0 => senior = Some(Node::from(other.node.as_str())),
+            Opinion::Agrees { .. } if rank > 0 => preceding_successor = Some(Node::from(other.node.as_str())),
             Opinion::Agrees { .. } | Opinion::Absent => {}
         }
     }
@@ -320,5 +324,5 @@ fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration
     if !is_gone || evidence.path != Path::Works {
         return None;
     }
-    Some(Vacancy { version: owner.version.clone(), senior, is_host_silent })
+    Some(Vacancy { version: owner.version.clone(), preceding_successor, is_host_silent })
 }

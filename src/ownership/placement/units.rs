@@ -48,6 +48,7 @@ impl UnitIndex {
             self.links.extend(links(change.new).map(|link| (link, *change.key)));
         }
 
+        // A removed link may split a unit, and the changed address no longer leads to its other parts.
         for link in cut {
             changes.addresses.extend(self.linked(&link));
             if let Link::Service(service) = link {

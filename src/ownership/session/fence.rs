@@ -33,7 +33,7 @@ impl FenceStep {
     }
 
     /// The prepend count while routers have no stale route.
-    pub(crate) const fn full(self) -> u8 {
+    pub(crate) const fn full_prepend(self) -> u8 {
         self.0.saturating_mul(MARGIN)
     }
 
@@ -43,7 +43,7 @@ impl FenceStep {
     }
 
     const fn standby(self) -> u8 {
-        self.full().saturating_add(self.0)
+        self.full_prepend().saturating_add(self.0)
     }
 
     /// The prepend count of a route that no Lease protects. It loses to any owner's, even if the fence is off.
@@ -61,8 +61,12 @@ mod tests {
     #[test]
     fn each_later_claim_to_an_address_has_a_shorter_path() {
         let step = FenceStep::new(None);
-        let counts =
-            [step.holdover(Tenure::Ending), step.holdover(Tenure::Settled), step.full(), step.shorten(step.full())];
+        let counts = [
+            step.holdover(Tenure::Ending),
+            step.holdover(Tenure::Settled),
+            step.full_prepend(),
+            step.shorten(step.full_prepend()),
+        ];
         assert_eq!(counts, [18, 15, 12, 9]);
         assert_eq!(step.shorten(2), 0);
     }
@@ -70,6 +74,6 @@ mod tests {
     #[test]
     fn a_route_in_holdover_is_prepended_even_if_the_fence_is_off() {
         let off = FenceStep::new(Some(0));
-        assert_eq!([off.full(), off.holdover(Tenure::Settled)], [0, 15]);
+        assert_eq!([off.full_prepend(), off.holdover(Tenure::Settled)], [0, 15]);
     }
 }

@@ -7,10 +7,10 @@ use crate::base::time::Instant;
 use crate::base::vip::WITHDRAW_LEAD;
 
 /// How long routers may need to select the successor's route.
-const ROUTE_SELECTION: Duration = Duration::from_millis(500);
+const ROUTE_SELECTION_TIME: Duration = Duration::from_millis(500);
 
 /// When the old owner's grant ends at the latest, if the successor's announcement is confirmed at `confirmed_at`.
 pub(crate) fn overlap_end(confirmed_at: Instant) -> Instant {
     // The withdrawal starts before the grant ends.
-    confirmed_at + ROUTE_SELECTION + WITHDRAW_LEAD
+    confirmed_at + ROUTE_SELECTION_TIME + WITHDRAW_LEAD
 }

@@ -12,7 +12,7 @@ use super::{Agent, AgentInputs, Command, SentCommand, WatchScope};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::Moment;
 
-/// How long an older release that owns nothing keeps the plan whole after its last renewal.
+/// How long the plan stays unsharded after the last renewal of an older release that owns no address.
 const OLDER_MEMBER_MEMORY: Duration = Duration::from_secs(600);
 
 impl Agent {
@@ -27,6 +27,7 @@ impl Agent {
     /// The coordinator's decision; `None` if this node is not the coordinator or lacks information.
     pub(super) fn decide(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Option<Decision> {
         let term = inputs.term?;
+        // Under a narrower watch, live members would look missing.
         if self.listed != Some(WatchScope::All) || self.is_released {
             return None;
         }
@@ -45,6 +46,7 @@ impl Agent {
             LeaseStep::RunPlanner => {}
         }
 
+        // An owner whose member Lease is gone cannot acknowledge the replacement plan, and may still serve.
         if self.store.lost_owners().any(|node| self.roster.get(node).is_none()) {
             self.planner.as_mut()?.await_missing_owner(at.now);
         }

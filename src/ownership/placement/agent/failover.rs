@@ -21,8 +21,8 @@ use crate::ownership::session::{Announcement, FenceStep};
 /// The number of this node's addresses by which candidates for its successors are ranked.
 const SAMPLE_SIZE: usize = 32;
 
-const KEEP: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
-const REMOVE: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
+const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
+const REMOVE_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
 
 impl Agent {
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
@@ -260,9 +260,9 @@ impl Agent {
         match role {
             Role::Serve { tenure, limit } => self.owner_grant(now, tenure, limit),
             Role::Interim { is_defended } => self.interim_grant(now, is_defended),
-            Role::Await => KEEP,
-            Role::Standby => standby.map_or(REMOVE, RoleGrant::Uniform),
-            Role::Idle => REMOVE,
+            Role::Await => KEEP_LEFTOVERS,
+            Role::Standby => standby.map_or(REMOVE_LEFTOVERS, RoleGrant::Uniform),
+            Role::Idle => REMOVE_LEFTOVERS,
         }
     }
 
@@ -271,18 +271,18 @@ impl Agent {
         if tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
             // This node would not receive its successor's announcement, and would answer beside it if the path
             // recovered.
-            return REMOVE;
+            return REMOVE_LEFTOVERS;
         }
 
         let holdover_prepend = FenceStep::new(self.settings.fence).holdover(tenure);
         let announcement = Announcement { tenure, holdover_prepend, limit };
-        self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP)
+        self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP_LEFTOVERS)
     }
 
     /// The grant for addresses that this node serves in place of a failed owner. Once the API works, an address is
     /// yielded to whichever node announces it.
     fn interim_grant(&self, now: Instant, is_defended: bool) -> RoleGrant {
-        let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE };
+        let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE_LEFTOVERS };
         let is_store_failing = self.membership.session().store().is_failing(now);
         let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
         // Like holdover, this rests on no Lease.

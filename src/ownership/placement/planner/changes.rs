@@ -29,7 +29,7 @@ pub(super) struct Cache {
     /// The addresses whose choice depends on all members, not only on their owner.
     pub(super) contested: BTreeSet<IpAddr>,
     /// The addresses that every round evaluates, because their choice depends on the load.
-    pub(super) restless: BTreeSet<IpAddr>,
+    pub(super) load_dependent: BTreeSet<IpAddr>,
     /// The newcomers that the recent addresses have been compared with.
     pub(super) compared_with: BTreeSet<Node>,
     /// The recent addresses for which that comparison is outstanding, or depends on the load.
@@ -66,7 +66,7 @@ struct MemberView {
 
 impl MemberView {
     /// Whether the member is as good a place for addresses as it was.
-    fn is_like(&self, member: &Member, is_alive: bool, labels: Option<&Labels>) -> bool {
+    fn is_equivalent(&self, member: &Member, is_alive: bool, labels: Option<&Labels>) -> bool {
         let earlier = &self.member;
         self.is_alive == is_alive
             && earlier.steady_since == member.steady_since
@@ -133,7 +133,7 @@ impl Planner {
         }
         cache.grace_until = grace_until;
 
-        changes.addresses.extend(&cache.restless);
+        changes.addresses.extend(&cache.load_dependent);
         changes.addresses.extend(cache.wakeups.due(inputs.at.now));
     }
 
@@ -144,7 +144,7 @@ impl Planner {
             lowest_penalty: alive().map(|report| report.profile.penalty()).min(),
             subnets: inputs.links().flat_map(|link| &link.subnets).copied().collect(),
             is_oversized: inputs.compatibility == Compatibility::Oversized,
-            full_prepend: round.fence.full,
+            full_prepend: round.fence.full_prepend,
             stale_route_lifetime: self.stale_route_lifetime(inputs.roster),
             has_substitutes: alive().any(|report| !report.progress.replaces.is_empty()),
         }
@@ -162,8 +162,10 @@ impl Cache {
             let is_alive = member.is_alive(inputs.at.now);
             let labels = inputs.inventory.get(&**node).map(|node| &node.labels);
             let view = match earlier.remove(node) {
-                Some(view) if view.is_like(member, is_alive, labels) && view.member.version == member.version => view,
-                Some(view) if view.is_like(member, is_alive, labels) => {
+                Some(view) if view.is_equivalent(member, is_alive, labels) && view.member.version == member.version => {
+                    view
+                }
+                Some(view) if view.is_equivalent(member, is_alive, labels) => {
                     self.add_progress(node, &view.member.report.progress, &member.report.progress, changes);
                     MemberView { member: member.clone(), ..view }
                 }

@@ -7,21 +7,21 @@ use super::super::plan::{Entry, Phase};
 use super::super::roster::Roster;
 use super::{Planner, Round};
 
-/// Whether the entry has a route with fewer prepends than `full`.
-const fn is_shortened(entry: &Entry, full: u8) -> bool {
-    entry.prepend < full && entry.destination().is_some()
+/// Whether the entry has a route with fewer prepends than `full_prepend`.
+const fn is_shortened(entry: &Entry, full_prepend: u8) -> bool {
+    entry.prepend < full_prepend && entry.destination().is_some()
 }
 
 impl Planner {
     /// Applies a change of the fence at once if no stale route can profit from it. The fence often turns on just after
     /// the first placement, when a node in another rack joins.
     pub(super) fn adjust_fence(&mut self, round: &Round<'_>, address: IpAddr, entry: Entry) -> Entry {
-        let full = round.fence.full;
+        let full_prepend = round.fence.full_prepend;
         if entry.prepend > 0 {
             self.unfenced.remove(&address);
         }
-        let is_too_long = self.fence.is_some() && entry.prepend > full;
-        if is_too_long || self.unfenced.contains(&address) { Entry { prepend: full, ..entry } } else { entry }
+        let is_too_long = self.fence.is_some() && entry.prepend > full_prepend;
+        if is_too_long || self.unfenced.contains(&address) { Entry { prepend: full_prepend, ..entry } } else { entry }
     }
 
     /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
@@ -32,7 +32,7 @@ impl Planner {
         for &address in &round.visited {
             let vacant_since = self.vacant_since.remove(&address);
             let Some(mut entry) = round.orphans.remove(&address) else { continue };
-            let is_fenced = round.fence.full > 0 || entry.prepend > 0;
+            let is_fenced = round.fence.full_prepend > 0 || entry.prepend > 0;
             if !is_fenced || self.cache.ledger.entries().contains_key(&address) {
                 continue;
             }
@@ -58,8 +58,8 @@ impl Planner {
 
     /// Returns all routes to the full prepend count once routers have dropped those of previous owners.
     pub(super) fn restore_fence(&mut self, round: &mut Round<'_>) {
-        let full = round.fence.full;
-        if !self.cache.ledger.has_short_route(full) {
+        let full_prepend = round.fence.full_prepend;
+        if !self.cache.ledger.has_short_route(full_prepend) {
             self.stale_until = None;
             return;
         }
@@ -67,7 +67,7 @@ impl Planner {
         let entries = self.cache.ledger.entries().clone();
         let has_new_owner = |address: &IpAddr| {
             let Some(entry) = entries.get(address) else { return false };
-            if !is_shortened(entry, full) {
+            if !is_shortened(entry, full_prepend) {
                 return false;
             }
             round.stored.entries.get(address).is_none_or(|before| before.owner != entry.owner)
@@ -80,8 +80,8 @@ impl Planner {
         self.stale_until = Some(until);
 
         if round.is_due(until) {
-            for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full)) {
-                self.cache.ledger.put(*address, Some(Entry { prepend: full, ..entry.clone() }));
+            for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full_prepend)) {
+                self.cache.ledger.put(*address, Some(Entry { prepend: full_prepend, ..entry.clone() }));
             }
         }
     }

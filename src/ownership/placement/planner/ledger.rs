@@ -106,9 +106,9 @@ impl Ledger {
         self.moving > 0
     }
 
-    /// Whether a route has fewer prepends than `full`.
-    pub(super) fn has_short_route(&self, full: u8) -> bool {
-        self.prepends.range(..full).any(|(_, count)| *count > 0)
+    /// Whether a route has fewer prepends than `full_prepend`.
+    pub(super) fn has_short_route(&self, full_prepend: u8) -> bool {
+        self.prepends.range(..full_prepend).any(|(_, count)| *count > 0)
     }
 
     /// Replaces all entries, and returns the addresses that differ.

@@ -105,6 +105,7 @@ impl Planner {
             }
         }
 
+        // Deleting a member Lease is no acknowledgement: the node may still follow the lost plan.
         if self.behind.iter().any(|node| inputs.roster.get(node).is_none()) {
             self.await_missing_owner(inputs.at.now);
         }

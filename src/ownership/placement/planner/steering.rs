@@ -71,11 +71,11 @@ impl Planner {
 
         self.release(round, &choices.targets);
         self.steer_all(round, choices.targets.nodes);
-        self.record_veterans(&choices.chooser, choices.newcomers);
+        self.record_established_nodes(&choices.chooser, choices.newcomers);
     }
 
     /// Ends the spreading of recent addresses to those `newcomers` that have had their share.
-    fn record_veterans(&mut self, chooser: &Chooser<'_>, newcomers: BTreeSet<Node>) {
+    fn record_established_nodes(&mut self, chooser: &Chooser<'_>, newcomers: BTreeSet<Node>) {
         // This round's plan may never be stored, and the next round must then start the same moves.
         if self.cache.ledger.has_moves() {
             return;
@@ -84,7 +84,7 @@ impl Planner {
             let has_served = self.cache.ledger.accounts().get(&node).is_some_and(|account| account.settled > 0);
             // An impaired node gets only the addresses that no other node can serve, which are not its share.
             if has_served && chooser.is_among_healthiest(&node) {
-                self.veterans.insert(node);
+                self.established_nodes.insert(node);
             }
         }
     }
@@ -95,14 +95,14 @@ impl Planner {
             return BTreeSet::new();
         }
         let candidates = round.inputs.candidates().map(|(node, _)| node);
-        candidates.filter(|node| !self.veterans.contains(*node)).cloned().collect()
+        candidates.filter(|node| !self.established_nodes.contains(*node)).cloned().collect()
     }
 
     /// The recent addresses that may have to move to one of the `newcomers`.
     fn take_uncompared(&mut self, round: &Round<'_>, newcomers: &BTreeSet<Node>) -> BTreeSet<IpAddr> {
-        let expired: Vec<IpAddr> = self.young_until.due(round.inputs.at.now).collect();
+        let expired: Vec<IpAddr> = self.spread_until.due(round.inputs.at.now).collect();
         for address in expired {
-            self.young_until.put(address, None);
+            self.spread_until.put(address, None);
             self.cache.uncompared.remove(&address);
         }
         if newcomers.is_empty() {
@@ -111,7 +111,7 @@ impl Planner {
 
         let mut addresses = std::mem::take(&mut self.cache.uncompared);
         if !newcomers.is_subset(&self.cache.compared_with) {
-            addresses.extend(self.young_until.addresses());
+            addresses.extend(self.spread_until.addresses());
         }
         self.cache.compared_with.clone_from(newcomers);
         addresses
@@ -132,19 +132,19 @@ impl Planner {
         // Clients already use a substitute, so leaving the unit there avoids a second move.
         let substitute = unit.iter().find_map(|demand| self.substitute(round, demand));
         let current = substitute.or_else(|| entries().find_map(Entry::destination)).cloned();
-        let is_young = addresses().all(|address| self.young_until.get(address).is_some());
-        let is_compared = is_young && !choices.newcomers.is_empty();
+        let is_recent = addresses().all(|address| self.spread_until.get(address).is_some());
+        let is_compared = is_recent && !choices.newcomers.is_empty();
         let choice = choices.chooser.choose(unit, current.as_ref(), is_compared.then_some(&choices.newcomers));
 
         // Record which changes make a later round evaluate the unit again.
         let is_moving = choice.node.is_some() && choice.node != current;
         if is_moving || current.is_some_and(|node| !choices.chooser.is_candidate(&node)) {
-            self.cache.restless.extend(addresses());
+            self.cache.load_dependent.extend(addresses());
         }
         if choice.is_contested {
             self.cache.contested.extend(addresses());
         }
-        if is_young && (!is_compared || choice.is_balanced) {
+        if is_recent && (!is_compared || choice.is_balanced) {
             self.cache.uncompared.extend(addresses());
         }
         if let Some(deadline) = choice.deadline {
@@ -250,7 +250,7 @@ impl Planner {
                 if !sizes.has_room(address, round.inputs.compatibility) {
                     let reason = format!("{address} waits for room in the placement plan; release other addresses");
                     round.unserved.insert(demand.service.clone(), reason);
-                    self.cache.restless.insert(address);
+                    self.cache.load_dependent.insert(address);
                     continue;
                 }
                 sizes.add(address);
@@ -265,11 +265,11 @@ impl Planner {
         let entry = match (self.cache.ledger.entries().get(&address), round.orphans.get(&address)) {
             (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
             // The offer is withdrawn.
-            (Some(entry), _) if entry.owner == node => round.succeed(entry, node, Phase::Starting { since }),
+            (Some(entry), _) if entry.owner == node => round.reassign(entry, node, Phase::Starting { since }),
             (Some(entry), _) => Entry { phase: Phase::Offered { since, to: node }, ..entry.clone() },
             (None, Some(orphan)) => {
-                self.young_until.put(address, None);
-                let mut entry = round.succeed(orphan, node, Phase::Starting { since });
+                self.spread_until.put(address, None);
+                let mut entry = round.reassign(orphan, node, Phase::Starting { since });
                 // Another host may have taken a released address.
                 let was_released = orphan.destination().is_none();
                 if self.probes && was_released && demand.history == History::New {
@@ -286,11 +286,11 @@ impl Planner {
     /// Starts the spread window of an address without a previous owner, and returns its first entry.
     fn start_first_owner(&mut self, round: &Round<'_>, address: IpAddr, node: Node, demand: &Demand) -> Entry {
         let now = round.inputs.at.now;
-        self.young_until.put(address, Some(now + SPREAD_WINDOW));
+        self.spread_until.put(address, Some(now + SPREAD_WINDOW));
 
         // Another program's routes are not prepended, and a longer path would lose to them.
         let inherits = self.inherits_until.is_some_and(|until| now < until);
-        let prepend = if inherits { 0 } else { round.fence.full };
+        let prepend = if inherits { 0 } else { round.fence.full_prepend };
         if !inherits && prepend == 0 {
             self.unfenced.insert(address);
         }

@@ -140,8 +140,8 @@ fn the_moves_to_a_new_node_are_planned_again_if_their_plan_is_not_stored() {
 #[test]
 fn a_removed_node_is_forgotten() {
     let mut coordinator = Coordinator::new(Strategy::Spread);
-    assert!(coordinator.planner.veterans.contains("n2"));
+    assert!(coordinator.planner.established_nodes.contains("n2"));
     coordinator.roster.remove("n2");
     coordinator.round();
-    assert!(!coordinator.planner.veterans.contains("n2"));
+    assert!(!coordinator.planner.established_nodes.contains("n2"));
 }

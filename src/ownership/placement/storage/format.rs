@@ -11,8 +11,8 @@ use super::Form;
 /// The number of shards. With the most addresses, one takes about 10 kB.
 pub(crate) const SHARDS: usize = 32;
 
-/// Stands among the stranded nodes of a placeholder. No node has this name, so an older coordinator removes it.
-const MARKER: &str = "(sharded)";
+/// Listed in `Plan::stranded` of a placeholder. No node has this name, so an older coordinator removes it.
+const PLACEHOLDER_NODE: &str = "(sharded)";
 
 /// The index of the shard that holds `address`. It is part of the stored format.
 pub(crate) fn shard_of(address: IpAddr) -> usize {
@@ -133,7 +133,7 @@ impl Head {
             revision: self.plan.revision,
             barrier: self.plan.revision.saturating_add(1),
             is_large: self.plan.is_large,
-            stranded: [MARKER.into()].into(),
+            stranded: [PLACEHOLDER_NODE.into()].into(),
             ..Plan::default()
         }
     }

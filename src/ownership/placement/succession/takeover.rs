@@ -32,7 +32,7 @@ pub(super) struct Successor {
 pub(super) struct VacantOwner {
     pub(super) links: Vec<Attachment>,
     /// The live successor that ranks before this node.
-    pub(super) senior: Option<Successor>,
+    pub(super) preceding_successor: Option<Successor>,
     pub(super) is_host_silent: bool,
 }
 
@@ -104,7 +104,9 @@ impl ClusterView {
                 Candidate { name: &successor.name, profile: &successor.profile, labels: successor.labels.as_ref() };
             candidate.obstacle(demand, is_on_a_lan).is_none()
         };
-        demand.local_problem.is_none() && can_serve(&self.own) && !owner.senior.as_ref().is_some_and(can_serve)
+        demand.local_problem.is_none()
+            && can_serve(&self.own)
+            && !owner.preceding_successor.as_ref().is_some_and(can_serve)
     }
 
     /// Keeps an address whose owner is no longer vacant, until some node serves it under the plan.

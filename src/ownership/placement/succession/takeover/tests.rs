@@ -7,7 +7,7 @@ use super::*;
 use crate::ownership::placement::tests::{address, demand};
 
 fn view(vacant: &[&str]) -> ClusterView {
-    let owner = VacantOwner { links: Vec::new(), senior: None, is_host_silent: true };
+    let owner = VacantOwner { links: Vec::new(), preceding_successor: None, is_host_silent: true };
     ClusterView {
         own: Successor { name: "n0".into(), profile: Profile::default(), labels: None },
         is_entitled: true,
