@@ -217,6 +217,7 @@ impl Candidacy {
             let contact = self.contact();
             let is_written = writer.write(self, &condition).await;
 
+            // The jitter keeps nodes that started together from writing together.
             let pause =
                 if is_written { PERIOD.mul_f64(rand::random_range(PERIOD_JITTER)) } else { self.config.retry_period };
             let next = clock::now() + pause;

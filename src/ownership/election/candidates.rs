@@ -37,7 +37,7 @@ pub(crate) const PERIOD_JITTER: std::ops::RangeInclusive<f64> = 0.9..=1.0;
 pub const GONE_AFTER: Duration = Duration::from_secs(25);
 
 /// All health states, for parsing.
-const ALL: [NodeHealth; 6] = [
+const HEALTH_STATES: [NodeHealth; 6] = [
     NodeHealth::Unknown,
     NodeHealth::Healthy,
     NodeHealth::Starting,
@@ -60,7 +60,7 @@ pub(crate) const fn encode_health(health: NodeHealth) -> &'static str {
 
 /// Parses a health state. An unrecognized value means `Unknown`.
 pub(crate) fn parse_health(text: &str) -> NodeHealth {
-    ALL.into_iter().find(|health| encode_health(*health) == text).unwrap_or_default()
+    HEALTH_STATES.into_iter().find(|health| encode_health(*health) == text).unwrap_or_default()
 }
 
 /// A candidate's own Lease, as read.

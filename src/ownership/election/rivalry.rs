@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 /// The delay if only the leader has lost a session. Other nodes may notice the same fault a keepalive interval later.
-const DELAY: Duration = Duration::from_millis(3500);
+const HANDOVER_DELAY: Duration = Duration::from_millis(3500);
 /// The delay if all nodes had lost it. After a router's restart, sessions return at different times.
-const SHARED_DELAY: Duration = Duration::from_secs(30);
+const SHARED_FAULT_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rivalry {
@@ -31,7 +31,7 @@ impl Rivalry {
         }
 
         // A node that never had more sessions is not faulty, and keeps the lease.
-        let delay = if self.is_shared { SHARED_DELAY } else { DELAY };
+        let delay = if self.is_shared { SHARED_FAULT_DELAY } else { HANDOVER_DELAY };
         let due = self.due.unwrap_or(now + delay);
         self.due = (is_degraded && is_behind).then_some(due);
         self.due

@@ -40,9 +40,9 @@ fn table() -> CandidateTable {
 
 #[test]
 fn health_states_round_trip_and_other_values_are_unknown() {
-    let encoded = ALL.map(encode_health);
+    let encoded = HEALTH_STATES.map(encode_health);
     assert_eq!(encoded, ["unknown", "fit", "starting", "unheard", "unfit", "drained"]);
-    assert_eq!(encoded.map(parse_health), ALL);
+    assert_eq!(encoded.map(parse_health), HEALTH_STATES);
     assert_eq!(["", "FIT", "splendid"].map(parse_health), [NodeHealth::Unknown; 3]);
 }
 

@@ -7,9 +7,10 @@ use super::DWELL;
 use super::types::Holding;
 use crate::base::time::Instant;
 
-/// The dwell time applies to a leader whose takeover was the last of this many changes of holder within [`WINDOW`].
+/// The dwell time applies to a leader whose takeover was the last of this many changes of holder within
+/// [`FLAP_WINDOW`].
 const FLAP_THRESHOLD: usize = 3;
-const WINDOW: Duration = Duration::from_secs(45);
+const FLAP_WINDOW: Duration = Duration::from_secs(45);
 /// The longest that a leader waits for its predecessor to stop advertising. A third holder would make the predecessor
 /// withdraw before routers have switched.
 pub(super) const MAX_SETTLE_TIME: Duration = Duration::from_millis(1500);
@@ -18,7 +19,7 @@ pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 /// After this long, a request has timed out or failed. A store that is merely slow answers sooner.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// How long after a stall the leader's health check gets to recover.
-const RECOVERY: Duration = Duration::from_secs(5);
+const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Damping {
@@ -47,14 +48,14 @@ impl Damping {
         let is_slow = waited >= STALL_THRESHOLD;
         // A store that is slow all the time must not postpone a handover for ever.
         if waited >= OUTAGE_THRESHOLD || (is_slow && !self.was_slow) {
-            self.recovered_at = Some(now + RECOVERY);
+            self.recovered_at = Some(now + STALL_RECOVERY_TIME);
         }
         self.was_slow = is_slow;
     }
 
     /// From when the leader may hand over.
     pub(super) fn movable_at(&self, held: &Holding) -> Instant {
-        let is_recent = |first_move: &Instant| held.taken_at < *first_move + WINDOW;
+        let is_recent = |first_move: &Instant| held.taken_at < *first_move + FLAP_WINDOW;
         let is_flapping = self.moves.len() == FLAP_THRESHOLD && self.moves.front().is_some_and(is_recent);
         if is_flapping { held.taken_at + DWELL } else { held.settled_at }
     }

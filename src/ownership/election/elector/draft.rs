@@ -100,6 +100,7 @@ impl Author {
         if held.announced {
             record.annotations.remove(UNSERVED);
         }
+        // While the mark is set, a restarted process waits for expiry, so a crash loop cannot retain the lease.
         if at.now >= held.taken_at + MIN_RESUME_INTERVAL {
             record.annotations.remove(RESUMED);
         }
@@ -121,7 +122,7 @@ impl Author {
         record.spec = Spec {
             holder: Some(self.identity.clone()),
             duration_seconds: Some(self.duration_seconds),
-            renew_time: Some(later(last, wall)),
+            renew_time: Some(next_renew_time(last, wall)),
             ..kept
         };
         record.annotations.insert(TERM.to_owned(), term.to_string());
@@ -132,7 +133,7 @@ impl Author {
     /// Builds a release as client-go does: an empty holder and a duration of one second. The term annotation remains as
     /// a lower bound for the next term.
     pub(super) fn release(held: &Record, wall: MicroTime) -> Record {
-        let at = later(held.spec.renew_time, wall);
+        let at = next_renew_time(held.spec.renew_time, wall);
         let mut released = Record {
             spec: Spec {
                 holder: Some(String::new()),
@@ -162,7 +163,7 @@ fn forget_handover(record: &mut Record) {
 
 /// The wall-clock time, advanced if necessary to a later second than `last`. client-go compares whole seconds and
 /// treats a repeated value as a missed renewal. A timestamp far in the future comes from a wrong clock and is ignored.
-pub(super) fn later(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
+pub(super) fn next_renew_time(last: Option<MicroTime>, wall: MicroTime) -> MicroTime {
     const MAX_LEAD_SECONDS: u64 = 3600;
     const MICROS_PER_SECOND: i64 = 1_000_000;
     let Some(last) = last else { return wall };

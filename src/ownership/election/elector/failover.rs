@@ -223,6 +223,7 @@ impl Elector {
         let gate = if holdover {
             ClaimGate::Read
         } else if has_leader && self.failover.checks_store {
+            // The read starts early enough not to delay a failover.
             ClaimGate::Check(now + self.lifetime_of(record) / 2)
         } else {
             ClaimGate::Open

@@ -1,6 +1,6 @@
 //! Selects the next request to the lease store.
 
-use super::draft::{Author, Origin, later};
+use super::draft::{Author, Origin, next_renew_time};
 use super::types::{Action, Attempt, Moment, Write, WriteKind};
 use super::{Elector, InFlight, MAX_UNCONFIRMED, Provenance, Shutdown, View};
 use crate::base::time::Instant;
@@ -163,7 +163,7 @@ impl Elector {
     /// Writes are identified by their timestamp, so it must differ from that of every unconfirmed write.
     fn unique_timestamp(&self, wall: MicroTime) -> MicroTime {
         match self.unconfirmed.iter().filter_map(|write| write.record.spec.renew_time).max() {
-            Some(latest) if wall <= latest => later(Some(latest), wall),
+            Some(latest) if wall <= latest => next_renew_time(Some(latest), wall),
             Some(_) | None => wall,
         }
     }
@@ -171,9 +171,9 @@ impl Elector {
     /// A term higher than any seen so far. The wall clock provides a lower bound that survives deletion of the Lease,
     /// and is ignored if it leaves no room for later terms.
     fn next_term(&self, at: Moment) -> u64 {
-        const ROOM: u64 = 1 << 24;
+        const TERM_HEADROOM: u64 = 1 << 24;
         let next = self.highest_term.saturating_add(1);
         let seconds = at.wall.seconds();
-        if seconds <= LAST_TERM - ROOM { next.max(seconds) } else { next }
+        if seconds <= LAST_TERM - TERM_HEADROOM { next.max(seconds) } else { next }
     }
 }

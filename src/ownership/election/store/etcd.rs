@@ -192,6 +192,7 @@ fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<Watch
 
 fn change(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {
     let is_deleted = event.r#type == DELETE;
+    // A deletion has no value, so the selector is matched against the previous one.
     let stored = if is_deleted { event.prev_kv.as_ref()? } else { &event.kv };
     let mut lease = decode(stored).ok().filter(|lease| is_selected(select, lease))?;
     lease.metadata.resource_version = Some(event.kv.mod_revision.to_string());
