@@ -183,7 +183,7 @@ mod tests {
         let vip = |last| Vip::new([192, 0, 2, last].into());
         let plain = Announcement::new(Until::Forever);
         let named = Announcement { interface: Interface::Named("eth1".into()), ..plain.clone() };
-        let vips = [(vip(1), Directive::Announce(plain)), (vip(2), Directive::Announce(named))].into();
+        let vips = [(vip(1), Directive::Announce(plain.into())), (vip(2), Directive::Announce(named.into()))].into();
         backend.apply(&Directives { vips, ..Directives::default() });
         let errors = [(vip(2), "no carrier on eth1".to_owned())].into();
         assert_eq!(backend.status().map(|status| status.lan_errors), Some(errors));

@@ -12,7 +12,7 @@ use crate::base::vip::{Announcement, Claim, Deadlines, Via, Vip};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Directive {
     /// Advertise the VIP.
-    Announce(Announcement),
+    Announce(Arc<Announcement>),
     /// Withdraw this process's advertisement. One from a previous run may stay, because no other owner is known.
     KeepLeftover,
     /// Do not advertise the VIP, and leave persistent state unchanged: the VIP is about to be bound, is bound only for
@@ -36,7 +36,7 @@ pub(crate) struct Directives {
 impl Directives {
     /// Sets or removes the directive of a VIP, for the backends that it is meant for.
     pub(super) fn put(&mut self, vip: Vip, directive: Option<Directive>) {
-        let is_lan_only = matches!(directive, Some(Directive::Announce(Announcement { via: Via::Lan, .. })));
+        let is_lan_only = matches!(&directive, Some(Directive::Announce(announcement)) if announcement.via == Via::Lan);
         if is_lan_only {
             self.lan.put(vip, directive);
             self.vips.put(vip, None);

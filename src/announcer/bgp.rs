@@ -135,7 +135,7 @@ mod tests {
         let (bgp, routes) = BgpBackend::new(publish::channel(BTreeMap::new()).1);
         let mut bgp = bgp.for_routed_claims_only();
         let mut directives = Directives::default();
-        directives.put(vip(9), Some(Directive::Announce(Announcement::new(Until::Forever))));
+        directives.put(vip(9), Some(Directive::Announce(Announcement::new(Until::Forever).into())));
         let mut set = |last, claims| {
             directives.routed.put(vip(last), claims);
             bgp.apply(&directives);
@@ -165,7 +165,7 @@ mod tests {
     fn a_vip_is_advertised_once_every_possible_recipient_has_it_in_its_term() {
         let (peers, peers_rx) = publish::channel(BTreeMap::new());
         let (mut bgp, routes) = BgpBackend::new(peers_rx);
-        let directive = |term| Directive::Announce(Announcement { term, ..Announcement::new(Until::Forever) });
+        let directive = |term| Directive::Announce(Announcement { term, ..Announcement::new(Until::Forever) }.into());
         let vips = [
             (vip(1), directive(Some(7))),
             (vip(2), directive(Some(8))),

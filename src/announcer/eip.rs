@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn only_an_unexpired_leader_wants_the_address() {
-        let announce = |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }));
+        let announce =
+            |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }.into()));
         let desired = |directive: &Option<Directive>, touched| {
             DesiredAssignment::of(directive.as_ref(), &Deadlines::default(), at(9), touched)
         };

@@ -413,7 +413,7 @@ impl Reconciler {
 }
 
 /// Whether another host that announces the address takes it over.
-const fn yields(desired: &DesiredVip) -> bool {
+fn yields(desired: &DesiredVip) -> bool {
     matches!(desired, DesiredVip::Announce(announcement) if announcement.tenure.yields())
 }
 

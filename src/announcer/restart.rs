@@ -8,7 +8,7 @@ use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Announcement, DesiredVip, Facts, Grant, Nodes, ServiceClaims, Via, Vip};
+use crate::base::vip::{DesiredVip, Facts, Grant, Nodes, ServiceClaims, Via, Vip};
 use crate::protocols::bgp::{GracefulRestart, Loading, RouteSet, Speaker};
 use crate::settings::Config;
 
@@ -120,7 +120,7 @@ fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, set: &R
 }
 
 fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
-    matches!(facts.desired(vip, now), Some(DesiredVip::Announce(Announcement { via: Via::Flags, .. })))
+    matches!(facts.desired(vip, now), Some(DesiredVip::Announce(announcement)) if announcement.via == Via::Flags)
 }
 
 /// Whether a route that a claim names has yet to reach the route set.
@@ -138,6 +138,7 @@ mod tests {
     use super::*;
     use crate::base::observed::BindFailure;
     use crate::base::time::Until;
+    use crate::base::vip::Announcement;
     use crate::base::vip::{Claim, Leftovers, Preference, Tenure};
 
     #[test]

@@ -131,7 +131,7 @@ mod tests {
     }
 
     fn announce() -> Directive {
-        Directive::Announce(Announcement::new(Until::Forever))
+        Directive::Announce(Announcement::new(Until::Forever).into())
     }
 
     /// The directives and steps, given the bound, leftover and outstanding VIPs.
@@ -170,8 +170,9 @@ mod tests {
         let mut claims = facts.control_plane.to_vec();
         claims[0].interface = Interface::None;
         facts.control_plane = claims.into();
-        let unbound =
-            Directive::Announce(Announcement { interface: Interface::None, ..Announcement::new(Until::Forever) });
+        let unbound = Directive::Announce(
+            Announcement { interface: Interface::None, ..Announcement::new(Until::Forever) }.into(),
+        );
         assert_eq!(
             plan_for(&facts, &[], &[], &[]),
             (vec![(vip(1), unbound), (vip(2), Directive::HandsOff)], bind(&[2]))

@@ -215,7 +215,7 @@ mod tests {
     }
 
     fn desired_until(millis: u64) -> DesiredVip {
-        DesiredVip::Announce(Announcement::new(Until::At(at(millis))))
+        DesiredVip::Announce(Announcement::new(Until::At(at(millis))).into())
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         let mut sharing = Sharing::default();
         let deadlines = |millis| Deadlines::from_iter([(GrantKey::All, Until::At(at(millis)))]);
         let deadline = Deadline::Shared(GrantKey::All);
-        let desired = DesiredVip::Announce(Announcement { deadline, ..Announcement::new(Until::Forever) });
+        let desired = DesiredVip::Announce(Announcement { deadline, ..Announcement::new(Until::Forever) }.into());
         for last in [1, 2] {
             sharing.join(vip(last), &desired, &deadlines(5000));
         }

@@ -311,7 +311,11 @@ mod tests {
                 Announcement { term: Some(random.random_range(1..3)), ..Announcement::new(Until::Forever) };
             let mut observed = InstalledRoutes::clone(&routes.get());
             match random.random_range(0..4) {
-                0 => _ = directives.vips.put(vip, random.random_bool(0.5).then_some(Directive::Announce(announcement))),
+                0 => {
+                    _ = directives
+                        .vips
+                        .put(vip, random.random_bool(0.5).then_some(Directive::Announce(announcement.into())))
+                }
                 1 => {
                     _ = observed
                         .installed

@@ -111,7 +111,7 @@ fn second() -> Vip {
 /// The directive of a leader whose ownership lasts this long.
 fn holder(millis: u64) -> Option<Directive> {
     let until = Until::At(now() + Duration::from_millis(millis));
-    Some(Directive::Announce(Announcement { term: Some(7), ..Announcement::new(until) }))
+    Some(Directive::Announce(Announcement { term: Some(7), ..Announcement::new(until) }.into()))
 }
 
 fn directives(vips: impl IntoIterator<Item = (Vip, Directive)>) -> Directives {

@@ -233,7 +233,8 @@ impl Reconciler {
         match self.to_be_bound(vip) {
             // A previous leader would answer the probe, so only a VIP that cannot have one is probed. A detected
             // conflict is checked again.
-            Some(DesiredVip::Announce(Announcement { tenure, term, .. })) => {
+            Some(DesiredVip::Announce(announcement)) => {
+                let Announcement { tenure, term, .. } = announcement.as_ref();
                 let was_added_in_term = term.is_some() && self.added.get(vip) == term.as_ref();
                 *tenure == Tenure::First || was_added_in_term || self.has_conflict(vip)
             }

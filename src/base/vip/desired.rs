@@ -1,6 +1,7 @@
 //! Computes the VIPs to bind and advertise from claims and grants.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use super::{Attributes, Claim, Deadline, Deadlines, Facts, Grant, Interface, Owner, Preference, Tenure, Via, Vip};
 use crate::base::keyed::Map;
@@ -17,8 +18,8 @@ pub(crate) enum DesiredVip {
         /// When the binding expires.
         until: Instant,
     },
-    /// Bind it, then announce it.
-    Announce(Announcement),
+    /// Bind it, then announce it. The announcement is large, so the announcer's maps share it.
+    Announce(Arc<Announcement>),
 }
 
 /// The advertisement of a VIP.
@@ -63,8 +64,8 @@ impl Announcement {
     }
 
     /// The same advertisement, which later renewals no longer extend.
-    pub(crate) fn fixed(self, deadlines: &Deadlines) -> Self {
-        Self { deadline: Deadline::Fixed(self.until(deadlines)), ..self }
+    pub(crate) fn fixed(&self, deadlines: &Deadlines) -> Self {
+        Self { deadline: Deadline::Fixed(self.until(deadlines)), ..self.clone() }
     }
 }
 
@@ -81,21 +82,21 @@ impl DesiredVip {
     pub(crate) fn fixed(self, deadlines: &Deadlines) -> Self {
         match self {
             Self::Bind { .. } => self,
-            Self::Announce(announcement) => Self::Announce(announcement.fixed(deadlines)),
+            Self::Announce(announcement) => Self::Announce(announcement.fixed(deadlines).into()),
         }
     }
 
     /// The interface to bind on.
-    pub(crate) const fn interface(&self) -> &Interface {
+    pub(crate) fn interface(&self) -> &Interface {
         match self {
             Self::Bind { .. } => &Interface::Usual,
-            Self::Announce(Announcement { interface, .. }) => interface,
+            Self::Announce(announcement) => &announcement.interface,
         }
     }
 
     /// Whether it is announced by ARP and NDP alone, whatever the flags enable.
-    pub(crate) const fn is_lan_only(&self) -> bool {
-        matches!(self, Self::Announce(Announcement { via: Via::Lan, .. }))
+    pub(crate) fn is_lan_only(&self) -> bool {
+        matches!(self, Self::Announce(announcement) if announcement.via == Via::Lan)
     }
 
     /// Whether it is to be bound here.
@@ -154,7 +155,7 @@ fn apply_grant(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
             };
             // An address that nobody has served before must not be taken from a host that already uses it.
             let tenure = if claim.is_new && tenure == Tenure::Settled { Tenure::First } else { tenure };
-            Some(DesiredVip::Announce(Announcement {
+            let announcement = Announcement {
                 deadline,
                 term,
                 tenure,
@@ -163,7 +164,8 @@ fn apply_grant(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
                 attributes: claim.attributes.clone(),
                 via: claim.via.clone(),
                 weight: claim.weight,
-            }))
+            };
+            Some(DesiredVip::Announce(Arc::new(announcement)))
         }
         Grant::Bind { until } => Some(DesiredVip::Bind { until }),
         Grant::Withdraw(_) => None,
@@ -200,7 +202,9 @@ mod tests {
     }
 
     fn announce(until: Until, term: u64) -> DesiredVip {
-        DesiredVip::Announce(Announcement { term: Some(term), preference: PREFERENCE, ..Announcement::new(until) })
+        DesiredVip::Announce(
+            Announcement { term: Some(term), preference: PREFERENCE, ..Announcement::new(until) }.into(),
+        )
     }
 
     /// The desired VIPs with the time of each deadline filled in.
@@ -360,7 +364,7 @@ mod tests {
             preference: Preference::default(),
         });
         facts.control_plane = vec![Claim { attributes: attributes.clone(), ..claim(1, lease("a")) }].into();
-        let expected = DesiredVip::Announce(Announcement { attributes, ..Announcement::new(Until::Forever) });
+        let expected = DesiredVip::Announce(Announcement { attributes, ..Announcement::new(Until::Forever) }.into());
         assert_eq!(desired(&facts, at(0)), (VipSet::from([(vip(1), expected)]), None));
     }
 }

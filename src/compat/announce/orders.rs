@@ -35,7 +35,7 @@ impl Released for Order {
 
     fn to_internal(&self) -> Directive {
         match self {
-            Self::Announce(announcement) => Directive::Announce(announcement.to_internal()),
+            Self::Announce(announcement) => Directive::Announce(announcement.to_internal().into()),
             Self::KeepLeftover => Directive::KeepLeftover,
             Self::HandsOff => Directive::HandsOff,
         }
@@ -51,7 +51,7 @@ pub(super) fn from_directives(directives: &Directives) -> Orders {
     let mut orders = Orders::new();
     for (vip, mut directive) in directives.vips.clone() {
         if let Directive::Announce(announcement) = directive {
-            directive = Directive::Announce(announcement.fixed(&directives.deadlines));
+            directive = Directive::Announce(announcement.fixed(&directives.deadlines).into());
         }
         orders.insert(vip, Order::from_internal(&directive));
     }

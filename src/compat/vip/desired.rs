@@ -203,7 +203,7 @@ impl Released for Wish {
     fn to_internal(&self) -> DesiredVip {
         match self {
             Self::Bind { until } => DesiredVip::Bind { until: *until },
-            Self::Announce(announcement) => DesiredVip::Announce(announcement.to_internal()),
+            Self::Announce(announcement) => DesiredVip::Announce(announcement.to_internal().into()),
         }
     }
 }
