@@ -135,9 +135,9 @@ impl Link {
         self.addresses.iter().any(|own| own.network.ip() == address)
     }
 
-    /// This host's own addresses, without the Service addresses of kube-proxy in IPVS mode and of kube-vip.
+    /// This host's own addresses, without the Service addresses of IPVS and of kube-vip.
     pub fn own(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let own = self.addresses.iter().filter(|address| !address.is_vip && self.name != IPVS);
+        let own = self.addresses.iter().filter(|address| !address.is_vip && !self.is_for_ipvs());
         own.map(|address| address.network.ip())
     }
 

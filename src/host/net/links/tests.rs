@@ -106,3 +106,9 @@ async fn the_loopback_is_listed_with_its_address() {
     let lo = links.values().find(|link| link.name == "lo").unwrap();
     assert_eq!((lo.has_carrier, lo.has([127, 0, 0, 1].into()), lo.has([192, 0, 2, 99].into())), (true, true, false));
 }
+
+#[test]
+fn the_service_addresses_of_ipvs_are_not_the_hosts_own() {
+    let count = |name| Link::new(name, true, &["192.0.2.80/32".parse().unwrap()]).own().count();
+    assert_eq!(["kube-ipvs0", "kube-dummy-if", "dummy0"].map(count), [0, 0, 1]);
+}
