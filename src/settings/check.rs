@@ -101,12 +101,13 @@ impl HostFacts {
 
         let mut files = BTreeMap::new();
         for path in password_files(raw) {
-            let content = match path.to_str() {
-                name if name == given(&PROVIDER_CONFIG) => {
-                    serde_json::json!({"apiKey": token, "projectId": project}).to_string()
-                }
-                name if name == given(&METAL_KEY_FILE) => token.to_owned(),
-                _ => "password".to_owned(),
+            let name = path.to_str();
+            let content = if name == given(&PROVIDER_CONFIG) {
+                serde_json::json!({"apiKey": token, "projectId": project}).to_string()
+            } else if name == given(&METAL_KEY_FILE) {
+                token.to_owned()
+            } else {
+                "password".to_owned()
             };
             files.insert(path, Ok(content.into_bytes().into()));
         }
@@ -143,6 +144,7 @@ pub(crate) fn check(raw: &RawConfig, command: Command, facts: &HostFacts) -> Res
     }
 }
 
+/// One validation pass, in which even the invalid settings that [`fallback`] tolerates are errors.
 fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
     let mut reader = Reader::new(raw, facts);
     let config = validate(&mut reader, command);
@@ -292,9 +294,11 @@ fn node_name(reader: &mut Reader<'_>) -> Option<String> {
     let configured = reader.text(&NODE_NAME);
     let member = if members::is_selected(reader) { reader.text(&LOCAL_PEER) } else { None };
     let member_id = member.and_then(|member| member.split(':').next());
-    let Some(name) = configured.or(member_id).or(reader.facts.host_name.as_deref()).map(str::to_lowercase) else {
+    let host_name = reader.facts.host_name.as_deref();
+    let Some(name) = configured.or(member_id).or(host_name) else {
         return reader.reject(&NODE_NAME, "not set, and the host name is empty; set it to the Kubernetes node name");
     };
+    let name = name.to_lowercase();
 
     if name.is_empty() || name.contains(char::is_control) {
         let origin = if configured.is_some() { "" } else { "not set, and the host name " };

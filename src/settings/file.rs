@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use serde::de::IgnoredAny;
+
 use super::mpbgp::MpBgp;
 use super::option_keys::Setting;
 use super::{ConfigErrors, Finding, PeerSettings};
@@ -126,13 +128,16 @@ impl File {
         variants
     }
 
+    /// Converts the file with the overrides for which `applies`, given their index and content, is true. `has_labels`
+    /// is false while the labels of the Node are unknown.
     fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileOptions {
         if !self.is_vipcast_format {
             return kubevip::convert(&self.root, &self.source);
         }
 
         let mut schema_errors = Vec::new();
-        layout::ROOT.check(&self.root, false, &mut schema_errors);
+        let is_patch = false;
+        layout::ROOT.check(&self.root, is_patch, &mut schema_errors);
         let type_errors: Vec<(Place, String)> = schema_errors.iter().map(|error| self.locate(error)).collect();
         // Convert the rest of the document, so that one type error does not hide all other errors.
         let well_typed = without_invalid(&self.root, &type_errors).unwrap_or_else(|| self.root.clone());
@@ -160,7 +165,10 @@ impl File {
     }
 
     fn locate(&self, error: &SchemaError<'_>) -> (Place, String) {
-        let place = error.key.map_or_else(|| self.source.place(error.node), |entry| self.source.key(entry));
+        let place = match error.key {
+            Some(entry) => self.source.key(entry),
+            None => self.source.place(error.node),
+        };
         (place, error.text.clone())
     }
 
@@ -180,13 +188,13 @@ impl File {
 
 /// Checks JSON syntax, which is stricter than YAML.
 fn strict_json(text: &str) -> Result<(), SyntaxError> {
-    serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|error| {
-        let at = Position { line: error.line().max(1), column: error.column().max(1) };
-        let message = error.to_string();
-        // The message quotes no input. Strip its trailing position.
-        let reason = message.split(" at line ").next().unwrap_or_default();
-        SyntaxError { at, text: format!("is not JSON: {reason}") }
-    })
+    let Err(error) = serde_json::from_str::<IgnoredAny>(text) else { return Ok(()) };
+
+    let at = Position { line: error.line().max(1), column: error.column().max(1) };
+    let message = error.to_string();
+    // The message quotes no input. Strip its trailing position.
+    let reason = message.split(" at line ").next().unwrap_or_default();
+    Err(SyntaxError { at, text: format!("is not JSON: {reason}") })
 }
 
 /// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other

@@ -13,6 +13,8 @@ const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
 /// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
 const SHELL_CHARACTERS: &str = "'\"\\|&;<>$`";
 
+/// The printable characters that a URL must percent-encode, and `#`, which starts a fragment.
+const FORBIDDEN_URL_BYTES: &[u8] = b"\"#<>\\^`{|}";
 /// A query parameter whose name contains one of these is taken for a credential.
 const CREDENTIAL_NAMES: [&str; 6] = ["auth", "key", "pass", "secret", "sig", "token"];
 
@@ -147,11 +149,12 @@ impl Url {
 
         // Braces are valid only in placeholders, so check the characters with a dummy value in their place.
         let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
-        if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>\\^`{|}".contains(&byte)) {
+        if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !FORBIDDEN_URL_BYTES.contains(&byte)) {
             return Err(HookError::UrlCharacter);
         }
 
-        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let authority_end = rest.find(['/', '?']).unwrap_or(rest.len());
+        let (authority, target) = rest.split_at(authority_end);
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         // With a slash in the password, the user name would be taken for the host and displayed.
         let has_split_login = login.is_empty() && target.contains('@');
@@ -159,11 +162,9 @@ impl Url {
             return Err(HookError::UrlAuthority);
         }
 
-        Ok(Self {
-            origin: format!("{scheme}://{address}"),
-            login: (!login.is_empty()).then(|| Template(login.to_owned())),
-            target: Template(if target.starts_with('/') { target.to_owned() } else { format!("/{target}") }),
-        })
+        let login = if login.is_empty() { None } else { Some(Template(login.to_owned())) };
+        let target = if target.starts_with('/') { target.to_owned() } else { format!("/{target}") };
+        Ok(Self { origin: format!("{scheme}://{address}"), login, target: Template(target) })
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {

@@ -289,6 +289,7 @@ pub fn named(name: &str) -> Option<&'static Spec> {
 
 static ALL: [&Spec; count(&TABLES)] = join(&TABLES);
 
+/// The total number of rows.
 const fn count(mut tables: &[&[Row]]) -> usize {
     let mut count = 0;
     while let Some((table, rest)) = tables.split_first() {
@@ -298,18 +299,20 @@ const fn count(mut tables: &[&[Row]]) -> usize {
     count
 }
 
+/// Concatenates the tables at compile time, when iterators are not available.
 #[expect(clippy::indexing_slicing, reason = "the compiler evaluates it")]
 const fn join<const N: usize>(mut tables: &[&[Row]]) -> [&'static Spec; N] {
-    let mut all = [&ADDRESS; N];
+    // `ADDRESS` is only a placeholder: every element is overwritten.
+    let mut specs = [&ADDRESS; N];
     let mut filled = 0;
     while let Some((table, rest)) = tables.split_first() {
         let mut row = 0;
         while row < table.len() {
-            all[filled] = table[row].spec;
+            specs[filled] = table[row].spec;
             filled += 1;
             row += 1;
         }
         tables = rest;
     }
-    all
+    specs
 }

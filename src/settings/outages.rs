@@ -18,6 +18,8 @@ use crate::base::vip::WITHDRAW_LEAD;
 
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
+/// This node ends a silent session after exactly the hold time.
+const LOCAL_SLACK: u32 = 1;
 /// The time from lease expiry until routers use the new route: an API write, binding the VIP, and an UPDATE.
 const TAKEOVER: Duration = Duration::from_millis(300);
 /// The time that a router needs to switch traffic to another path.
@@ -118,7 +120,7 @@ pub(super) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection
 /// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
 pub(super) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
     let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
-    fastest(bfd, hold_detection(hold, 1))
+    fastest(bfd, hold_detection(hold, LOCAL_SLACK))
 }
 
 fn bfd_detection(interval: Duration, multiplier: u8) -> Detection {
@@ -130,7 +132,7 @@ fn hold_detection(hold: Duration, slack: u32) -> Detection {
     if hold.is_zero() {
         return Detection { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
     }
-    let times = if slack == 1 { "" } else { "twice " };
+    let times = if slack == LOCAL_SLACK { "" } else { "twice " };
     Detection { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
 }
 
@@ -161,30 +163,23 @@ fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
 pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
     let hold = config.bgp.hold_time;
-    let routers = config.bgp.peers.iter().map(|peer| Router {
-        name: peer.name(),
-        is_fenced: is_fenced(config, peer),
-        detection: router_detection(peer, hold),
-    });
-    let routers: Vec<Router> = routers.collect();
+    let routers: Vec<Router> = config.bgp.peers.iter().map(|peer| Router::new(config, peer)).collect();
+    // The leader hands over only when its last session is down. `None` without BGP peers.
     let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, hold));
     let local_detection = detections.max_by_key(|detection| detection.after);
 
     let lease = lease(config);
-    let mut rows = match lease {
-        Some(lease) => match local_detection {
-            Some(local_detection) => {
-                ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers }.outages()
-            }
-            None if config.arp.is_some() => lan::outages(lease, !config.balancers.is_empty()),
-            // The outage depends on a cloud provider or an external routing daemon.
-            None => return Vec::new(),
-        },
-        None => match routers.iter().max_by_key(|router| router.detection.after) {
-            Some(slowest) => anycast(slowest),
-            None if config.table.is_some() => table_mode(),
-            None => Vec::new(),
-        },
+    let mut rows = match (lease, local_detection) {
+        (Some(lease), Some(local_detection)) => {
+            ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers }.outages()
+        }
+        (Some(lease), None) if config.arp.is_some() => {
+            let is_balanced = !config.balancers.is_empty();
+            lan::outages(lease, is_balanced)
+        }
+        // The outage depends on a cloud provider or an external routing daemon.
+        (Some(_), None) => return Vec::new(),
+        (None, _) => without_election(config, &routers),
     };
 
     if has_control_plane(config) {
@@ -241,9 +236,25 @@ struct Router {
 }
 
 impl Router {
+    fn new(config: &Config, peer: &PeerSettings) -> Self {
+        Self {
+            name: peer.name(),
+            is_fenced: is_fenced(config, peer),
+            detection: router_detection(peer, config.bgp.hold_time),
+        }
+    }
+
     /// The time until the router drops the stale route on its own.
     fn stale_route_time(&self) -> Outage {
         self.detection.after.plus(ROUTER_SWITCH)
+    }
+}
+
+fn without_election(config: &Config, routers: &[Router]) -> Vec<OutageEstimate> {
+    match routers.iter().max_by_key(|router| router.detection.after) {
+        Some(slowest) => anycast(slowest),
+        None if config.table.is_some() => table_mode(),
+        None => Vec::new(),
     }
 }
 
@@ -254,6 +265,7 @@ fn table_mode() -> Vec<OutageEstimate> {
     vec![row(Failure::Killed), row(Failure::Frozen)]
 }
 
+/// BGP without an election: every node advertises, so an outage ends when the routers drop the stale route.
 fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
     let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
     let at_once = "routers use the other nodes";
@@ -281,7 +293,7 @@ struct ElectedBgp<'a> {
 impl ElectedBgp<'_> {
     fn outages(&self) -> Vec<OutageEstimate> {
         let expiry = Outage::AtMost(self.lease.duration + TAKEOVER);
-        let lease = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
+        let takeover = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
         let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER);
         let handover = "the lease is handed to a node with a BGP session";
         let stopped = OutageEstimate {
@@ -293,27 +305,27 @@ impl ElectedBgp<'_> {
 
         vec![
             stopped,
-            self.killed(expiry, &lease),
-            self.stale(Failure::Frozen, expiry, &lease),
-            self.stale(Failure::CutOff, expiry, &lease),
+            self.killed(expiry, &takeover),
+            self.stale(Failure::Frozen, expiry, &takeover),
+            self.stale(Failure::CutOff, expiry, &takeover),
             self.stale(Failure::NoCarrier, Outage::AtMost(HANDOVER), handover),
             self.stale(Failure::UplinkSilent, silent_uplink, &detected),
-            self.api_lost(&lease),
+            self.api_lost(&takeover),
         ]
     }
 
-    fn killed(&self, expiry: Outage, lease: &str) -> OutageEstimate {
+    fn killed(&self, expiry: Outage, takeover: &str) -> OutageEstimate {
         let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH) } else { expiry };
-        let next = if self.standby { STANDBY_RECOVERY } else { lease };
-        OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {next}") }
+        let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
+        OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {recovery}") }
     }
 
-    fn api_lost(&self, lease: &str) -> OutageEstimate {
+    fn api_lost(&self, takeover: &str) -> OutageEstimate {
         let valid_for = self.lease.entitlement(Duration::ZERO);
         let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER;
         let worst = if self.standby { ROUTER_SWITCH } else { until_takeover };
-        let next = if self.standby { STANDBY_RECOVERY } else { lease };
-        let how = format!("it withdraws {} after its last renewal; {next}", seconds(valid_for));
+        let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
+        let how = format!("it withdraws {} after its last renewal; {recovery}", seconds(valid_for));
         OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
     }
 

@@ -80,7 +80,8 @@ pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
 
 /// Whether the password field is set. Assumed if the host cannot be parsed.
 fn has_password(piece: &str) -> bool {
-    let Ok((_, rest)) = host(piece, true) else { return true };
+    let hidden = true;
+    let Ok((_, rest)) = host(piece, hidden) else { return true };
     rest.split(':').nth(1).is_some_and(|password| !password.is_empty())
 }
 
@@ -116,7 +117,8 @@ impl<'a> Fields<'a> {
     /// Warnings about values that are valid but probably not what the operator meant.
     fn warnings(&self, host: &PeerHost, asn: Option<u32>) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.count == 2 && go_bool(self.password).is_some() {
+        let ends_with_password = self.count == 2;
+        if ends_with_password && go_bool(self.password).is_some() {
             warnings.push("the password looks like a boolean; to enable multihop, add a colon: host:AS::true");
         }
         if self.asn == "0" && host.address().is_some() {
@@ -213,17 +215,18 @@ impl Quote {
         let has_only_digits = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
         let is_number = !number.is_empty() && has_only_digits;
         let is_boolean = matches!(text.to_ascii_lowercase().as_str(), "yes" | "no" | "on" | "off" | "true" | "false");
-        Self { hidden: self.hidden || !(is_number || is_boolean) }.value(text)
+        let may_be_password = !is_number && !is_boolean;
+        Self { hidden: self.hidden || may_be_password }.value(text)
     }
 }
 
 /// Splits the fields after the host. MP-BGP options may contain an IPv6 address, whose colons kube-vip treats as
 /// separators, so after them the last field counts as BFD only if it has that syntax.
 fn split_fields(rest: &str) -> Vec<&str> {
-    const MPBGP: usize = 4;
-    let mut fields: Vec<&str> = rest.splitn(MPBGP + 1, ':').collect();
+    const MPBGP_INDEX: usize = 4;
+    let mut fields: Vec<&str> = rest.splitn(MPBGP_INDEX + 1, ':').collect();
     let Some(last) = fields.pop() else { return fields };
-    if fields.len() < MPBGP || !last.contains("mpbgp_") {
+    if fields.len() < MPBGP_INDEX || !last.contains("mpbgp_") {
         fields.extend(last.split(':'));
         return fields;
     }
@@ -286,6 +289,7 @@ fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), FieldError> {
     }
 }
 
+/// Whether `piece` seems to start with an IPv6 address that lacks brackets. `host` is the text before its first colon.
 fn looks_like_ipv6(piece: &str, host: &str) -> bool {
     is_ipv6_group(host) && piece.bytes().filter(|b| *b == b':').count() >= 2
 }

@@ -177,7 +177,8 @@ impl RawConfig {
     /// The path of the configuration file, if set.
     #[must_use]
     pub fn file_path(&self) -> Option<&Path> {
-        Some(self.get(&CONFIG_FILE).text).filter(|path| !path.is_empty()).map(Path::new)
+        let path = self.get(&CONFIG_FILE).text;
+        if path.is_empty() { None } else { Some(Path::new(path)) }
     }
 
     /// The option's name in messages.
@@ -207,7 +208,7 @@ impl RawConfig {
         has_vip && !self.is_set(&CONTROL_PLANE) && !has_services
     }
 
-    /// Whether the option has a non-empty value that is not its default.
+    /// Whether a flag, a variable or the file gives the option a non-empty value.
     fn is_set(&self, spec: &'static Spec) -> bool {
         let value = self.get(spec);
         value.origin != Origin::Default && !value.text.is_empty()
@@ -247,6 +248,7 @@ impl RawConfig {
     }
 }
 
+/// Whether two values are equal, or spell the same boolean, as `1` and `true` do.
 fn is_same_value(kind: Kind, a: &str, b: &str) -> bool {
     a == b || (kind == Kind::Switch && go_bool(a).is_some() && go_bool(a) == go_bool(b))
 }

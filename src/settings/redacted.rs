@@ -37,8 +37,10 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
         let shares_host = peers.iter().filter(|other| other.host == peer.host).count() > 1;
         owners.push(selector(&peer.host, peer.port, shares_host));
     }
+
     let pieces = text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty());
-    Ok(Redacted { peers: pieces.map(without_password).collect::<Vec<_>>().join(","), owners })
+    let redacted: Vec<String> = pieces.map(without_password).collect();
+    Ok(Redacted { peers: redacted.join(","), owners })
 }
 
 /// The `--bgpPeerOptions` selector for a peer.
@@ -52,9 +54,14 @@ fn selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
 
 /// Removes the password from a valid peer.
 fn without_password(piece: &str) -> String {
-    let (body, options) = piece.find("/mpbgp_").map_or((piece, ""), |at| piece.split_at(at));
-    let Ok((_, rest)) = host(body, true) else { return String::new() };
+    // In the legacy syntax, MP-BGP options follow a slash and may contain colons.
+    let options_start = piece.find("/mpbgp_").unwrap_or(piece.len());
+    let (body, options) = piece.split_at(options_start);
+    let hidden = true;
+    let Ok((_, rest)) = host(body, hidden) else { return String::new() };
     let head = body.strip_suffix(rest).unwrap_or_default();
+
+    // The fields are positional, so an empty password field must remain if others follow.
     let mut fields = rest.splitn(3, ':');
     let asn = fields.next().unwrap_or_default();
     let _password = fields.next();

@@ -46,7 +46,10 @@ pub(super) fn go_integer(text: &str) -> Option<u64> {
 
 /// A name that resolvers accept: unlike a Kubernetes name, it may have capitals, underscores and a final dot.
 pub(super) fn is_host_name(text: &str) -> bool {
-    is_dns_subdomain(&text.strip_suffix('.').unwrap_or(text).to_lowercase().replace('_', "x"))
+    let name = text.strip_suffix('.').unwrap_or(text);
+    // An underscore is valid wherever a letter is.
+    let normalized = name.to_lowercase().replace('_', "x");
+    is_dns_subdomain(&normalized)
 }
 
 /// An interface name or altname; the kernel allows 127 bytes for the latter (`ALTIFNAMSIZ`).

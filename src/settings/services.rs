@@ -89,11 +89,13 @@ pub struct PoolName {
 /// # Errors
 /// One message fragment for each error.
 pub fn attributes(text: &str) -> Result<Attributes, Vec<String>> {
+    // The annotation has no selector. Add `*` for the parser, and remove it from the messages.
     let item = format!("*;{text}");
     let (items, errors) = items::parse(&item, Scope::Services);
     if !errors.is_empty() {
         return Err(errors.iter().map(|error| error.trim_start_matches("\"*\": ").to_owned()).collect());
     }
+
     let mut attributes = Attributes::default();
     for setting in items.iter().flat_map(|item| item.settings.values()) {
         setting.apply_attribute(&mut attributes);

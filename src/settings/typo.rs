@@ -13,13 +13,16 @@ pub(super) fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
 
 /// The Levenshtein distance.
 pub(crate) fn distance(a: &str, b: &str) -> usize {
+    // Wagner-Fischer algorithm: `row[n]` is the distance from the part of `a` read so far to `n` characters of `b`.
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (row_number, letter) in (1..=MAX_COMPARED).zip(a.chars()) {
         let mut next = vec![row_number];
         for ((other, above_left), above) in b.chars().zip(&row).zip(row.iter().skip(1)) {
             let left = next.last().copied().unwrap_or_default();
             let substitution = above_left + usize::from(letter != other);
-            next.push(substitution.min(left + 1).min(above + 1));
+            let insertion = left + 1;
+            let deletion = above + 1;
+            next.push(substitution.min(insertion).min(deletion));
         }
         row = next;
     }

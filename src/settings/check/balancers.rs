@@ -29,11 +29,11 @@ enum BalancerError<'a> {
 
 /// All load balancers, or `None` on error.
 pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Vec<BalancerConfig>> {
-    let mut all = Vec::new();
+    let mut balancers = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&LOAD_BALANCERS).unwrap_or_default()) {
         match parse(text) {
-            Ok(balancer) => all.push(balancer),
+            Ok(balancer) => balancers.push(balancer),
             Err(reason) => {
                 reader.error(&LOAD_BALANCERS, format!("{text:?} {reason}"));
                 is_valid = false;
@@ -41,15 +41,26 @@ pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>)
         }
     }
     if has_kube_vip_balancer(reader) {
-        all.push(kube_vip_balancer(reader)?);
+        balancers.push(kube_vip_balancer(reader)?);
     }
 
-    for balancer in all.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
+    for balancer in balancers.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
         balancer.servers = member_backends(reader, store)?;
     }
 
+    let are_usable = check_ports_and_backends(reader, &balancers, store);
+    if is_valid && are_usable { Some(balancers) } else { None }
+}
+
+/// Reports duplicate ports and unusable backends. Returns whether there are none.
+fn check_ports_and_backends(
+    reader: &mut Reader<'_>,
+    balancers: &[BalancerConfig],
+    store: Option<&LeaseStoreKind>,
+) -> bool {
+    let mut is_valid = true;
     let mut ports = BTreeSet::new();
-    for balancer in &all {
+    for balancer in balancers {
         let port = balancer.port;
         if !ports.insert(port) {
             let remedy = "give each load balancer its own port (--enableLoadBalancer uses --lbPort)";
@@ -61,7 +72,7 @@ pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>)
             is_valid = false;
         }
     }
-    is_valid.then_some(all)
+    is_valid
 }
 
 /// Whether any load balancer is configured.
@@ -87,8 +98,8 @@ fn member_backends(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> O
     }
     let Some(LeaseStoreKind::Members(members)) = store else { return Some(Vec::new()) };
     let port: u16 = reader.number(&LB_BACKEND_PORT)?;
-    let all = members.others.iter().chain([&members.own]);
-    Some(all.map(|member| host_port(&member.host, port)).collect())
+    let all_members = members.others.iter().chain([&members.own]);
+    Some(all_members.map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
@@ -105,6 +116,8 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
     if servers.is_empty() && !at_vips && is_api_port {
         return Some(format!("conflicts with the API server; {REMEDY}"));
     }
+
+    // A backend that leads back to a load balancer would forward connections in a loop.
     for server in servers {
         let Some((host, backend_port)) = split_host_port(server) else { continue };
         if host.parse::<IpAddr>().is_ok_and(|address| vips::is_configured(reader, address)) {
@@ -136,16 +149,16 @@ fn is_local(reader: &Reader<'_>, host: &str, store: Option<&LeaseStoreKind>) -> 
 /// backends.
 fn kube_vip_balancer(reader: &mut Reader<'_>) -> Option<BalancerConfig> {
     let port = reader.number(&LB_PORT);
-    let bind = reader.switch(&LB_BIND)?;
+    let binds_to_vip = reader.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(reader.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
-    if let Some(error) = servers.iter().find(|server| !is_host_port(server)) {
-        return reader.reject(&LB_BACKENDS, format!("{error:?} is not a valid backend; expected HOST:PORT"));
+    if let Some(invalid) = servers.iter().find(|server| !is_host_port(server)) {
+        return reader.reject(&LB_BACKENDS, format!("{invalid:?} is not a valid backend; expected HOST:PORT"));
     }
     let is_http = match parse_is_http(reader.text(&LB_TYPE).unwrap_or_default()) {
         Ok(is_http) => is_http,
         Err(reason) => return reader.reject(&LB_TYPE, reason),
     };
-    Some(BalancerConfig { port: port?, at_vips: bind || servers.is_empty(), servers, is_http })
+    Some(BalancerConfig { port: port?, at_vips: binds_to_vip || servers.is_empty(), servers, is_http })
 }
 
 /// `PORT;vip;type=tcp;backends=HOST:PORT …`.

@@ -43,7 +43,7 @@ pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&Vi
         );
     }
 
-    let (hold_time, keepalive) = timers?;
+    let Timers { hold_time, keepalive } = timers?;
     let listen_port = listen_port?;
     Some(BgpConfig {
         is_on: enabled::has_bgp(reader),
@@ -101,28 +101,38 @@ fn router_id(reader: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
 }
 
 /// Hold time and keepalive interval (RFC 4271 §4.2 and §4.4).
-fn timers(reader: &mut Reader<'_>) -> Option<(Duration, Duration)> {
+struct Timers {
+    hold_time: Duration,
+    keepalive: Duration,
+}
+
+fn timers(reader: &mut Reader<'_>) -> Option<Timers> {
     let hold = hold_time(reader);
     let keepalive: Option<u64> = reader.number(&KEEPALIVE);
     let hold = hold?;
     let keepalive = keepalive?;
 
-    let keepalive = match keepalive {
-        _ if hold == 0 => keepalive,
-        // The default must not conflict with a short hold time.
-        _ if reader.is_default(&KEEPALIVE) => keepalive.min(hold / u64::from(KEEPALIVES_PER_HOLD_TIME)),
-        0 => {
-            let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
-            return reader.reject(&KEEPALIVE, text);
-        }
-        seconds if seconds >= hold => {
-            let reason =
-                format!("is not shorter than the {hold} s of {}; a third of it is usual", reader.name(&HOLD_TIME));
-            return reader.reject(&KEEPALIVE, format!("{seconds} s {reason}"));
-        }
-        seconds => seconds,
-    };
-    Some((Duration::from_secs(hold), Duration::from_secs(keepalive)))
+    // Without a hold timer, no interval is too long.
+    let keepalive = if hold == 0 { keepalive } else { keepalive_within(reader, keepalive, hold)? };
+    Some(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
+}
+
+/// The keepalive interval for a hold time other than zero. All values are in seconds.
+fn keepalive_within(reader: &mut Reader<'_>, keepalive: u64, hold: u64) -> Option<u64> {
+    // The default must not conflict with a short hold time.
+    if reader.is_default(&KEEPALIVE) {
+        return Some(keepalive.min(hold / u64::from(KEEPALIVES_PER_HOLD_TIME)));
+    }
+
+    if keepalive == 0 {
+        let text = format!("0 disables keepalives, so the peer's hold time of {hold} s would end every session");
+        return reader.reject(&KEEPALIVE, text);
+    }
+    if keepalive >= hold {
+        let reason = format!("is not shorter than the {hold} s of {}; a third of it is usual", reader.name(&HOLD_TIME));
+        return reader.reject(&KEEPALIVE, format!("{keepalive} s {reason}"));
+    }
+    Some(keepalive)
 }
 
 fn hold_time(reader: &mut Reader<'_>) -> Option<u64> {

@@ -53,15 +53,15 @@ fn fwmark_mask(reader: &mut Reader<'_>) -> Option<u32> {
 
 /// An invalid item is only a warning: kube-vip starts with it, and the control-plane VIP must not depend on it.
 fn networks(reader: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork> {
-    let mut all = Vec::new();
+    let mut networks = Vec::new();
     for item in listed(reader.text(spec).unwrap_or_default()) {
         match item.parse() {
-            Ok(network) => all.push(network),
+            Ok(network) => networks.push(network),
             Err(_) => reader.warn(
                 spec,
                 format!("{} is ignored; expected networks such as 10.244.0.0/16,fd00::/48", shortened(item)),
             ),
         }
     }
-    all
+    networks
 }

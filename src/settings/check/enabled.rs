@@ -15,7 +15,13 @@ pub(super) fn is_on(reader: &Reader<'_>, spec: &'static Spec) -> bool {
 
 /// Whether the mode flags are valid booleans. Other options cannot be validated without them.
 pub(super) fn check_mode_switches(reader: &mut Reader<'_>) -> bool {
-    [&ARP, &TABLE, &SERVICES, &SINGLE_NODE].map(|spec| reader.switch(spec)).iter().all(Option::is_some)
+    let mut are_valid = true;
+    for spec in [&ARP, &TABLE, &SERVICES, &SINGLE_NODE] {
+        if reader.switch(spec).is_none() {
+            are_valid = false;
+        }
+    }
+    are_valid
 }
 
 /// Whether the control plane has VIPs. Assumed if no feature is enabled, so that its options are still validated.

@@ -6,8 +6,8 @@ use super::reader::Reader;
 use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE};
 use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 
-/// With a shorter interval in milliseconds, scheduling delays alone would cause failovers.
-const MIN_HEARTBEAT_INTERVAL: u64 = 20;
+/// With a shorter interval, scheduling delays alone would cause failovers.
+const MIN_HEARTBEAT_MILLIS: u64 = 20;
 /// The default interval for the default lease, and for shorter ones.
 const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The default number of heartbeats per lease duration.
@@ -25,8 +25,8 @@ pub(super) fn heartbeat_interval(
     }
     match reader.number::<u64>(&HEARTBEAT_INTERVAL)? {
         0 => Some(None),
-        millis @ 1..MIN_HEARTBEAT_INTERVAL => {
-            let remedy = format!("use at least {MIN_HEARTBEAT_INTERVAL}, or 0 to turn heartbeats off");
+        millis @ 1..MIN_HEARTBEAT_MILLIS => {
+            let remedy = format!("use at least {MIN_HEARTBEAT_MILLIS}, or 0 to turn heartbeats off");
             reader.reject(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
         }
         millis => Some(Some(Duration::from_millis(millis))),
@@ -60,17 +60,29 @@ pub(super) fn graceful_restart(reader: &mut Reader<'_>) -> Option<Option<Duratio
 /// The capability covers a whole session, so no route on it may depend on a lease or a health check.
 pub(super) fn check_graceful_restart(reader: &mut Reader<'_>, config: &Config) {
     let Some(time) = config.graceful_restart else { return };
-    let conflict = match &config.services {
-        _ if !config.bgp.is_on => "requires --bgp",
-        None => "requires --services",
-        _ if !config.vips.is_empty() || config.names.is_some() => {
-            "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process"
-        }
-        Some(services) if services.election != Election::None || services.leases_on_demand => {
+    if let Some(conflict) = graceful_restart_conflict(config) {
+        reader.error(&GRACEFUL_RESTART, format!("a restart time of {} s {conflict}, or set it to 0", time.as_secs()));
+    }
+}
+
+/// Why the configuration cannot use Graceful Restart, if it cannot.
+fn graceful_restart_conflict(config: &Config) -> Option<&'static str> {
+    if !config.bgp.is_on {
+        return Some("requires --bgp");
+    }
+    let Some(services) = &config.services else { return Some("requires --services") };
+
+    let has_control_plane = !config.vips.is_empty() || config.names.is_some();
+    if has_control_plane {
+        return Some(
+            "would keep the control-plane VIP's route after a failure; serve that VIP from a separate process",
+        );
+    }
+    if services.election != Election::None || services.leases_on_demand {
+        return Some(
             "would keep the routes of elected Services after a failure; remove --arp, --servicesElection and \
-             --perServiceElectionOnDemand"
-        }
-        Some(_) => return,
-    };
-    reader.error(&GRACEFUL_RESTART, format!("a restart time of {} s {conflict}, or set it to 0", time.as_secs()));
+             --perServiceElectionOnDemand",
+        );
+    }
+    None
 }

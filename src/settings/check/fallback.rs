@@ -15,7 +15,11 @@ const DEFAULTED: &str = "using the default instead";
 /// The settings without those whose errors are tolerated; `None` if there are none.
 pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &ConfigErrors) -> Option<RawConfig> {
     let mut raw = reader.raw.clone();
-    let mut has_changed = is_bgp_off(reader) && raw.tolerate_file_section("bgpConfig", UNUSED);
+    let mut has_changed = false;
+    if is_bgp_off(reader) {
+        // Errors in the peers of a kube-vip file belong to no option, so the loop below would miss them.
+        has_changed = raw.tolerate_file_section("bgpConfig", UNUSED);
+    }
 
     // The list of errors also carries these warnings, which are no reason to drop a value.
     let warnings = reader.raw.conflicts();
@@ -43,6 +47,7 @@ fn is_bgp_off(reader: &Reader<'_>) -> bool {
     go_bool(reader.raw.get(&options::BGP).text) == Some(false)
 }
 
+/// Whether no enabled feature uses the option.
 fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     use options::{ARP, BGP, LOAD_BALANCER, METAL, SERVICES, TABLE};
 
@@ -108,6 +113,7 @@ fn has_safe_default(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return true;
     }
     // In the other modes it binds the VIP first, so a URL with the VIP probes its own node, as our default does.
-    let Some((host, _port)) = text.split('/').nth(2).and_then(split_host_port) else { return false };
+    let authority = text.split('/').nth(2);
+    let Some((host, _port)) = authority.and_then(split_host_port) else { return false };
     host.parse().is_ok_and(|host| vips::is_configured(reader, host))
 }

@@ -146,6 +146,8 @@ fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
     reader.warn_if_set(&specs, &format!("has no effect: {reason}"));
 }
 
+/// The printable characters that a URL must percent-encode, and `#`, which starts a fragment.
+const FORBIDDEN_URL_BYTES: &[u8] = b"\"<>\\^`{|}#";
 const EXPECTED_URL: &str =
     "expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API server";
 
@@ -172,7 +174,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     }
 
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
-    if !text.bytes().all(|b| b.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(&b)) {
+    if !text.bytes().all(|b| b.is_ascii_graphic() && !FORBIDDEN_URL_BYTES.contains(&b)) {
         return Err(UrlError::Character(text));
     }
 

@@ -45,7 +45,9 @@ pub(super) fn hooks(reader: &mut Reader<'_>) -> Option<Option<Hooks>> {
         headers_file: reader.text(&HOOK_HEADERS).map(PathBuf::from),
         ca: reader.text(&HOOK_CA).map(PathBuf::from),
     };
-    if reader.text(&GAIN_URL).or(reader.text(&LOSS_URL)).is_none() {
+
+    let has_url = reader.text(&GAIN_URL).is_some() || reader.text(&LOSS_URL).is_some();
+    if !has_url {
         reader.warn_if_set(&[&HOOK_HEADERS, &HOOK_CA], "has no effect without --gainHookURL or --lossHookURL");
     }
 
@@ -56,11 +58,13 @@ pub(super) fn hooks(reader: &mut Reader<'_>) -> Option<Option<Hooks>> {
     Some(Some(hooks))
 }
 
+/// The command or HTTP call for one event. `Some(None)` if neither is set.
 fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> {
     let HookOptions { command, url, method, body } = *options;
     let Some(address) = reader.text(url) else {
         reader.warn_if_set(&[method, body], &format!("has no effect without {}", url.name()));
-        return parse_optional(reader, command, Program::parse).map(|program| program.map(Hook::Command));
+        let program = parse_optional(reader, command, Program::parse)?;
+        return Some(program.map(Hook::Command));
     };
     if reader.text(command).is_some() {
         return reader.reject(command, format!("conflicts with {}; set only one of them", reader.name(url)));

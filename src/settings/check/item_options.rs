@@ -61,7 +61,7 @@ pub(super) fn apply_peer_options(
         ProviderState::Pending => return Some(peers),
         ProviderState::Available(_) => retain_current_peers(reader, items, &peers),
         ProviderState::Unused => {
-            let error = format!("is not a configured peer; the peers are {}", names(&peers));
+            let error = format!("is not a configured peer; the peers are {}", peer_names(&peers));
             require_matches(reader, &BGP_PEER_OPTIONS, items, &error, |selector| {
                 peers.iter().any(|peer| selects(selector, peer))
             })?
@@ -121,14 +121,18 @@ fn retain_current_peers<'a>(
     items.retain(|selector, Item { label, .. }| {
         let is_peer = peers.iter().any(|peer| selects(selector, peer));
         if !is_peer {
-            reader.warn(&BGP_PEER_OPTIONS, format!("{label} is not currently a peer; the peers are {}", names(peers)));
+            reader.warn(
+                &BGP_PEER_OPTIONS,
+                format!("{label} is not currently a peer; the peers are {}", peer_names(peers)),
+            );
         }
         is_peer
     });
     items
 }
 
-fn names(peers: &[PeerSettings]) -> String {
+/// The peers as a list for messages.
+fn peer_names(peers: &[PeerSettings]) -> String {
     peers.iter().map(PeerSettings::name).collect::<Vec<_>>().join(", ")
 }
 
@@ -215,12 +219,12 @@ pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Opti
     let items = require_configured_vips(reader, items, vips)?;
 
     // Use a set, because there may be thousands of VIPs.
-    let all: BTreeSet<Vip> = vips.iter().copied().collect();
+    let configured: BTreeSet<Vip> = vips.iter().copied().collect();
     let from_file = reader.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
-    let used = from_file.iter().filter(|file_vip| all.contains(&file_vip.vip));
+    let file_vips = from_file.iter().filter(|file_vip| configured.contains(&file_vip.vip));
 
     let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
-    for file_vip in used.clone() {
+    for file_vip in file_vips.clone() {
         let settings = file_vip.settings.iter().map(|(_, _, setting)| setting);
         file_settings.entry(file_vip.vip).or_default().extend(settings);
     }
@@ -234,24 +238,24 @@ pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Opti
         let selected = selectors.iter().filter_map(|selector| items.get(selector));
         let from_items = selected.flat_map(|item| item.settings.values());
 
-        let mut given = Attributes::default();
+        let mut vip_attributes = Attributes::default();
         for setting in from_file.into_iter().chain(from_items) {
             match setting {
                 Setting::Lease(name) => {
                     leases.insert(*vip, name.clone());
                 }
                 setting => {
-                    setting.apply_attribute(&mut given);
+                    setting.apply_attribute(&mut vip_attributes);
                 }
             }
         }
-        if given != Attributes::default() {
-            attributes.insert(*vip, given);
+        if vip_attributes != Attributes::default() {
+            attributes.insert(*vip, vip_attributes);
         }
     }
 
     let mut groups: Vec<Group<'_>> =
-        used.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
+        file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
     let subject = reader.name(&VIP_OPTIONS);
     groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
     Some(VipOptions { attributes, leases, groups })
@@ -298,7 +302,7 @@ fn parse_items<'a, T: Ord>(
     reader: &mut Reader<'a>,
     spec: &'static Spec,
     scope: Scope,
-    selector: fn(&str) -> Option<Selector<T>>,
+    parse_selector: fn(&str) -> Option<Selector<T>>,
 ) -> Option<Selected<'a, T>> {
     let (items, errors) = items::parse(reader.text(spec).unwrap_or_default(), scope);
     let mut is_valid = errors.is_empty();
@@ -309,16 +313,22 @@ fn parse_items<'a, T: Ord>(
     let mut selected = Selected::new();
     for item in items {
         let label = item.label.clone();
-        let error = match selector(item.selector) {
-            None if scope == Scope::Peers => "is not a peer; expected its address, its interface, or * for all",
-            None => "is not a virtual IP; expected its address, or * for all",
-            Some(selector) => match selected.insert(selector, item) {
-                None => continue,
-                Some(_) => "appears twice; put all of its settings in one item",
-            },
+        let Some(selector) = parse_selector(item.selector) else {
+            let error = if scope == Scope::Peers {
+                "is not a peer; expected its address, its interface, or * for all"
+            } else {
+                "is not a virtual IP; expected its address, or * for all"
+            };
+            reader.error(spec, format!("{label} {error}"));
+            is_valid = false;
+            continue;
         };
-        reader.error(spec, format!("{label} {error}"));
-        is_valid = false;
+
+        let earlier = selected.insert(selector, item);
+        if earlier.is_some() {
+            reader.error(spec, format!("{label} appears twice; put all of its settings in one item"));
+            is_valid = false;
+        }
     }
     is_valid.then_some(selected)
 }
@@ -359,7 +369,8 @@ fn vip_selector(text: &str) -> Option<Selector<Vip>> {
     if text == "*" {
         return Some(Selector::All);
     }
-    let address: IpAddr = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text).parse().ok()?;
+    let bare = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text);
+    let address: IpAddr = bare.parse().ok()?;
     Some(Selector::Host(Vip::new(address)))
 }
 
@@ -409,7 +420,7 @@ fn apply(
         Setting::Connect(connect) => peer.connect = connect,
         Setting::Description(text) => peer.description = Some(text),
         Setting::ShutdownText(text) => peer.shutdown_text = Some(text),
-        Setting::GracefulShutdown(time) => peer.graceful_shutdown = Some(time).filter(|time| !time.is_zero()),
+        Setting::GracefulShutdown(time) => peer.graceful_shutdown = if time.is_zero() { None } else { Some(time) },
         Setting::PasswordFile(_) if peer.password.is_some() => {
             return Err(ApplyError::SecondPassword);
         }

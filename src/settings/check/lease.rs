@@ -112,7 +112,7 @@ pub(super) fn from_option(reader: &mut Reader<'_>, spec: &'static Spec) -> Optio
     })
 }
 
-/// The per-VIP leases, or `None` on error.
+/// The per-VIP leases, or `None` on error. `election` is the result of [`lease`].
 pub(super) fn vip_leases(
     reader: &mut Reader<'_>,
     options: Option<&VipOptions>,
@@ -120,15 +120,18 @@ pub(super) fn vip_leases(
 ) -> Option<BTreeMap<Vip, String>> {
     let mut leases = options?.leases.clone();
     let election = election?;
-    let Some(main) = election else {
+    let Some(control_plane) = election else {
         if let Some((vip, name)) = leases.first_key_value() {
-            let on = reader.name(&LEADER_ELECTION);
-            let text = format!("{}: lease {name:?} has no effect without election; set {on}", vip.address());
+            let election_option = reader.name(&LEADER_ELECTION);
+            let text =
+                format!("{}: lease {name:?} has no effect without election; set {election_option}", vip.address());
             return reader.reject(&VIP_OPTIONS, text);
         }
         return Some(leases);
     };
-    leases.retain(|_, name| *name != main.name);
+
+    // A VIP that names the control plane's lease needs none of its own.
+    leases.retain(|_, name| *name != control_plane.name);
     Some(leases)
 }
 
@@ -220,13 +223,13 @@ fn namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(Stri
     reader.reject(spec, format!("{text:?} is not a valid lease name; {expected}"))
 }
 
+/// The namespace for a lease name without one. As in kube-vip, the pod's takes precedence over `--namespace`.
 fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
     let configured = reader.text(&NAMESPACE)?;
-    let Some(pod_namespace) =
-        reader.facts.service_account_namespace.as_deref().filter(|pod_namespace| !pod_namespace.is_empty())
-    else {
+    let pod_namespace = reader.facts.service_account_namespace.as_deref().unwrap_or_default();
+    if pod_namespace.is_empty() {
         return Some(configured);
-    };
+    }
 
     if pod_namespace != configured {
         let text = if reader.is_default(&NAMESPACE) {

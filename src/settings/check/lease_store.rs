@@ -55,9 +55,9 @@ fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
     let has_key = key.is_some();
     let is_incomplete = has_certificate != has_key;
     if is_incomplete {
-        let spec = if has_key { &ETCD_CERT } else { &ETCD_KEY };
-        let other = if has_key { &ETCD_KEY } else { &ETCD_CERT };
-        reader.error(spec, format!("is required with {}: set both the certificate and its key", reader.name(other)));
+        let missing = if has_key { &ETCD_CERT } else { &ETCD_KEY };
+        let given = if has_key { &ETCD_KEY } else { &ETCD_CERT };
+        reader.error(missing, format!("is required with {}: set both the certificate and its key", reader.name(given)));
     }
 
     // Validate the endpoints in any case, so that all errors are reported together.
@@ -71,9 +71,11 @@ fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
 
 /// The etcd URLs. `scheme` is the default scheme.
 fn endpoints(reader: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
-    let endpoints: Vec<String> = listed(reader.text(&ETCD_ENDPOINTS).unwrap_or_default())
-        .map(|endpoint| if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") })
-        .collect();
+    let mut endpoints = Vec::new();
+    for endpoint in listed(reader.text(&ETCD_ENDPOINTS).unwrap_or_default()) {
+        let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
+        endpoints.push(url);
+    }
     if endpoints.is_empty() {
         let type_option = reader.name(&ELECTION_TYPE);
         return reader.reject(

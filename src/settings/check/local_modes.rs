@@ -18,8 +18,8 @@ const DEFAULT_INTERVAL_MILLIS: u64 = 3000;
 
 /// The ARP settings, or `Some(None)` if the mode is off.
 pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
-    let take = reader.switch(&ARP_TAKE);
-    let every: Option<u64> = reader.number(&ARP_RATE);
+    let take_address = reader.switch(&ARP_TAKE);
+    let interval_millis: Option<u64> = reader.number(&ARP_RATE);
     if !enabled::has_arp(reader) {
         return Some(None);
     }
@@ -28,19 +28,14 @@ pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
             .warn(&INTERFACE, "ARP cannot reach other hosts from the loopback interface \"lo\"; use the LAN interface");
     }
 
-    let every = match every? {
-        millis @ ..MIN_INTERVAL_MILLIS => {
-            reader.warn(
-                &ARP_RATE,
-                format!(
-                    "{millis} is less than {MIN_INTERVAL_MILLIS}; {DEFAULT_INTERVAL_MILLIS} is used, as in kube-vip"
-                ),
-            );
-            DEFAULT_INTERVAL_MILLIS
-        }
-        every => every,
-    };
-    Some(Some(ArpConfig { every: Duration::from_millis(every), take_address: take? }))
+    let mut millis = interval_millis?;
+    if millis < MIN_INTERVAL_MILLIS {
+        let text =
+            format!("{millis} is less than {MIN_INTERVAL_MILLIS}; {DEFAULT_INTERVAL_MILLIS} is used, as in kube-vip");
+        reader.warn(&ARP_RATE, text);
+        millis = DEFAULT_INTERVAL_MILLIS;
+    }
+    Some(Some(ArpConfig { every: Duration::from_millis(millis), take_address: take_address? }))
 }
 
 /// The routing-table settings, or `Some(None)` if the mode is off.

@@ -69,7 +69,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
     }
 
     let others = remote_members(reader, own.as_ref())?;
-    report_cluster_size(reader, others.len());
+    report_cluster_size(reader, others.len() + 1);
     if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
         reader.warn(
             &MEMBER_KEY,
@@ -79,18 +79,17 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
     Some(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
 }
 
-/// Reports a cluster size with poor fault tolerance.
-fn report_cluster_size(reader: &mut Reader<'_>, other_members: usize) {
-    match other_members {
-        0 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
-        1 => reader.warn(
+/// Reports a cluster size with poor fault tolerance. `size` includes this node.
+fn report_cluster_size(reader: &mut Reader<'_>, size: usize) {
+    match size {
+        1 => reader.warn(&REMOTE_PEERS, "lists no other member, so this node always owns the VIPs"),
+        2 => reader.warn(
             &REMOTE_PEERS,
             "a two-member cluster loses quorum and the VIP if either member fails; add a third member",
         ),
-        count if count % 2 == 1 => {
+        _ if size.is_multiple_of(2) => {
             let text = format!(
-                "the cluster has {} members, which tolerates no more failures than one fewer; use an odd number",
-                count + 1
+                "the cluster has {size} members, which tolerates no more failures than one fewer; use an odd number"
             );
             reader.note(&REMOTE_PEERS, text);
         }
@@ -134,7 +133,10 @@ fn is_duplicate(a: &MemberConfig, b: &MemberConfig) -> bool {
 }
 
 fn families_differ(a: &MemberConfig, b: &MemberConfig) -> bool {
-    is_ipv4(a).zip(is_ipv4(b)).is_some_and(|(a, b)| a != b)
+    match (is_ipv4(a), is_ipv4(b)) {
+        (Some(a), Some(b)) => a != b,
+        _ => false,
+    }
 }
 
 /// Whether the member's address is IPv4. `None` for a host name, which may resolve to both families.

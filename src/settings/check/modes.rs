@@ -11,14 +11,21 @@ use crate::settings::scalar::go_bool;
 /// Validates the modes. Returns `false` if only an unsupported mode is enabled, which makes further validation
 /// pointless.
 pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
-    let unsupported: Vec<Mode> = OPTIONS.iter().filter_map(|&spec| reject_unsupported(reader, spec)).collect();
-    let bgp = reader.switch(&BGP);
-    let eip = metal::is_eip(reader);
+    let mut unsupported = Vec::new();
+    for &spec in OPTIONS {
+        if let Some(mode) = reject_unsupported(reader, spec) {
+            unsupported.push(mode);
+        }
+    }
+
+    // An invalid `--bgp` has its own error, so it does not also count as a missing mode.
+    let may_have_bgp = reader.switch(&BGP) != Some(false);
+    let has_eip = metal::is_eip(reader);
     let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
     // MetalLB's objects choose the mode of Services only.
     let needs_no_mode = enabled::has_metallb(reader) && !enabled::has_control_plane(reader, command);
-    let is_on = needs_no_mode || bgp != Some(false) || eip || enabled::has_arp(reader) || enabled::has_table(reader);
-    if !is_on && !has_unsupported_mode {
+    let has_mode = needs_no_mode || may_have_bgp || has_eip || enabled::has_arp(reader) || enabled::has_table(reader);
+    if !has_mode && !has_unsupported_mode {
         reader.error(&BGP, "no mode is enabled; add --bgp, --arp or --table");
     }
 
@@ -30,7 +37,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     for &spec in OPTIONS {
         report_if_unused(reader, spec, &unsupported);
     }
-    is_on || !has_unsupported_mode
+    has_mode || !has_unsupported_mode
 }
 
 /// Rejects and returns the unsupported mode that `spec` enables, if any.
@@ -48,7 +55,7 @@ fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mo
     Some(mode)
 }
 
-/// The flag that enables the feature that `spec` belongs to.
+/// The flag that enables the feature that `spec` belongs to. `None` for an option that enables the feature itself.
 fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
     let switch: &'static Spec = match spec.group {
         Group::Bgp => &BGP,
@@ -70,17 +77,8 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
     let Some(text) = reader.text(spec) else { return };
     let is_off = spec.kind == Kind::Switch && go_bool(text) == Some(false);
     match spec.class {
-        Class::Works => {
-            let is_used = (spec.group == Group::Balancer && balancers::are_configured(reader))
-                || (spec.group == Group::Services && enabled::has_metallb(reader));
-            if let Some(switch) = switch_of(spec)
-                && !is_used
-                && !enabled::is_on(reader, switch)
-            {
-                let switch = switch.name();
-                reader.note(spec, format!("has no effect without {switch}"));
-            }
-        }
+        Class::Works => note_if_feature_is_off(reader, spec),
+        // `reject_unsupported` reports these.
         Class::Turns(_) => {}
         Class::Of(mode) if !unsupported.contains(&mode) => {
             reader.note(spec, format!("has no effect without {}", mode.title()))
@@ -89,5 +87,18 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
         Class::Anyway(how) => reader.note(spec, format!("has no effect: {how}")),
         Class::Ignored(reason) if is_off => reader.note(spec, format!("has no effect: {reason}")),
         Class::Ignored(reason) => reader.warn(spec, format!("is ignored: {reason}")),
+    }
+}
+
+fn note_if_feature_is_off(reader: &mut Reader<'_>, spec: &'static Spec) {
+    let Some(switch) = switch_of(spec) else { return };
+    // Other options can enable these features without the switch.
+    let is_implied = match spec.group {
+        Group::Balancer => balancers::are_configured(reader),
+        Group::Services => enabled::has_metallb(reader),
+        _ => false,
+    };
+    if !is_implied && !enabled::is_on(reader, switch) {
+        reader.note(spec, format!("has no effect without {}", switch.name()));
     }
 }

@@ -103,14 +103,16 @@ pub(super) fn assign(
     }
     peer.next_hop_v4 = given.ipv4;
     peer.next_hop_v6 = given.ipv6;
-    let own = peer.host.address().and_then(|host| match host {
-        IpAddr::V4(_) => given.ipv4.map(IpAddr::from),
-        IpAddr::V6(_) => given.ipv6.map(IpAddr::from),
-    });
+
+    let same_family = match peer.host.address() {
+        Some(IpAddr::V4(_)) => given.ipv4.map(IpAddr::from),
+        Some(IpAddr::V6(_)) => given.ipv6.map(IpAddr::from),
+        None => None,
+    };
     if matches!(peer.source, LocalEnd::Any)
-        && let Some(own) = own
+        && let Some(next_hop) = same_family
     {
-        peer.source = LocalEnd::Address(own);
+        peer.source = LocalEnd::Address(next_hop);
     }
     Ok(())
 }

@@ -68,7 +68,11 @@ fn normalize(label: &str) -> String {
     for part in label.trim().split(['-', '_']) {
         for run in part.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
             let run = String::from_utf8_lossy(run).to_lowercase();
-            parts.push(run.parse::<u64>().map_or(run, |number| format!("<{number}>")));
+            match run.parse::<u64>() {
+                // The brackets keep `n1-2` distinct from `n12`.
+                Ok(number) => parts.push(format!("<{number}>")),
+                Err(_) => parts.push(run),
+            }
         }
     }
     parts.concat()

@@ -27,18 +27,22 @@ pub(super) fn password(reader: &mut Reader<'_>) -> Option<Password> {
             let subject = reader.name(&PEER_PASS_FILE);
             password_in(reader, &subject, "", Path::new(path))
         }
-        (Some(password), None) => match password_rules(password.as_bytes()) {
-            Ok(()) => {
-                let secret = password.into();
-                if let Some(warning) = FilePassword::invisible_characters(&secret) {
-                    reader.warn(&PEER_PASS, warning);
-                }
-                Some(Password { secret: Some(secret), file: None })
-            }
-            Err(error) => reader.reject(&PEER_PASS, error),
-        },
+        (Some(password), None) => inline_password(reader, password),
         (None, None) => Some(Password::default()),
     }
+}
+
+/// Validates the value of `--peerPass`.
+fn inline_password(reader: &mut Reader<'_>, password: &str) -> Option<Password> {
+    if let Err(error) = password_rules(password.as_bytes()) {
+        return reader.reject(&PEER_PASS, error);
+    }
+
+    let secret = SecretString::from(password);
+    if let Some(warning) = FilePassword::invisible_characters(&secret) {
+        reader.warn(&PEER_PASS, warning);
+    }
+    Some(Password { secret: Some(secret), file: None })
 }
 
 /// Validates the password in `path`. Messages name the option as `subject` and start with `label`, which is "PEER: " or

@@ -50,7 +50,7 @@ pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSet
         // The options are validated now, although the peers arrive later.
         next_hops::global(reader)?;
         source?;
-        return is_parsed.then(Vec::new);
+        return if is_parsed { Some(Vec::new()) } else { None };
     }
 
     // With MetalLB's objects, all peers may come from BGPPeers.
@@ -136,16 +136,20 @@ fn unusable_reason(
         return Some("is a VIP; expected the router's address".to_owned());
     }
 
-    let link_local = matches!(address, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    match special_purpose(address) {
-        Some(_) if link_local && matches!(source, Some(LocalEnd::Interface(_)) | None) => None,
-        Some(_) if link_local => Some("is a link-local address; set its interface with --sourceIF".to_owned()),
-        // A routing daemon on this host.
-        Some(_) if address.is_loopback() => None,
+    let class = special_purpose(address)?;
+    match address {
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => match source {
+            // `None` is an invalid source, which has been reported already.
+            Some(LocalEnd::Interface(_)) | None => None,
+            Some(LocalEnd::Address(_) | LocalEnd::Any) => {
+                Some("is a link-local address; set its interface with --sourceIF".to_owned())
+            }
+        },
         // Unlike an IPv6 one, it is reachable without naming an interface.
-        Some(_) if matches!(address, IpAddr::V4(ip) if ip.is_link_local()) => None,
-        Some(class) => Some(format!("is {class}; expected the router's own address")),
-        None => None,
+        IpAddr::V4(ip) if ip.is_link_local() => None,
+        // A routing daemon on this host.
+        _ if address.is_loopback() => None,
+        _ => Some(format!("is {class}; expected the router's own address")),
     }
 }
 
@@ -162,9 +166,9 @@ fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<Strin
 
 /// The file's peers, unless a variable, flag or provider overrides them.
 pub(super) fn file_peers<'a>(reader: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
-    let is_file = matches!(reader.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default)
+    let file_has_precedence = matches!(reader.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default)
         || reader.raw.is_behind_file(&BGP_PEERS);
-    if !is_file || provided::spec(reader).is_some() {
+    if !file_has_precedence || provided::spec(reader).is_some() {
         return None;
     }
     reader.raw.file()?.peers.as_ref()

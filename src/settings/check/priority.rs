@@ -47,7 +47,8 @@ fn priorities(reader: &mut Reader<'_>) -> Option<BTreeMap<Option<String>, u8>> {
             let expected = "expected 1 to 255, or a list such as cp1=200,cp2=150";
             return reader.reject(&NODE_PRIORITY, format!("{} is not a priority; {expected}", shortened(item)));
         };
-        if let Some(earlier) = priorities.insert(name, number)
+        let earlier = priorities.insert(name, number);
+        if let Some(earlier) = earlier
             && earlier != number
         {
             let text = format!("{} contradicts the earlier priority {earlier}; remove one of them", shortened(item));
@@ -70,12 +71,16 @@ fn parse_item(item: &str) -> Option<(Option<String>, u8)> {
     Some((name, number))
 }
 
+/// The fail-back delay. `Some(None)` if fail-back is off.
 fn failback(reader: &mut Reader<'_>) -> Option<Option<Duration>> {
     let text = reader.text(&FAILBACK_DELAY)?;
-    match decimal(text).filter(|seconds| *seconds <= MAX_FAILBACK_SECONDS) {
-        Some(seconds) => Some(Some(Duration::from_secs(seconds))),
-        None if text == "off" => Some(None),
-        None => {
+    if text == "off" {
+        return Some(None);
+    }
+
+    match decimal(text) {
+        Some(seconds @ 0..=MAX_FAILBACK_SECONDS) => Some(Some(Duration::from_secs(seconds))),
+        _ => {
             let expected = format!("expected 0 to {MAX_FAILBACK_SECONDS}, or off");
             reader.reject(&FAILBACK_DELAY, format!("{} is not a number of seconds; {expected}", shortened(text)))
         }

@@ -21,7 +21,7 @@ use crate::settings::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, Prov
 pub(super) enum ProviderState<'a> {
     /// No provider is configured, so the options apply.
     Unused,
-    /// The data is not complete yet, so there are no peers.
+    /// The data is not complete yet or BGP is off, so there are no peers.
     Pending,
     /// The data is available.
     Available(&'a Provided),
@@ -81,7 +81,9 @@ pub(super) fn local_as(reader: &mut Reader<'_>, given: Option<u32>) -> Option<u3
 /// The router ID. The provider overrides the configured value, `given`.
 pub(super) fn router_id(reader: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
     let ProviderState::Available(Provided { router_id: Some(id), source, .. }) = state(reader) else { return given };
-    if let Some(given) = given.filter(|given| given != id) {
+    if let Some(given) = given
+        && given != *id
+    {
         reader.warn(&ROUTER_ID, format!("{given} is overridden by {id} from {source}"));
     }
     Some(*id)
@@ -91,7 +93,9 @@ pub(super) fn router_id(reader: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Opt
 pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
     let ProviderState::Available(Provided { source_ip: Some(ip), source, .. }) = state(reader) else { return None };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
-        if let Some(given) = reader.text(spec).filter(|given| given.parse() != Ok(*ip)) {
+        if let Some(given) = reader.text(spec)
+            && given.parse() != Ok(*ip)
+        {
             reader.warn(spec, format!("{given:?} is overridden by {ip} from {source}"));
         }
     }

@@ -44,7 +44,8 @@ impl<'a> Reader<'a> {
 
     /// Records an error. Skips unset options if the file is malformed, because the malformed part may set them.
     pub(super) fn error(&mut self, spec: &'static Spec, text: impl Display) {
-        if !(self.is_default(spec) && self.raw.file().is_some_and(FileOptions::is_broken)) {
+        let may_be_set_in_file = self.is_default(spec) && self.raw.file().is_some_and(FileOptions::is_broken);
+        if !may_be_set_in_file {
             self.error_at(self.name(spec), text);
         }
     }

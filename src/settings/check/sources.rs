@@ -14,7 +14,8 @@ use crate::settings::{LocalEnd, PeerHost};
 pub(super) fn global(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     let configured = configured_source(reader, vips)?;
     let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
-    provided::check_source(reader, ip, "", vips).then_some(LocalEnd::Address(ip))
+    let is_valid = provided::check_source(reader, ip, "", vips);
+    is_valid.then_some(LocalEnd::Address(ip))
 }
 
 pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
@@ -28,10 +29,14 @@ pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static 
     if ip.is_loopback() { None } else { special_purpose(ip) }
 }
 
+/// The source from `--sourceIP` or `--sourceIF`, or `None` on error.
 fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     let interface = reader.interface(&SOURCE_IF);
     let Some(text) = reader.text(&SOURCE_IP) else {
-        return interface.map(|name| name.map_or(LocalEnd::Any, LocalEnd::Interface));
+        return match interface? {
+            Some(name) => Some(LocalEnd::Interface(name)),
+            None => Some(LocalEnd::Any),
+        };
     };
     if reader.text(&SOURCE_IF).is_some() {
         let other = reader.name(&SOURCE_IF);

@@ -79,7 +79,8 @@ fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration
     }
 
     let multiplier = u32::from(bfd.multiplier);
-    let detection = bfd.tx.max(bfd.rx) * multiplier;
+    let interval = bfd.tx.max(bfd.rx);
+    let detection = interval * multiplier;
     let name = peer.name();
     if detection >= hold {
         let hold_name = reader.name(&HOLD_TIME);
@@ -87,7 +88,7 @@ fn warn_of_slow_bfd(reader: &mut Reader<'_>, peer: &PeerSettings, hold: Duration
             "{name}: the BFD detection time of {} ({multiplier} x {}) is not shorter than the {} of {hold_name}, so \
              this router may keep a failed leader's route for {}; reduce the interval or the multiplier",
             seconds(detection),
-            seconds(bfd.tx.max(bfd.rx)),
+            seconds(interval),
             seconds(hold),
             router_detection(peer, hold).after,
         );
@@ -112,6 +113,7 @@ fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &Leas
     let detections = config.bgp.peers.iter().map(|peer| (peer.name(), node_detection(peer, config.bgp.hold_time)));
     let slowest = detections.max_by_key(|(_, detection)| detection.after);
     let Some((name, Detection { after, by })) = slowest else { return };
+    // Detection is unbounded only with a hold time of 0, which has its own warning.
     if after == Outage::Unbounded || after <= Outage::AtMost(lease.duration * MAX_LEASE_DURATIONS) {
         return;
     }
@@ -119,11 +121,11 @@ fn warn_of_slow_detection(reader: &mut Reader<'_>, config: &Config, lease: &Leas
     let worst = outages(config).into_iter().find(|row| row.failure == Failure::UplinkSilent);
     let worst = worst.map_or(after, |row| row.worst);
     let duration = lease.duration.as_secs();
+    let suggested_hold = (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS);
     let text = format!(
         "{name}: a silent uplink failure is detected after {after}, by {by}, which exceeds the lease of {duration} s \
          and, without heartbeats, causes an outage of up to {worst}; enable BFD for this peer, or use a hold \
-         time of {} s or less",
-        (duration * u64::from(MAX_LEASE_DURATIONS)).max(MIN_HOLD_SECONDS),
+         time of {suggested_hold} s or less"
     );
     reader.warn(&HOLD_TIME, text);
 }

@@ -21,15 +21,17 @@ pub(super) fn vips(reader: &mut Reader<'_>) -> (Option<Vec<Vip>>, Option<NamesCo
     let names = names.into_iter().map(|name| if by_dhcp { name.trim_end_matches('.') } else { name });
     let names: Vec<String> = names.map(str::to_lowercase).collect();
 
-    let mut all: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
-    for address in names.iter().filter_map(|name| reader.facts.names.get(name)).flatten().map(IpAddr::to_string) {
+    let mut entries: Vec<String> = addresses.into_iter().map(str::to_owned).collect();
+    let resolved = names.iter().filter_map(|name| reader.facts.names.get(name)).flatten();
+    for address in resolved.map(IpAddr::to_string) {
         // A name may resolve to an address that is already listed.
-        if !all.contains(&address) {
-            all.push(address);
+        if !entries.contains(&address) {
+            entries.push(address);
         }
     }
 
-    let vips = parse_vips(reader, spec, &all, !names.is_empty());
+    let has_names = !names.is_empty();
+    let vips = parse_vips(reader, spec, &entries, has_names);
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
     if names.is_empty() && !reader.is_default(name_option) && mode != Some(DnsMode::First) {
@@ -99,23 +101,13 @@ pub(crate) fn is_name(entry: &str) -> bool {
     !is_like_an_address && is_host_name(entry)
 }
 
+/// The distinct VIPs, in their given order. With `has_names` the list may be empty, because names resolve later.
 fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], has_names: bool) -> Option<Vec<Vip>> {
     let mut vips = Vec::new();
     let mut seen = BTreeSet::new();
     let mut is_valid = true;
     for entry in entries {
-        let parsed = match entry.parse::<Ipv4Addr>() {
-            // Valid for the control plane, although Services cannot use it.
-            Ok(address) if address.is_link_local() => {
-                reader.warn(
-                    spec,
-                    format!("{entry:?} is a link-local address; only clients on the same link can reach it"),
-                );
-                Ok(Vip::new(address.into()))
-            }
-            _ => vip(entry),
-        };
-        match parsed {
+        match control_plane_vip(reader, spec, entry) {
             Ok(vip) => {
                 let is_new = seen.insert(vip);
                 if is_new {
@@ -138,6 +130,17 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], 
         return reader.reject(spec, "is empty; set at least one IPv4 or IPv6 address");
     }
     Some(vips)
+}
+
+/// Like [`vip`], but accepts an IPv4 link-local address with a warning. Services cannot use such an address.
+fn control_plane_vip(reader: &mut Reader<'_>, spec: &'static Spec, entry: &str) -> Result<Vip, VipError> {
+    if let Ok(address) = entry.parse::<Ipv4Addr>()
+        && address.is_link_local()
+    {
+        reader.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
+        return Ok(Vip::new(address.into()));
+    }
+    vip(entry)
 }
 
 /// Parses an address that has brackets or a port.

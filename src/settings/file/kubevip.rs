@@ -33,11 +33,13 @@ pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
 
 /// Converts the keys of a mapping.
 fn section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptions) {
-    if !matches!(node.value, Value::Map(_)) {
-        if !matches!(node.value, Value::Null) {
+    match node.value {
+        Value::Map(_) => {}
+        Value::Null => return,
+        Value::Scalar { .. } | Value::List(_) => {
             options.error(&file.place(node), "is not a mapping of keys to values");
+            return;
         }
-        return;
     }
 
     let keys = &layout.keys();
@@ -124,9 +126,12 @@ fn is_go_zero_value(spec: &Spec, text: &str) -> bool {
 
 /// Normalizes the unquoted booleans of YAML 1.1, which kube-vip's parser accepts.
 fn normalize_bool<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
+    if spec.kind != Kind::Switch || quoted {
+        return text;
+    }
     match text {
-        "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" if spec.kind == Kind::Switch && !quoted => "true",
-        "no" | "No" | "NO" | "off" | "Off" | "OFF" | "n" | "N" if spec.kind == Kind::Switch && !quoted => "false",
+        "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" => "true",
+        "no" | "No" | "NO" | "off" | "Off" | "OFF" | "n" | "N" => "false",
         _ => text,
     }
 }
@@ -137,6 +142,7 @@ fn value<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
     Some(&entry.value)
 }
 
+/// The text and node of a key, if its value is a non-empty scalar.
 fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
     let found = value(node, name)?;
     match &found.value {
@@ -158,8 +164,8 @@ fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     }
 
     // Such a file would use the member election, which needs no further setting.
-    let are_members = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
-    let remedy = if are_members { "" } else { " and set enableLeaderElection: true" };
+    let has_member_election = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
+    let remedy = if has_member_election { "" } else { " and set enableLeaderElection: true" };
     options.warn(
         &file.place(node),
         format!(

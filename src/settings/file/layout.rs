@@ -9,14 +9,17 @@ const API_VERSION: &str = "vipcast.io/v1alpha1";
 /// The only supported `kind`.
 const KIND: &str = "Config";
 
+/// The keys that the option table declares in `section`, in the order of that table.
 const fn options(section: &'static str) -> KeyGroup {
     KeyGroup::Options { section, order: &[] }
 }
 
+/// A key that is equivalent to the key `name` of `--bgpPeerOptions` or `--vipOptions`.
 const fn setting(key: &'static str, value_type: ValueType, name: &'static str) -> Field {
     Field { key, value_type, target: Target::Setting(name), help: "", required: false }
 }
 
+/// A key with custom handling, which needs its own description.
 const fn custom(key: &'static str, value_type: ValueType, help: &'static str) -> Field {
     Field { key, value_type, target: Target::Custom, help, required: false }
 }

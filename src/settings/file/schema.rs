@@ -63,6 +63,7 @@ fn type_schema(value_type: &ValueType, patch: bool) -> Value {
         ValueType::Text | ValueType::Secret => json!({ "type": "string", "minLength": 1 }),
         ValueType::Keyword(keywords) => json!({ "enum": keywords }),
         ValueType::List { of: item, min_items, accepts_scalar } => {
+            // A patch replaces a list as a whole, so its items are never patches.
             let list = json!({ "type": "array", "items": type_schema(item, false), "minItems": min_items });
             if *accepts_scalar { json!({ "anyOf": [list, type_schema(item, false)] }) } else { list }
         }

@@ -28,12 +28,12 @@ pub(super) struct Selection<'a> {
 impl Selection<'_> {
     /// Whether an override is for this node.
     pub(super) fn includes(&self, item: &Node) -> bool {
-        self.is_named(item) && required_labels(item).iter().all(|entry| self.has_label(entry))
+        self.matches_name(item) && required_labels(item).iter().all(|entry| self.has_label(entry))
     }
 
     /// Records the names that do not match, and warns about labels that differ only in case.
     pub(super) fn record_misses(&self, item: &Node, source: &Source, options: &mut FileOptions) {
-        if !self.is_named(item) {
+        if !self.matches_name(item) {
             for name in item.get("nodes").map(Node::one_or_more).unwrap_or_default() {
                 let Some(text) = scalar(name) else { continue };
                 let place = source.place(name);
@@ -54,8 +54,8 @@ impl Selection<'_> {
         }
     }
 
-    /// True for an override without `nodes`.
-    fn is_named(&self, item: &Node) -> bool {
+    /// Whether the override lists this node. True for an override without `nodes`.
+    fn matches_name(&self, item: &Node) -> bool {
         let Some(list) = item.get("nodes") else { return true };
         list.one_or_more().iter().filter_map(scalar).any(|name| name.to_lowercase() == self.node)
     }

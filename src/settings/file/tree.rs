@@ -96,6 +96,7 @@ impl Node {
         Some(&entry.value)
     }
 
+    /// The number of keys and values, which counts against [`MAX_NODES`].
     fn size(&self) -> usize {
         match &self.value {
             Value::Null | Value::Scalar { .. } => 1,
@@ -197,8 +198,10 @@ struct OpenCollection {
     key: Option<(String, Position)>,
 }
 
+/// Builds the tree from parser events, and enforces the limits.
 #[derive(Default)]
 struct Builder {
+    /// The enclosing collections, outermost first.
     open: Vec<OpenCollection>,
     anchors: BTreeMap<usize, Node>,
     nodes: usize,
@@ -206,6 +209,7 @@ struct Builder {
     /// The start of a further document, which must be empty.
     extra_document: Option<Position>,
     root: Option<Node>,
+    /// The duplicate keys. Unlike other errors, they do not stop the parser.
     errors: Vec<SyntaxError>,
 }
 
@@ -280,6 +284,16 @@ impl Builder {
         Ok(())
     }
 
+    /// Keeps the first document as the root. Further ones must be empty, as after a trailing `---`.
+    fn finish_document(&mut self, node: Node) -> Result<(), SyntaxError> {
+        match self.extra_document {
+            None => self.root = Some(node),
+            Some(_) if matches!(node.value, Value::Null) => {}
+            Some(at) => return Err(syntax_error(at, "begins a second document; expected one in a file")),
+        }
+        Ok(())
+    }
+
     /// Adds a complete value to its parent.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         self.count(1, node.at)?;
@@ -289,12 +303,7 @@ impl Builder {
         }
 
         let Some(OpenCollection { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
-            match self.extra_document {
-                None => self.root = Some(node),
-                Some(_) if matches!(node.value, Value::Null) => {}
-                Some(at) => return Err(syntax_error(at, "begins a second document; expected one in a file")),
-            }
-            return Ok(());
+            return self.finish_document(node);
         };
         match value {
             Value::Map(entries) => {

@@ -126,6 +126,7 @@ fn convert_vips(vips: &Node, file: &Source, options: &mut FileOptions) {
     }
 }
 
+/// Converts an item of `vips`: an address, a host name, or a mapping with `address` and per-VIP settings.
 fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
     let address = node.get("address").unwrap_or(node);
     if text(address).contains(',') {
@@ -135,7 +136,8 @@ fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
 
     if check::is_name(text(address)) {
         options.push(&ADDRESS, text(address), file.place(address));
-        if node.get("address").is_some() && node.entries().len() > 1 {
+        let has_settings = node.get("address").is_some() && node.entries().len() > 1;
+        if has_settings {
             options.error(&file.place(node), "has per-VIP settings for a host name; they require an IP address");
         }
         return;
@@ -226,6 +228,7 @@ fn parse_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<F
         return None;
     }
 
+    // The type check has already removed invalid values of these keys.
     let port = node.get("port").and_then(|port| decimal(text(port)));
     let port = port.and_then(|port| u16::try_from(port).ok());
     let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
@@ -239,6 +242,7 @@ fn parse_bfd_settings(bfd: &Node, file: &Source, options: &mut FileOptions) -> V
     let mut settings = parse_settings(&BFD_MAPPING, bfd, file, options);
     match bfd.get("enabled") {
         None => settings.insert(0, (file.place(bfd), "bfd", Setting::Bfd(true))),
+        // A peer can turn BFD off although it inherits timers from `peerDefaults`.
         Some(enabled) if is_off(enabled) => settings.retain(|(_, name, _)| *name == "bfd"),
         Some(_) => {}
     }

@@ -154,6 +154,7 @@ impl ValueType {
                     report(format!("is empty; expected {}", self.expected()));
                 }
                 for item in items {
+                    // A patch replaces a list as a whole, so its items are never patches.
                     of.check(item, false, errors);
                 }
             }
@@ -204,34 +205,31 @@ impl ValueType {
 
     /// The type error in a scalar, if any.
     fn check_scalar(&self, text: &str, quoted: bool) -> Option<String> {
-        let is_valid = match self {
-            Self::Number { from, to } => is_number(text, *from, *to),
-            Self::NumberOr { from, to, keyword } => text == *keyword || is_number(text, *from, *to),
-            Self::Keyword(keywords) => keywords.contains(&text),
+        let problem = match self {
+            Self::Number { from, to } if is_number(text, *from, *to) => return None,
+            Self::NumberOr { from, to, keyword } if text == *keyword || is_number(text, *from, *to) => return None,
+            Self::Keyword(keywords) if keywords.contains(&text) => return None,
+            Self::Number { .. } | Self::NumberOr { .. } | Self::Keyword(_) => format!("{} is not valid", shown(text)),
 
-            Self::Switch if quoted => return Some(format!("is a quoted string; expected {}", self.expected())),
-            Self::Switch if is_switch(text) => true,
-            Self::Switch => return Some(format!("{} is not a boolean; expected {}", shown(text), self.expected())),
+            Self::Switch if quoted => "is a quoted string".to_owned(),
+            Self::Switch if is_switch(text) => return None,
+            Self::Switch => format!("{} is not a boolean", shown(text)),
 
-            Self::Text | Self::Secret if text.is_empty() => {
-                return Some(format!("is empty; expected {}", self.expected()));
-            }
-            Self::Text | Self::Secret if quoted => true,
+            Self::Text | Self::Secret if text.is_empty() => "is empty".to_owned(),
+            Self::Text | Self::Secret if quoted => return None,
             Self::Text | Self::Secret => {
-                return non_string_type(text).map(|what| format!("is {what} in YAML; put it in quotes"));
+                let yaml_type = non_string_type(text)?;
+                return Some(format!("is {yaml_type} in YAML; put it in quotes"));
             }
 
             Self::Keys(_) if is_switch(text) => {
                 return Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()));
             }
             Self::List { .. } | Self::Patches(_) | Self::TextOr(_) | Self::Keys(_) | Self::Labels => {
-                return Some(format!("is a single value; expected {}", self.expected()));
+                "is a single value".to_owned()
             }
         };
-        if is_valid {
-            return None;
-        }
-        Some(format!("{} is not valid; expected {}", shown(text), self.expected()))
+        Some(format!("{problem}; expected {}", self.expected()))
     }
 
     /// Describes the type for error messages.

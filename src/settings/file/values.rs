@@ -46,11 +46,13 @@ impl FileOptions {
 
     /// Turns the errors below a top-level key into warnings; returns whether there were any.
     pub(in crate::settings) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
-        let before = self.warnings.len();
         let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
-        let errors = self.errors.extract_if(.., |(place, _)| is_below(place));
-        self.warnings.extend(errors.map(|(place, text)| (place, format!("{text} ({outcome})"))));
-        self.warnings.len() > before
+        let mut has_tolerated = false;
+        for (place, text) in self.errors.extract_if(.., |(place, _)| is_below(place)) {
+            self.warnings.push((place, format!("{text} ({outcome})")));
+            has_tolerated = true;
+        }
+        has_tolerated
     }
 
     /// Adds to a list.

@@ -11,6 +11,7 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     let valid_for = lease.entitlement(Duration::ZERO);
     // vipcast unbinds the address before the kernel expires it.
     let unbind_after = valid_for.saturating_sub(WITHDRAW_LEAD * 2);
+    // Address lifetimes are in whole seconds, and the kernel may expire them late.
     let lifetime = Duration::from_secs(valid_for.saturating_sub(LATE).as_secs());
     let takeover = format!("another node takes the lease {} after its last renewal", seconds(lease.duration));
 

@@ -35,10 +35,15 @@ pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
 
         let vip_flag = if binds_to_vip(item, file, options) { ";vip" } else { "" };
         let backends = backends.join(" ");
-        let ports = value(item, "ports").map_or(std::slice::from_ref(item), Node::items);
+        let ports = match value(item, "ports") {
+            Some(ports) => ports.items(),
+            // A legacy load balancer has `port` and `type` among its own keys.
+            None => std::slice::from_ref(item),
+        };
         for port in ports {
             let kind = text(port, "type");
             let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
+            // Every port gets a copy of the backends, so a small file could expand to a huge value.
             copied_bytes += balancer.len();
             if copied_bytes > MAX_EXPANSION {
                 return options.error(&file.place(item), expansion_error("the backends of all ports"));
@@ -73,6 +78,7 @@ fn backend_address(backend: &Node, file: &Source, options: &mut FileOptions) -> 
         options.warn(&file.place(node), "has a path, which is ignored because vipcast forwards TCP connections");
     }
 
+    // The last colon of a bracketed IPv6 address is no port separator.
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     if has_port { authority.to_owned() } else { format!("{authority}:80") }
 }

@@ -1,6 +1,7 @@
 //! Converts the BGP peers of kube-vip's file formats.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 
 use secrecy::SecretString;
 
@@ -28,7 +29,7 @@ pub(super) fn single_peer(value: &Node, file: &Source, options: &mut FileOptions
         options.warn(&file.place(port_node), "is invalid (not shown), so port 179 is used; expected 1 to 65535");
         return;
     };
-    let address = std::net::SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
+    let address = SocketAddr::new(ip, if port == 0 { BGP_PORT } else { port });
     options.set(&PEER_ADDRESS, address.to_string(), file.place(node));
 }
 
@@ -41,7 +42,9 @@ pub(super) fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Opt
         Some((host, port)) => (Some(host), port),
         None => (None, BGP_PORT),
     };
-    if let Some(given) = reader.read("port", parse_port, "expected 1 to 65535")
+    let given_port = reader.read("port", parse_port, "expected 1 to 65535");
+    // Zero is Go's value for an unset field.
+    if let Some(given) = given_port
         && given != 0
     {
         port = given;
@@ -63,6 +66,8 @@ fn parse_port(text: &str) -> Option<u16> {
     u16::try_from(decimal(text)?).ok()
 }
 
+/// Reads the keys of one peer. Its methods return `None` for both unset and invalid keys, and record the errors in
+/// `options`.
 struct PeerReader<'a> {
     node: &'a Node,
     file: &'a Source,
@@ -80,9 +85,9 @@ impl PeerReader<'_> {
         None
     }
 
-    fn read<T>(&mut self, key: &str, read: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
+    fn read<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
         let (text, node) = scalar(self.node, key)?;
-        let value = read(text);
+        let value = parse(text);
         if value.is_none() {
             self.options.error(&self.place(node), format!("is invalid (not shown); {expected}"));
         }
@@ -142,6 +147,7 @@ impl PeerReader<'_> {
         given
     }
 
+    /// Joins the BFD keys in the syntax of `--bgppeers`, so that one parser validates both.
     fn bfd(&mut self) -> Option<BfdSettings> {
         let (enabled, node) = scalar(self.node, "bfdEnabled")?;
         let keys = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"];
