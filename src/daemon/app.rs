@@ -14,8 +14,7 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 
 use crate::announcer::backends::{self, Backends};
-use crate::announcer::return_path;
-use crate::announcer::{Announcer, ElasticIpStatuses, restart, speaker};
+use crate::announcer::{Announcer, ElasticIpStatuses, restart, return_path, speaker};
 use crate::base::clock::now;
 use crate::base::memory;
 use crate::base::observed::AnnouncerState;
@@ -30,8 +29,7 @@ use crate::daemon::control::running::RunningNode;
 use crate::daemon::control::starting::WaitingNode;
 use crate::daemon::hooks;
 use crate::daemon::http::{self, Alive};
-use crate::daemon::reload::ConfigLoader;
-use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords, startup};
+use crate::daemon::reload::{ConfigLoader, ReloadInputs, ReloadTargets, Reloader, passwords, startup};
 use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 use crate::daemon::status::kube_events::EventRecorder;
 use crate::daemon::status::snapshot::Sources;
@@ -84,21 +82,23 @@ pub(crate) fn run(config: Config, loader: ConfigLoader) -> ExitCode {
     let _ = rustix::thread::set_name(c"vipcast");
     rlimit::raise();
 
-    // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
-    // sessions.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let result = runtime.map_err(Error::Io).and_then(|runtime| {
-        let result = runtime.block_on(run_daemon(config, loader));
-        runtime.shutdown_background();
-        result
-    });
-    match result {
+    match run_on_runtime(config, loader) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!(event = "fatal", "{error}");
             ExitCode::FAILURE
         }
     }
+}
+
+fn run_on_runtime(config: Config, loader: ConfigLoader) -> Result<(), Error> {
+    // With two workers, routes can still be withdrawn if one hangs. If both hang, the watchdog thread closes the
+    // sessions.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let result = runtime.block_on(run_daemon(config, loader));
+    // Dropping the runtime would wait for blocking tasks, which may hang.
+    runtime.shutdown_background();
+    result
 }
 
 async fn run_daemon(config: Config, loader: ConfigLoader) -> Result<(), Error> {
@@ -193,9 +193,8 @@ async fn exit_when_leading(mut facts: publish::Receiver<Facts>) {
     die()
 }
 
-/// Logs a one-line summary of the configuration.
+/// Logs a one-line summary of the configuration. Fields that are `None` are left out.
 fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
-    let list = |items: Vec<String>| items.join(",");
     let election = describe_election(config);
     let services = describe_services(config);
     let bgp = config.bgp.is_on.then_some(&config.bgp);
@@ -203,19 +202,23 @@ fn log_start(config: &Config, interface: &str, router_id: Ipv4Addr) {
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         node = config.node_name,
-        vips = list(config.vips.iter().map(ToString::to_string).collect()),
+        vips = comma_separated(config.vips.iter().map(ToString::to_string)),
         interface,
         arp = config.arp.is_some().then_some("on"),
         table = config.table.as_ref().map(|table| table.id),
         local_as = bgp.map(|bgp| bgp.local_as),
         router_id = bgp.map(|_| tracing::field::display(router_id)),
-        peers = bgp.map(|bgp| list(bgp.peers.iter().map(PeerSettings::name).collect())),
+        peers = bgp.map(|bgp| comma_separated(bgp.peers.iter().map(PeerSettings::name))),
         election = (!config.vips.is_empty()).then_some(election),
         services,
         health_check = config.health.as_ref().map_or_else(|| "off".to_owned(), |check| check.target.url()),
         event = "starting",
         "starting"
     );
+}
+
+fn comma_separated(items: impl Iterator<Item = String>) -> String {
+    items.collect::<Vec<_>>().join(",")
 }
 
 /// How the node that announces the control-plane VIPs is chosen.
@@ -292,11 +295,13 @@ async fn start_announcer(
     let policy = backends::bind_policy(config);
     let (announcer, state) = Announcer::with_policy(addresses, leftover, policy, facts.clone(), backend, removals()?);
     let speaker = restart::enable(tasks, speaker, config, &facts, &state, &routes);
+
     tasks.spawn("announcer", announcer.run());
     tasks.spawn(SPEAKER_TASK, speaker.run(routes, own).map_err(std::io::Error::other));
     if let Some(lease) = config.election.clone() {
         tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
     }
+
     Ok(AnnouncerHandles {
         id,
         interface,
@@ -336,6 +341,7 @@ async fn build(
     let channels = Channels::new(tasks, &config, &handles, &facts, vips.subscribe(), drained.subscribe());
     let AnnouncerHandles { id, interface, speaker, state: announcer, elastic_ips, is_clean, netlink_failures, .. } =
         handles;
+
     let targets = ReloadTargets::new(&config, speaker.clone(), facts.clone(), vips, announcer.clone());
     tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
 

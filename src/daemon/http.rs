@@ -23,6 +23,8 @@ use crate::host::listen;
 const MAX_CONNECTIONS: usize = 32;
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// The buffer size of a connection, which limits the request headers.
+const BUFFER_SIZE: usize = 8 * 1024;
 /// Delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -67,7 +69,9 @@ impl Pages for Alive {
 
 /// Serves `pages` on `address` and never returns. `option` names the setting in bind errors.
 pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
-    accept(listen::bind_with_retry(address, &format!("HTTP ({option})"), TcpListener::bind).await, pages).await;
+    let purpose = format!("HTTP ({option})");
+    let listener = listen::bind_with_retry(address, &purpose, TcpListener::bind).await;
+    accept(listener, pages).await;
 }
 
 async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
@@ -96,7 +100,7 @@ async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
 
 async fn serve_connection(stream: TcpStream, pages: Arc<impl Pages>) -> hyper::Result<()> {
     let mut server = http1::Builder::new();
-    server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(8 * 1024);
+    server.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIMEOUT).max_buf_size(BUFFER_SIZE);
     let service = service_fn(|request: Request<Incoming>| {
         let response = respond(&request, &*pages);
         async move { Ok::<_, Infallible>(response) }
@@ -112,6 +116,7 @@ fn respond<B>(request: &Request<B>, pages: &impl Pages) -> Response<Full<Bytes>>
     } else {
         Page { status: StatusCode::METHOD_NOT_ALLOWED, ..Page::new(TEXT, "405 method not allowed; use GET or HEAD\n") }
     };
+
     let mut response = Response::new(Full::new(page.body));
     *response.status_mut() = page.status;
     let headers = response.headers_mut();
