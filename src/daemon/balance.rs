@@ -30,6 +30,8 @@ use crate::protocols::dns;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// The client's connection is reset if no backend accepts within this time.
 const TOTAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
+/// Delay after a failed `accept`.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 /// Length of the kernel's accept queue.
 const BACKLOG: i32 = 4096;
 /// Every new connection wakes all accepting threads, so their number is limited.
@@ -52,7 +54,8 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// If the port is in use or cannot be bound.
 pub fn listen(address: SocketAddr) -> io::Result<(u16, Vec<TcpListener>)> {
     let listener = bind(address)?;
-    let handles = (0..cpu_count().min(MAX_ACCEPT_THREADS)).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
+    let accept_threads = cpu_count().min(MAX_ACCEPT_THREADS);
+    let handles = (0..accept_threads).map(|_| listener.try_clone()).collect::<io::Result<_>>()?;
     Ok((listener.local_addr()?.port(), handles))
 }
 
@@ -82,6 +85,8 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
     let relay_count = cpu_count().max(listeners.len());
     let (relays, queues): (Vec<_>, Vec<_>) = (0..relay_count).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
+
+    // Every thread relays. The first threads also accept, one for each listener.
     let mut listeners = listeners.into_iter();
     for pairs in queues {
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -121,7 +126,7 @@ async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backe
                 tokio::spawn(dispatch(client, servers.clone(), relay.clone()));
             }
             // Usually the file descriptor limit.
-            Err(_) => sleep(CONNECT_TIMEOUT).await,
+            Err(_) => sleep(ACCEPT_BACKOFF).await,
         }
     }
 }

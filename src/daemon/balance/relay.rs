@@ -11,7 +11,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use rustix::time::Timespec;
-use tokio::io::unix::AsyncFd;
+use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::yield_now;
 use tokio::time::{MissedTickBehavior, interval};
@@ -31,6 +31,8 @@ const SPLICE_FLAGS: SpliceFlags = SpliceFlags::NONBLOCK.union(SpliceFlags::MOVE)
 /// These two limits bound the work that is done before new connections are handled.
 const EVENTS_PER_POLL: usize = 64;
 const POLLS_PER_YIELD: usize = 4;
+/// Set in the epoll token of a backend's socket. The other bits are the key of its pair.
+const SERVER_BIT: u64 = 1;
 /// How often to check for stalled connections.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// A connection to an unresponsive backend is reset after this long without data from it.
@@ -57,7 +59,7 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
             }
             ready = epoll.readable() => {
                 let mut ready = ready?;
-                let is_busy = (0..POLLS_PER_YIELD).all(|_| ready.try_io(|epoll| pairs.poll(epoll.get_ref())).is_ok());
+                let is_busy = pairs.poll_batches(&mut ready);
                 // Yield under sustained load, so that the accept task is not starved.
                 if is_busy {
                     yield_now().await;
@@ -75,6 +77,22 @@ pub(super) struct Pair {
     backend: Connection,
     /// When data last moved towards the client.
     last_response: Instant,
+}
+
+/// Selects one of the two sockets of a pair.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Client,
+    Server,
+}
+
+impl Role {
+    const fn opposite(self) -> Self {
+        match self {
+            Self::Client => Self::Server,
+            Self::Server => Self::Client,
+        }
+    }
 }
 
 /// One socket of a pair, and the state of the data that is read from it.
@@ -136,12 +154,32 @@ impl Side {
         })
     }
 
-    /// Records the result of a write to the other socket.
-    fn record_write(&mut self, unsent: io::Result<Unsent>, other: &mut Self, is_client: bool) -> io::Result<()> {
+    /// Reads once from this socket, which has `role`, and passes the data or the EOF on to `other`.
+    fn relay_to(&mut self, other: &mut Self, role: Role, buffers: &mut Buffers) -> io::Result<()> {
+        match buffers.relay(self, &other.stream) {
+            // The response may be truncated, so the client must not see a clean EOF.
+            Ok((0, _)) if self.write_failed => return Err(ErrorKind::ConnectionReset.into()),
+            Ok((length, unsent)) => {
+                self.mode = ReadMode::after_read(length);
+                self.record_write(unsent, other, role)?;
+            }
+            // splice stops at TCP urgent data.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.mode = ReadMode::Buffered,
+            Err(error) => return Err(error),
+        }
+        if self.mode == ReadMode::Eof {
+            // This fails only if the connection is already closed.
+            let _ = other.stream.shutdown(Shutdown::Write);
+        }
+        Ok(())
+    }
+
+    /// Records the result of a write to the other socket. `role` is that of this socket.
+    fn record_write(&mut self, unsent: io::Result<Unsent>, other: &mut Self, role: Role) -> io::Result<()> {
         match unsent {
             Ok(unsent) => self.pending = unsent,
             // The backend may have responded before it closed the connection.
-            Err(_) if is_client => {
+            Err(_) if role == Role::Client => {
                 self.mode = ReadMode::Eof;
                 other.write_failed = true;
             }
@@ -181,45 +219,38 @@ impl Pair {
     }
 
     /// Handles an epoll event on one of the two sockets.
-    fn handle_event(&mut self, is_client: bool, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
-        let (this, other) =
-            if is_client { (&mut self.client, &mut self.server) } else { (&mut self.server, &mut self.client) };
+    fn handle_event(&mut self, role: Role, flags: EventFlags, buffers: &mut Buffers) -> io::Result<()> {
+        let (this, other) = match role {
+            Role::Client => (&mut self.client, &mut self.server),
+            Role::Server => (&mut self.server, &mut self.client),
+        };
 
         if flags.contains(EventFlags::OUT)
             && let Some(pending) = other.pending.take()
         {
             let unsent = buffers.write(*pending, &this.stream);
-            other.record_write(unsent, this, !is_client)?;
+            other.record_write(unsent, this, role.opposite())?;
         }
 
         if flags.contains(EventFlags::IN) {
-            match buffers.relay(this, &other.stream) {
-                // The response may be truncated, so the client must not see a clean EOF.
-                Ok((0, _)) if this.write_failed => return Err(ErrorKind::ConnectionReset.into()),
-                Ok((length, unsent)) => {
-                    this.mode = ReadMode::after_read(length);
-                    this.record_write(unsent, other, is_client)?;
-                }
-                // splice stops at TCP urgent data.
-                Err(error) if error.kind() == ErrorKind::WouldBlock => this.mode = ReadMode::Buffered,
-                Err(error) => return Err(error),
-            }
-            if this.mode == ReadMode::Eof {
-                // This fails only if the connection is already closed.
-                let _ = other.stream.shutdown(Shutdown::Write);
-            }
-        } else if flags.contains(EventFlags::ERR) && (is_client || this.mode == ReadMode::Eof) {
-            // The backend's complete response is still delivered, but the client's data is no longer read.
-            if is_client {
+            this.relay_to(other, role, buffers)?;
+        } else if flags.contains(EventFlags::ERR) {
+            if role == Role::Client {
                 return Err(ErrorKind::ConnectionReset.into());
             }
-            other.mode = ReadMode::Eof;
+            // The backend's complete response is still delivered, but the client's data is no longer read.
+            if this.mode == ReadMode::Eof {
+                other.mode = ReadMode::Eof;
+            }
         }
 
         // While data remains to be read, epoll reports the error again.
         this.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
 
-        let response_event = if is_client { EventFlags::OUT } else { EventFlags::IN };
+        let response_event = match role {
+            Role::Client => EventFlags::OUT,
+            Role::Server => EventFlags::IN,
+        };
         if flags.contains(response_event) {
             self.last_response = now();
         }
@@ -228,7 +259,7 @@ impl Pair {
 
     fn update_interest(&mut self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
         self.client.update_interest(&self.server, key, epoll)?;
-        self.server.update_interest(&self.client, key + 1, epoll)
+        self.server.update_interest(&self.client, key | SERVER_BIT, epoll)
     }
 
     /// Whether both directions have reached EOF.
@@ -253,9 +284,9 @@ impl Pair {
 
 /// The connections of one relay thread.
 struct Pairs {
-    /// The epoll token is the key for the client's socket, and the key plus one for the backend's.
+    /// Keys are even, which leaves [`SERVER_BIT`] free.
     all: HashMap<u64, Pair>,
-    next: u64,
+    next_key: u64,
     events: Vec<Event>,
     buffers: Buffers,
 }
@@ -270,12 +301,12 @@ struct Buffers {
 impl Pairs {
     fn new() -> Self {
         let buffers = Buffers { buffer: vec![0; BUFFER_SIZE], pipes: Vec::new() };
-        Self { all: HashMap::new(), next: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
+        Self { all: HashMap::new(), next_key: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
     }
 
     fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
-        let key = self.next;
-        self.next += 2;
+        let key = self.next_key;
+        self.next_key += 2;
         match pair.update_interest(key, epoll) {
             Ok(()) => {
                 self.all.insert(key, pair);
@@ -284,7 +315,18 @@ impl Pairs {
         }
     }
 
-    /// Handles one batch of epoll events.
+    /// Handles up to [`POLLS_PER_YIELD`] batches of events. Returns whether more may be waiting.
+    fn poll_batches(&mut self, ready: &mut AsyncFdReadyGuard<'_, OwnedFd>) -> bool {
+        for _ in 0..POLLS_PER_YIELD {
+            let polled = ready.try_io(|epoll| self.poll(epoll.get_ref()));
+            if polled.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Handles one batch of epoll events. Fails with `WouldBlock` if there are none, which clears tokio's readiness.
     fn poll(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         epoll::wait(epoll, spare_capacity(&mut self.events), Some(&Timespec::default()))?;
         if self.events.is_empty() {
@@ -292,11 +334,11 @@ impl Pairs {
         }
         for event in self.events.drain(..) {
             let token = event.data.u64();
-            let key = token & !1;
-            let is_client = token == key;
+            let key = token & !SERVER_BIT;
+            let role = if token == key { Role::Client } else { Role::Server };
             let Some(pair) = self.all.get_mut(&key) else { continue };
 
-            let result = pair.handle_event(is_client, event.flags, &mut self.buffers);
+            let result = pair.handle_event(role, event.flags, &mut self.buffers);
             let result = result.and_then(|()| pair.update_interest(key, epoll));
             if result.is_err() {
                 pair.reset();
@@ -320,8 +362,9 @@ impl Buffers {
     /// Relays at most one buffer or pipe of data. Returns the number of bytes read and the result of the write.
     fn relay(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Unsent>)> {
         // Fall back to the buffer if no pipe can be created.
-        let pipe = if from.mode == ReadMode::Spliced { self.pipes.pop().or_else(|| Pipe::new().ok()) } else { None };
-        if let Some(pipe) = pipe {
+        if from.mode == ReadMode::Spliced
+            && let Some(pipe) = self.take_pipe()
+        {
             let length = splice(&from.stream, None, &pipe.write, None, PIPE_SIZE, SPLICE_FLAGS)?;
             if length == 0 {
                 // Either EOF or urgent data; a buffered read distinguishes them.
@@ -330,8 +373,14 @@ impl Buffers {
             }
             return Ok((length, self.write(Pending::Piped(pipe, length), to)));
         }
+
         let length = (&from.stream).read(&mut self.buffer)?;
         Ok((length, write_bytes(self.buffer.get(..length).unwrap_or_default(), to)))
+    }
+
+    /// An empty pipe from the pool, or a new one.
+    fn take_pipe(&mut self) -> Option<Pipe> {
+        self.pipes.pop().or_else(|| Pipe::new().ok())
     }
 
     /// Writes pending data and returns the remainder.

@@ -1,4 +1,7 @@
 //! The backends of a load balancer, their health checks and round-robin selection.
+//!
+//! A backend is *responsive* while it answers probes, even with errors, and then keeps its connections. It is *ready*
+//! if it is also not failing its checks or connection attempts, and is then preferred for new connections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -98,12 +101,17 @@ impl Backend {
             self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, uptime_ms(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
+    fn has_pending_probe(&self) -> bool {
+        self.pending_since_ms.load(Ordering::Relaxed) != NO_PENDING_PROBE
+    }
+
     fn mark_responsive(&self) {
         self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
     }
 
     /// Whether the backend answers probes, even if with an error.
     fn is_responsive(&self) -> bool {
+        // Without a pending probe, the deadline saturates and is never reached.
         uptime_ms() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
     }
 
@@ -132,6 +140,7 @@ impl Backend {
 #[derive(Debug, Default)]
 pub struct Backends {
     all: RwLock<Arc<[Arc<Backend>]>>,
+    /// Advances with each client, and selects the ready backend that is tried first.
     turn: AtomicUsize,
 }
 
@@ -162,6 +171,7 @@ pub(crate) async fn follow(
     vips: Vips,
 ) {
     let mut known: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
+    // Shared, because one backend that answers HTTP reveals the protocol of all.
     let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
     loop {
         let addresses = wanted.get_and_update();
@@ -182,6 +192,7 @@ pub(crate) async fn follow(
         }
         *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
 
+        // If the addresses can no longer change, keep the current backends.
         if wanted.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -204,6 +215,7 @@ fn start_checks(
         total: AtomicU64::new(0),
         failures: AtomicU64::new(0),
     });
+
     let checker = Checker { server: server.clone(), protocol, vips, prober: None, speaks_http };
     let task = tokio::spawn(async move {
         let subject = format!("load balancer backend {}", checker.server.address);
@@ -223,6 +235,7 @@ struct Checker {
     server: Arc<Backend>,
     protocol: ProbeProtocol,
     vips: Vips,
+    /// Created by the first probe.
     prober: Option<BackendProber>,
     /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
     /// healthy.
@@ -246,7 +259,8 @@ impl HealthCheck for Checker {
         if matches!(outcome, CheckResult::Refused(_)) {
             // A backend that refuses new connections may be draining its existing ones.
             self.server.mark_responsive();
-        } else if self.server.pending_since_ms.load(Ordering::Relaxed) == NO_PENDING_PROBE {
+        } else if !self.server.has_pending_probe() {
+            // The backend has answered, so an earlier failed connection no longer counts against it.
             self.server.is_suspect.store(false, Ordering::Relaxed);
         }
         outcome
@@ -307,8 +321,12 @@ impl Checker {
                 self.prober.insert(client)
             }
         };
-        let timed_out = || ProbeError::Failed(format!("timed out after {limit:?}"));
-        let status = timeout(limit, prober.status(path)).await.map_err(|_| timed_out())??;
+
+        let Ok(response) = timeout(limit, prober.status(path)).await else {
+            return Err(ProbeError::Failed(format!("timed out after {limit:?}")));
+        };
+        let status = response?;
+
         self.server.mark_responsive();
         self.speaks_http.store(true, Ordering::Relaxed);
         Ok(status)

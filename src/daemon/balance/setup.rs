@@ -1,6 +1,7 @@
 //! Starts the configured load balancers: backend discovery, listeners, and the nftables redirect for those on the VIPs.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -129,8 +130,8 @@ fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
                 Ok(Ok(())) => {
                     servers.set(api.servers());
                 }
-                Ok(Err(_)) => return,
-                Err(_) => api.refresh(),
+                Ok(Err(_closed)) => return,
+                Err(_elapsed) => api.refresh(),
             }
         }
     });
@@ -146,15 +147,17 @@ async fn listen_and_serve(
     announcer: publish::Receiver<AnnouncerState>,
     errors: publish::Sender<Option<String>>,
 ) -> io::Result<()> {
-    let address = wildcard(if vips.is_some() { 0 } else { port });
+    let is_redirected = vips.is_some();
+    let address = wildcard(if is_redirected { 0 } else { port });
     let bind = move |address: SocketAddr| {
         let result = balance::listen(address);
-        errors.send(result.as_ref().err().map(ToString::to_string));
+        let error = result.as_ref().err().map(ToString::to_string);
+        errors.send(error);
         std::future::ready(result)
     };
     let (internal_port, listeners) =
         listen::bind_with_retry(address, "load balancer connections (--loadBalancers or --lbPort)", bind).await;
-    serve(listeners, &servers, vips.is_some())?;
+    serve(listeners, &servers, is_redirected)?;
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
 
     if let Some(vips) = vips {
@@ -183,14 +186,17 @@ async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
 #[derive(Default)]
 struct BoundVips {
     configured: Arc<Vec<IpAddr>>,
+    /// The same addresses as `configured`.
     lookup: BTreeSet<IpAddr>,
     /// All bound addresses at the last update, including those of Services.
     seen: Set<Vip>,
+    /// The configured addresses that are bound.
     bound: Set<IpAddr>,
 }
 
 impl BoundVips {
     fn update(&mut self, configured: Arc<Vec<IpAddr>>, all_bound: &Set<Vip>) -> Set<IpAddr> {
+        // After a reload, start over so that every bound address is checked against the new list.
         if !Arc::ptr_eq(&configured, &self.configured) {
             *self = Self { lookup: configured.iter().copied().collect(), configured, ..Self::default() };
         }
@@ -212,7 +218,7 @@ async fn sync_redirects(from: u16, to: u16, mut vips: Vips, mut announcer: publi
     let mut log_throttle = LogThrottle::default();
     loop {
         let bound = bound_vips.update(vips.get_and_update(), &announcer.get_and_update().bound);
-        let mut succeeded = true;
+        let mut needs_retry = false;
         if bound != redirected {
             let addresses: BTreeSet<IpAddr> = bound.iter().copied().collect();
             let (table, result) = Firewall::change(firewall, move |table| table.redirect(&addresses, from, to)).await;
@@ -220,14 +226,9 @@ async fn sync_redirects(from: u16, to: u16, mut vips: Vips, mut announcer: publi
             match result {
                 Ok(()) => redirected = bound,
                 Err(error) => {
-                    succeeded = false;
+                    needs_retry = true;
                     if log_throttle.should_log(now(), &error.to_string()) {
-                        tracing::error!(
-                            reason = %error,
-                            event = "balancer_redirect_failed",
-                            "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and \
-                             Linux 5.12); retrying"
-                        );
+                        log_redirect_failure(&error);
                     }
                 }
             }
@@ -236,9 +237,17 @@ async fn sync_redirects(from: u16, to: u16, mut vips: Vips, mut announcer: publi
         tokio::select! {
             changed = announcer.changed() => if changed.is_err() { return },
             changed = vips.changed() => if changed.is_err() { return },
-            () = sleep(RETRY_INTERVAL), if !succeeded => {}
+            () = sleep(RETRY_INTERVAL), if needs_retry => {}
         }
     }
+}
+
+fn log_redirect_failure(error: &impl Display) {
+    tracing::error!(
+        reason = %error,
+        event = "balancer_redirect_failed",
+        "failed to redirect VIP traffic to the load balancer (requires CAP_NET_ADMIN and Linux 5.12); retrying"
+    );
 }
 
 #[cfg(test)]
