@@ -76,12 +76,28 @@ async fn print_on_sigusr1<N: Controllable>(node: Arc<N>) {
 #[derive(Debug)]
 struct PageCache<N> {
     node: Arc<N>,
+    /// Each page and the time at which it was rendered, by path.
     rendered: Mutex<BTreeMap<&'static str, (Instant, Page)>>,
 }
 
-impl<N> PageCache<N> {
+impl<N: Controllable> PageCache<N> {
     fn new(node: Arc<N>) -> Self {
         Self { node, rendered: Mutex::default() }
+    }
+
+    /// Holds the lock while rendering, so that concurrent requests do not each render the page.
+    fn cached_or_render(&self, path: &'static str, render: Render) -> Page {
+        let now = now();
+        let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((rendered_at, page)) = rendered.get(path)
+            && now < *rendered_at + CACHE_TTL
+        {
+            return page.clone();
+        }
+
+        let page = render(&*self.node);
+        rendered.insert(path, (now, page.clone()));
+        page
     }
 }
 
@@ -89,18 +105,7 @@ impl<N: Controllable> Pages for PageCache<N> {
     fn page(&self, path: &str) -> Option<Page> {
         let Some((path, render)) = PAGES.iter().find(|(known, _)| *known == path) else { return Alive.page(path) };
         // Rendering thousands of addresses is slow and must not stall other tasks.
-        Some(tokio::task::block_in_place(|| {
-            let now = now();
-            let mut rendered = self.rendered.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some((rendered_at, page)) = rendered.get(path)
-                && now < *rendered_at + CACHE_TTL
-            {
-                return page.clone();
-            }
-            let page = render(&*self.node);
-            rendered.insert(path, (now, page.clone()));
-            page
-        }))
+        Some(tokio::task::block_in_place(|| self.cached_or_render(path, *render)))
     }
 }
 

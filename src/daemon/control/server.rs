@@ -110,6 +110,13 @@ enum Error {
     Io { what: &'static str, path: PathBuf, why: String },
 }
 
+impl Error {
+    /// Keeps only the text of `error`, so that repeated failures can be compared.
+    fn io(what: &'static str, path: &Path, error: &io::Error) -> Self {
+        Self::Io { what, path: path.to_owned(), why: error.to_string() }
+    }
+}
+
 impl<N: Controllable> ControlServer<N> {
     /// Creates a server for `node` that will listen at `path`.
     pub(crate) fn new(path: PathBuf, node: Arc<N>) -> Self {
@@ -261,15 +268,13 @@ struct BoundSocket {
 impl BoundSocket {
     /// Binds at `path`, or at its fallback location if the file system is read-only.
     fn with_fallback(path: &Path) -> Result<Self, Error> {
-        match Self::new(path) {
-            Err(Error::ReadOnly(path)) => match location::prepare_fallback(&path) {
-                Ok(fallback) => Self::new(&fallback),
-                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Err(Error::ReadOnly(path)),
-                Err(error) => {
-                    Err(Error::Io { what: "failed to use /dev/shm instead of", path, why: error.to_string() })
-                }
-            },
-            bound => bound,
+        let path = match Self::new(path) {
+            Err(Error::ReadOnly(path)) => path,
+            result => return result,
+        };
+        match location::prepare_fallback(&path) {
+            Ok(fallback) => Self::new(&fallback),
+            Err(error) => Err(setup_error("failed to use /dev/shm instead of", &path, &error)),
         }
     }
 
@@ -303,9 +308,10 @@ impl BoundSocket {
 
     fn listen(&self) -> Result<UnixListener, Error> {
         let listener = self.socket.try_clone().and_then(|socket| UnixListener::from_std(StdListener::from(socket)));
-        listener.map_err(|why| Error::Io { what: "failed to listen on", path: self.path.clone(), why: why.to_string() })
+        listener.map_err(|error| Error::io("failed to listen on", &self.path, &error))
     }
 
+    /// Whether the path still names this socket, and has not been removed or replaced.
     fn is_in_place(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.identity)
     }
@@ -326,7 +332,7 @@ fn check_path(path: &Path) -> Result<(), Error> {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            return Err(Error::Io { what: "failed to stat", path: path.to_owned(), why: error.to_string() });
+            return Err(Error::io("failed to stat", path, &error));
         }
     };
     if !file.file_type().is_socket() {
@@ -338,7 +344,7 @@ fn check_path(path: &Path) -> Result<(), Error> {
         Ok(()) => Err(Error::InUse(path.to_owned())),
         // A full backlog means that a process is listening.
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::InUse(path.to_owned())),
-        Err(error) => Err(Error::Io { what: "failed to probe", path: path.to_owned(), why: error.to_string() }),
+        Err(error) => Err(Error::io("failed to probe", path, &error)),
     }
 }
 
@@ -350,10 +356,11 @@ fn unix_socket() -> io::Result<Socket> {
     Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)
 }
 
+/// Singles out a read-only file system, for which there is a fallback location.
 fn setup_error(what: &'static str, path: &Path, error: &io::Error) -> Error {
     match error.kind() {
         ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
-        _ => Error::Io { what, path: path.to_owned(), why: error.to_string() },
+        _ => Error::io(what, path, error),
     }
 }
 
