@@ -8,6 +8,7 @@ mod owned;
 mod request;
 mod schedule;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -27,8 +28,10 @@ use owned::OwnedVips;
 use schedule::{Action, AttemptResult, Call, Schedule};
 pub(crate) use schedule::{Event, Outcome, Progress};
 
-/// The number of bytes of a command's output or of a response that are kept for the debug log.
+/// The number of bytes of a command's output or of a response that are captured.
 const MAX_OUTPUT: usize = 2048;
+/// The number of characters of that output that are logged, after secrets have been redacted.
+const MAX_LOGGED_CHARS: usize = MAX_OUTPUT / 2;
 /// Shorter strings, such as `Bearer` or `assign`, are not treated as secrets.
 const MIN_SECRET_LENGTH: usize = 8;
 
@@ -48,13 +51,13 @@ impl Failure {
 
     fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
         let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
-        // One secret may contain another.
-        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        // One secret may contain another, so the longest are replaced first.
+        secrets.sort_by_key(|secret| Reverse(secret.len()));
         let mut text = String::from_utf8_lossy(output).trim().to_owned();
         for secret in secrets {
             text = text.replace(secret, "***");
         }
-        Self { reason, output: text.chars().take(MAX_OUTPUT / 2).collect() }
+        Self { reason, output: text.chars().take(MAX_LOGGED_CHARS).collect() }
     }
 }
 
@@ -112,6 +115,7 @@ pub(crate) fn inspect(hooks: &Hooks, hook: &Hook) -> Result<(), SetupError> {
     Ok(())
 }
 
+/// Executes the attempts that the [`Schedule`] starts.
 struct Runner {
     hooks: Hooks,
     node: String,
@@ -229,7 +233,8 @@ fn record_result(schedule: &mut Schedule, vip: Vip, result: Result<Result<(), Fa
         Ok(Err(failure)) => AttemptResult::Failure(failure.reason),
         Err(Aborted) => AttemptResult::Cancelled,
     };
-    if let Some(event) = schedule.finish(now(), vip, result) {
+    let abandoned = schedule.finish(now(), vip, result);
+    if let Some(event) = abandoned {
         let hook = event.name();
         let vip = vip.address().to_string();
         tracing::error!(hook, vip, event = "hook_abandoned", "giving up on the hook; no retries are left");

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, PipeReader, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
@@ -14,6 +14,9 @@ use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::options::OPTIONS;
 
+/// The execute permissions of the owner, the group and others.
+const EXECUTE_BITS: u32 = 0o111;
+/// The interval at which a running command is checked for output and for its exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The capacity of a pipe. Reading no more per poll keeps a chatty command from occupying the runtime.
 const PIPE_BYTES: u64 = 1 << 16;
@@ -38,7 +41,7 @@ pub(crate) enum ProgramError {
 /// Checks that the program exists and is executable. Blocks.
 pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError> {
     match std::fs::metadata(path) {
-        Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(()),
+        Ok(file) if file.is_file() && file.permissions().mode() & EXECUTE_BITS != 0 => Ok(()),
         Ok(_) => Err(ProgramError::NotExecutable(path.clone())),
         Err(source) => Err(ProgramError::Inaccessible { path: path.clone(), source }),
     }
@@ -47,19 +50,21 @@ pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError
 /// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
 pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
     let command = build_command(program, call, node);
-    let copy = program.clone();
-    let spawning =
-        tokio::task::spawn_blocking(move || ProcessGroup::spawn(command).map_err(|error| spawn_error(&copy, error)));
+    let spawning = tokio::task::spawn_blocking({
+        let program = program.clone();
+        move || ProcessGroup::spawn(command).map_err(|error| spawn_error(&program, error))
+    });
     let spawned = spawning.await.map_err(Failure::new)?;
     let (mut group, pipe) = spawned.map_err(Failure::new)?;
 
     let mut output = Vec::new();
     loop {
-        let status =
-            group.0.try_wait().map_err(|error| Failure::new(format!("failed to wait for the command: {error}")))?;
+        // Check for the exit first, so that the read below includes the last output.
+        let status = group.exit_status()?;
         // The pipe does not block, and an error only shortens the output.
         let _ = (&pipe).take(PIPE_BYTES).read_to_end(&mut output);
         output.truncate(MAX_OUTPUT);
+
         match status {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
@@ -79,7 +84,7 @@ fn build_command(program: &Program, call: &Call, node: &str) -> Command {
         command.arg(argument.expand(|placeholder| call.value(placeholder, node)));
     }
 
-    // The rest of the environment is inherited, because provider tools read their tokens from it.
+    // Only vipcast's own secrets are removed. The rest is inherited, because provider tools read their tokens from it.
     let secret_options = OPTIONS.iter().filter(|spec| spec.kind.is_secret());
     for name in secret_options.flat_map(|spec| spec.variables) {
         command.env_remove(name);
@@ -111,6 +116,11 @@ impl ProcessGroup {
         rustix::io::ioctl_fionbio(&reader, true)?;
         command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).process_group(0);
         Ok((Self(command.spawn()?), reader))
+    }
+
+    /// The exit status of the leader, or `None` while it runs.
+    fn exit_status(&mut self) -> Result<Option<ExitStatus>, Failure> {
+        self.0.try_wait().map_err(|error| Failure::new(format!("failed to wait for the command: {error}")))
     }
 }
 

@@ -39,8 +39,9 @@ impl OwnedVips {
     }
 
     fn ownership(&self, vip: Vip, facts: &Facts) -> Option<Ownership> {
-        let owned = self.owned_announcement(vip);
-        if owned.is_none() && facts.routed(vip).next().is_none() {
+        let announcement = self.owned_announcement(vip);
+        // A VIP that this node advertises through the routes of its claims is owned too, without a term.
+        if announcement.is_none() && facts.routed(vip).next().is_none() {
             return None;
         }
 
@@ -53,7 +54,7 @@ impl OwnedVips {
                 services.push(name);
             }
         }
-        let term = owned.and_then(|announcement| announcement.term);
+        let term = announcement.and_then(|announcement| announcement.term);
         Some(Ownership { term, services: services.iter().map(ToString::to_string).collect() })
     }
 
@@ -61,9 +62,10 @@ impl OwnedVips {
     fn owned_announcement(&self, vip: Vip) -> Option<&Announcement> {
         let desired = self.desired.vips().get(&vip)?;
         let DesiredVip::Announce(announcement) = desired else { return None };
-        // A standby has a deadline but no term.
+        // A leader has a term, and a node without an election has no deadline. A standby has a deadline but no term.
         let is_owner = announcement.term.is_some() || announcement.deadline == Deadline::Fixed(Until::Forever);
-        let is_serving = self.bound.contains(&vip) || !desired.is_bound();
+        let needs_binding = desired.is_bound();
+        let is_serving = self.bound.contains(&vip) || !needs_binding;
         (is_owner && is_serving).then_some(announcement)
     }
 }

@@ -16,6 +16,7 @@ use crate::integrations::http::Client;
 use crate::settings::hooks::{Hooks, HttpCall};
 
 const MAX_HEADERS_BYTES: u64 = 64 << 10;
+const BYTE_ORDER_MARK: char = '\u{feff}';
 /// What is percent-encoded in a placeholder's value. Addresses stay as they are.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b':').remove(b'-').remove(b'_');
 
@@ -57,8 +58,11 @@ fn read_headers(path: &Path) -> Result<HeaderMap, HeadersError> {
 /// Parses `NAME: VALUE` lines, skipping blank lines and comments.
 fn parse_headers(text: &str) -> Result<HeaderMap, HeadersError> {
     let mut headers = HeaderMap::new();
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
-    for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
+    let lines = text.trim_start_matches(BYTE_ORDER_MARK).lines().map(str::trim);
+    for (line, number) in lines.zip(1..) {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
         let (name, mut value) = parse_header(line).ok_or(HeadersError::InvalidLine(number))?;
         value.set_sensitive(true);
         headers.try_append(name, value).map_err(|_| HeadersError::InvalidLine(number))?;
@@ -87,7 +91,8 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
         let http = http.clone();
         move || prepare(&hooks, &http)
     });
-    let (client, headers) = preparing.await.map_err(Failure::new)?.map_err(Failure::new)?;
+    let prepared = preparing.await.map_err(Failure::new)?;
+    let (client, headers) = prepared.map_err(Failure::new)?;
 
     let request = build_request(http, headers, call, node)
         .map_err(|error| Failure::new(format!("failed to build the request: {error}")))?;
@@ -103,11 +108,10 @@ pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str
 }
 
 fn build_request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &str) -> http::Result<Request<Vec<u8>>> {
-    let target = http
-        .url
-        .target
-        .expand(|placeholder| utf8_percent_encode(&call.value(placeholder, node), ENCODE_SET).to_string());
+    let target = http.url.target.expand(|placeholder| percent_encode(&call.value(placeholder, node)));
     let body = build_body(http, call, node);
+
+    // The headers file takes precedence over these defaults.
     if !body.is_empty() {
         headers.entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
     }
@@ -115,6 +119,7 @@ fn build_request(http: &HttpCall, mut headers: HeaderMap, call: &Call, node: &st
         let basic = format!("Basic {}", BASE64.encode(format!("{user}:{password}")));
         headers.entry(AUTHORIZATION).or_insert(basic.parse()?);
     }
+
     let mut request = Request::builder().method(http.method).uri(target).body(body.into_bytes())?;
     *request.headers_mut() = headers;
     Ok(request)
@@ -132,6 +137,10 @@ fn build_body(http: &HttpCall, call: &Call, node: &str) -> String {
     let vip = call.vip.address();
     let term = call.ownership.term.unwrap_or_default();
     json!({"event": event, "vip": vip, "node": node, "term": term, "services": call.ownership.services}).to_string()
+}
+
+fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, ENCODE_SET).to_string()
 }
 
 /// Escapes text for use between the quotes of a JSON string.

@@ -130,6 +130,7 @@ pub(crate) struct Failing {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The next attempt is due at this time.
     Waiting(Instant),
     Running,
     /// The hook has succeeded, has no retry left, or is not configured.
@@ -142,6 +143,7 @@ struct Change {
     call: Call,
     phase: Phase,
     failures: u32,
+    /// Why the last attempt failed, if it did.
     reason: Option<String>,
 }
 
@@ -183,6 +185,20 @@ impl Schedule {
 
     /// Applies the currently owned VIPs, and starts the hooks that are due.
     pub(super) fn update(&mut self, now: Instant, owned: Map<Vip, Ownership>) -> Vec<Action> {
+        let mut actions = self.record_changes(now, owned);
+
+        for vip in self.startable(&self.control_plane_queue, now, usize::MAX) {
+            actions.extend(self.start(vip));
+        }
+        let free_slots = MAX_RUNNING.saturating_sub(self.running.len());
+        for vip in self.startable(&self.services_queue, now, free_slots) {
+            actions.extend(self.start(vip));
+        }
+        actions
+    }
+
+    /// Queues a hook for each gained or lost VIP. Returns the cancellations of the gain hooks that are now outdated.
+    fn record_changes(&mut self, now: Instant, owned: Map<Vip, Ownership>) -> Vec<Action> {
         let earlier = std::mem::replace(&mut self.owned, owned.clone());
         let mut actions = Vec::new();
         for difference in owned.changes_since(&earlier) {
@@ -205,14 +221,6 @@ impl Schedule {
             let phase = if self.events.contains(&event) { Phase::Waiting(now) } else { Phase::Finished };
             self.remove(vip);
             self.insert(Change { call, phase, failures: 0, reason: None });
-        }
-
-        for vip in self.startable(&self.control_plane_queue, now, usize::MAX) {
-            actions.extend(self.start(vip));
-        }
-        let free_slots = MAX_RUNNING.saturating_sub(self.running.len());
-        for vip in self.startable(&self.services_queue, now, free_slots) {
-            actions.extend(self.start(vip));
         }
         actions
     }
@@ -254,15 +262,17 @@ impl Schedule {
             return None;
         }
 
-        let mut change = Change { phase: Phase::Finished, reason, ..self.remove(vip)? };
+        let mut change = self.remove(vip)?;
+        change.phase = Phase::Finished;
+        change.reason = reason;
+
         let mut abandoned = None;
         if outcome == Outcome::Failure {
             change.failures += 1;
             if change.failures > self.retries {
                 abandoned = Some(event);
             } else {
-                let delay = MIN_RETRY_DELAY * 2_u32.saturating_pow(change.failures - 1);
-                change.phase = Phase::Waiting(now + delay.min(MAX_RETRY_DELAY));
+                change.phase = Phase::Waiting(now + retry_delay(change.failures));
             }
         }
         self.insert(change);
@@ -317,6 +327,12 @@ impl Schedule {
     const fn queue_of(&mut self, call: &Call) -> &mut Queue {
         if call.ownership.services.is_empty() { &mut self.control_plane_queue } else { &mut self.services_queue }
     }
+}
+
+/// Exponential backoff. `failures` is at least 1.
+fn retry_delay(failures: u32) -> Duration {
+    let delay = MIN_RETRY_DELAY * 2_u32.saturating_pow(failures - 1);
+    delay.min(MAX_RETRY_DELAY)
 }
 
 #[cfg(test)]
