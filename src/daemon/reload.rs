@@ -43,7 +43,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a rejected configuration is retried. The cause may be fixed on the host without a file change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Provider data that the new configuration needs would never arrive, because providers start only once.
+/// The error if a new configuration needs other providers. They start only once, so their data would never arrive.
 const PROVIDERS_CHANGED: &str = "a change to --annotations, --metal, VIP host names or node label overrides requires a \
                                  restart; restart vipcast to apply the new configuration";
 
@@ -126,6 +126,7 @@ impl ReloadTargets {
 /// Watches all configuration sources and applies their changes.
 pub(crate) struct Reloader {
     loader: Arc<ConfigLoader>,
+    /// `None` without a configuration file, and while a blocking task reads it.
     file: Option<WatchedFile>,
     reported: publish::Receiver<Reported>,
     reload_signal: SignalStream,
@@ -241,7 +242,7 @@ impl Reloader {
     async fn reload(&mut self, cause: Trigger) -> Option<Instant> {
         self.load_and_apply(cause).await;
         let is_rejected = self.targets.status.get().rejected.is_some();
-        is_rejected.then(|| now() + RETRY_INTERVAL)
+        if is_rejected { Some(now() + RETRY_INTERVAL) } else { None }
     }
 
     async fn load_and_apply(&mut self, cause: Trigger) {
@@ -341,21 +342,27 @@ impl Reloader {
         self.log_new_warnings(cause, warnings);
 
         let differences = describe_changes(&self.running, &next, &changes);
+        self.switch_to(next);
+
+        self.report_applied(cause, &differences, needs_restart, provider_errors.is_empty());
+        if !provider_errors.is_empty() {
+            self.reject(cause, provider_errors);
+        }
+    }
+
+    /// Makes `next` the running configuration, and passes it to the components other than the speaker.
+    fn switch_to(&mut self, next: Config) {
         self.removed_vips.extend(without(&self.running.vips, &next.vips));
         let claims = claims::of_control_plane(&next);
         self.targets.facts.update(|facts| facts.control_plane = claims.into());
         self.targets.vips.set(next.vip_addresses());
+
         // Preserve a level set through the control socket unless the configured one changed.
         if next.log.level != self.running.log.level {
             telemetry::set_level(next.log.level);
         }
         self.targets.current.send(next.clone());
         self.running = next;
-
-        self.report_applied(cause, &differences, needs_restart, provider_errors.is_empty());
-        if !provider_errors.is_empty() {
-            self.reject(cause, provider_errors);
-        }
     }
 
     /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
@@ -365,6 +372,7 @@ impl Reloader {
             return Ok(());
         }
         let host = backends::addresses(&self.running).await?;
+        // Only the error matters: the lookup fails if one of the addresses is the node's own.
         host.leftovers(&new).await?;
         Ok(())
     }

@@ -68,7 +68,7 @@ pub(crate) async fn follow(mut current: publish::Receiver<Config>, speaker: Spea
     let mut timer = Timer::new()?;
     let mut files = PasswordFiles::current(&mut current);
     loop {
-        let next_poll = (!files.is_empty()).then(|| now() + POLL_INTERVAL);
+        let next_poll = if files.is_empty() { None } else { Some(now() + POLL_INTERVAL) };
         tokio::select! {
             changed = current.changed() => {
                 if changed.is_err() {
@@ -104,9 +104,12 @@ impl PasswordFiles {
         for peer in &config.bgp.peers {
             let Some(path) = &peer.password_file else { continue };
             let Some(password) = &peer.password else { continue };
-            let new = || PasswordFile { path: path.clone(), peers: Vec::new(), last_read: Ok(password.clone()) };
-            let key = PeerKey { host: peer.host.clone(), port: peer.port };
-            files.entry(path).or_insert_with(new).peers.push(key);
+            let file = files.entry(path).or_insert_with(|| PasswordFile {
+                path: path.clone(),
+                peers: Vec::new(),
+                last_read: Ok(password.clone()),
+            });
+            file.peers.push(PeerKey { host: peer.host.clone(), port: peer.port });
         }
         Self(files.into_values().collect())
     }
@@ -163,6 +166,7 @@ impl PasswordFile {
     }
 }
 
+/// Compares two reads. Errors are compared by their text, so that a persistent one is logged only once.
 fn is_same(one: &Result<SecretString, PasswordError>, other: &Result<SecretString, PasswordError>) -> bool {
     match (one, other) {
         (Ok(one), Ok(other)) => one.expose_secret() == other.expose_secret(),
