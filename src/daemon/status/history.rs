@@ -80,9 +80,11 @@ pub(crate) async fn record_events(
             recorder.record(&before, &after);
         }
         before = after;
+
+        let deferred_due = recorder.as_ref().and_then(EventRecorder::next);
         tokio::select! {
             is_open = sources.changed() => if !is_open { return Ok(()) },
-            () = timer.until(recorder.as_ref().and_then(EventRecorder::next)) => {}
+            () = timer.until(deferred_due) => {}
         }
     }
 }
@@ -91,6 +93,7 @@ pub(crate) async fn record_events(
 #[derive(PartialEq, Eq)]
 enum Holder<'a> {
     ThisNode,
+    /// `None` if no holder is known.
     Other(Option<&'a str>),
 }
 
@@ -114,15 +117,7 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
         events.push((EventKind::Fitness, text));
     }
 
-    let unknown = ElectionState::default();
-    for (lease, election) in after.changed_elections(before) {
-        let before = before.elections.all.get(lease).unwrap_or(&unknown);
-        // Events of the main lease omit its name.
-        let is_main = after.elections.main.as_ref() == Some(lease);
-        for text in handover_message(before, election).into_iter().chain(leadership_message(before, election)) {
-            events.push((EventKind::Lease, if is_main { text } else { format!("{lease}: {text}") }));
-        }
-    }
+    push_lease_events(&mut events, before, after);
 
     push_address_event(&mut events, "bound", only_in(&after.announcer.bound, &before.announcer.bound));
     for (key, peer) in after.peers.iter() {
@@ -131,9 +126,26 @@ fn diff(before: &Observation, after: &Observation) -> Vec<(EventKind, String)> {
     for key in before.peers.keys().filter(|key| !after.peers.contains_key(key)) {
         events.push((EventKind::Peer, format!("peer {key} removed")));
     }
-    events.extend(address_problems(before, after).into_iter().map(|(_, text)| (EventKind::Address, text)));
+    for (_, text) in address_problems(before, after) {
+        events.push((EventKind::Address, text));
+    }
     push_address_event(&mut events, "unbound", only_in(&before.announcer.bound, &after.announcer.bound));
     events
+}
+
+fn push_lease_events(events: &mut Vec<(EventKind, String)>, before: &Observation, after: &Observation) {
+    let unknown = ElectionState::default();
+    for (lease, election) in after.changed_elections(before) {
+        let previous = before.elections.all.get(lease).unwrap_or(&unknown);
+        let messages = [handover_message(previous, election), leadership_message(previous, election)];
+
+        // Events of the main lease omit its name.
+        let is_main = after.elections.main.as_ref() == Some(lease);
+        for text in messages.into_iter().flatten() {
+            let text = if is_main { text } else { format!("{lease}: {text}") };
+            events.push((EventKind::Lease, text));
+        }
+    }
 }
 
 /// A message for each VIP whose problem is new or has changed.
@@ -245,7 +257,10 @@ impl SessionMessages {
         {
             messages.down = Some(format!("the session with {key} went down: {}", down.text));
         }
-        if after.established_count != before.map_or(0, |peer| peer.established_count) {
+
+        // The counter also reveals a session that came up and went down again.
+        let previous_count = before.map_or(0, |peer| peer.established_count);
+        if after.established_count != previous_count {
             let change = if after.established() { "came up" } else { "flapped" };
             messages.up = Some(format!("the session with {key} {change}"));
         }

@@ -71,12 +71,11 @@ impl EventRecorder {
 /// The changes between two observations that are relevant to the cluster.
 fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = lease_notices(before, after, node);
-    let about = || Subject::node(node);
     if let Some(text) = health_message(&before.condition, &after.condition) {
         let notice = if after.condition.health == NodeHealth::Healthy {
-            Notice::normal(about(), "Fit", text)
+            Notice::normal(Subject::node(node), "Fit", text)
         } else {
-            Notice::warning(about(), "Unfit", text)
+            Notice::warning(Subject::node(node), "Unfit", text)
         };
         notices.push((Topic::Health, notice));
     }
@@ -84,10 +83,10 @@ fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic,
     for (key, peer) in after.peers.iter() {
         let SessionMessages { down, up } = SessionMessages::new(key, before.peers.get(key), peer);
         if let Some(text) = down {
-            notices.push((Topic::Session(key.clone()), Notice::warning(about(), "SessionDown", text)));
+            notices.push((Topic::Session(key.clone()), Notice::warning(Subject::node(node), "SessionDown", text)));
         }
         if let Some(text) = up {
-            notices.push((Topic::Session(key.clone()), Notice::normal(about(), "SessionUp", text)));
+            notices.push((Topic::Session(key.clone()), Notice::normal(Subject::node(node), "SessionUp", text)));
         }
     }
 
@@ -96,20 +95,25 @@ fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic,
             continue;
         }
         let (_, lease) = occurrences;
-        let reason = match incident {
-            Incident::EarlyTakeover => "EarlyTakeover",
-            Incident::SelfFenced => "SelfFenced",
-            Incident::Holdover => "Holdover",
-            Incident::OutageTakeover => "OutageTakeover",
-        };
+        let reason = incident_reason(*incident);
         let text = format!("lease {lease}: {}", incident.describe());
-        notices.push((Topic::Failover(*incident), Notice::warning(about(), reason, text)));
+        notices.push((Topic::Failover(*incident), Notice::warning(Subject::node(node), reason, text)));
     }
 
     for (vip, text) in address_problems(before, after) {
-        notices.push((Topic::Address(vip), Notice::warning(about(), "AddressProblem", text)));
+        notices.push((Topic::Address(vip), Notice::warning(Subject::node(node), "AddressProblem", text)));
     }
     notices
+}
+
+/// The `reason` field of the Event.
+const fn incident_reason(incident: Incident) -> &'static str {
+    match incident {
+        Incident::EarlyTakeover => "EarlyTakeover",
+        Incident::SelfFenced => "SelfFenced",
+        Incident::Holdover => "Holdover",
+        Incident::OutageTakeover => "OutageTakeover",
+    }
 }
 
 /// The leases that this node has acquired or lost. An involuntary loss is a warning.
@@ -118,7 +122,7 @@ fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(
     let unknown = ElectionState::default();
     for (lease, election) in after.changed_elections(before) {
         let before = before.elections.all.get(lease).unwrap_or(&unknown);
-        let is_lost = match (&before.leadership, &election.leadership) {
+        let is_warning = match (&before.leadership, &election.leadership) {
             (_, Leadership::Held { .. }) => false,
             (Leadership::Held { successor: None, .. }, Leadership::Follower { .. }) => !election.history.is_given_up,
             // Other nodes, including a handover successor, report their own transitions.
@@ -128,7 +132,7 @@ fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(
         let (namespace, name) = lease.parts();
         let about = Subject::lease(namespace, name, &election.history.uid);
         let notice = Notice::normal(about, "LeaderElection", format!("{node}: {text}"));
-        notices.push((Topic::Lease(lease.clone()), Notice { is_warning: is_lost, ..notice }));
+        notices.push((Topic::Lease(lease.clone()), Notice { is_warning, ..notice }));
     }
     notices
 }
@@ -146,6 +150,7 @@ struct RateLimiter {
 #[derive(Debug)]
 struct Window {
     end: Instant,
+    /// The number of notices in this window, whether or not they were sent.
     count: u32,
     /// The latest deferred notice and its due time.
     deferred: Option<(Instant, Notice)>,
@@ -163,9 +168,11 @@ impl RateLimiter {
             return Some(notice);
         }
 
+        // Only the latest notice is kept, and each one restarts the quiet period.
         let due = window.end.min(at + QUIET_PERIOD);
-        if let Some((replaced, _)) = window.deferred.replace((due, notice)) {
-            self.deferred.remove(&(replaced, topic.clone()));
+        let superseded = window.deferred.replace((due, notice));
+        if let Some((previous_due, _)) = superseded {
+            self.deferred.remove(&(previous_due, topic.clone()));
         }
         self.deferred.insert((due, topic));
         None
@@ -177,7 +184,9 @@ impl RateLimiter {
         while self.deferred.first().is_some_and(|(due, _)| *due <= at)
             && let Some((_, topic)) = self.deferred.pop_first()
         {
-            notices.extend(self.windows.get_mut(&topic).and_then(Window::take_deferred));
+            if let Some(window) = self.windows.get_mut(&topic) {
+                notices.extend(window.take_deferred());
+            }
         }
         // No notice is due after the end of its window, so these have none left.
         while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= at) {

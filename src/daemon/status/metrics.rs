@@ -116,13 +116,14 @@ fn add_node(scrape: &Scrape, status: &NodeStatus) {
     let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
     scrape.scalar("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
 
+    let failures = [(vec![], total(*netlink_failures))];
+    scrape.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
+
     // Export zeros from the start, so that the first event of each kind shows as an increase.
     let events = EventKind::ALL.map(|kind| {
         let number = event_counts.get(&kind).copied().unwrap_or_default();
         (vec![kind.name().to_owned()], total(number))
     });
-    let failures = [(vec![], total(*netlink_failures))];
-    scrape.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
     scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
 }
 
@@ -231,12 +232,10 @@ fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
 }
 
 fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
-    // kube-vip leaves the namespace out.
-    let name = |lease: &Leadership| lease.lease.rsplit('/').next().unwrap_or_default().to_owned();
-    let held = leases.iter().map(|lease| (vec![node.to_owned(), name(lease)], flag(lease.role == Role::Holder)));
+    let held = leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
     scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
 
-    let changes = leases.iter().map(|lease| (vec![name(lease)], total(lease.changes)));
+    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], total(lease.changes)));
     let help = "Number of leader changes observed.";
     scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
 
@@ -253,6 +252,11 @@ fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
     );
 
     add_lease_gauges(scrape, leases);
+}
+
+/// The name without the namespace, as in kube-vip's metrics.
+fn lease_name(lease: &Leadership) -> String {
+    lease.lease.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
@@ -316,20 +320,21 @@ fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample
 /// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
 fn add_served(scrape: &Scrape, status: &NodeStatus) {
     let mut samples = Vec::new();
-    let mut of_services = BTreeMap::new();
+    // Whether this node serves each Service address. The map has the same order on all nodes.
+    let mut service_addresses = BTreeMap::new();
     for address in status.services.iter().flat_map(|service| &service.addresses) {
-        of_services.insert(address, false);
+        service_addresses.insert(address, false);
     }
     for vip in &status.vips {
         if vip.services.is_empty() {
             samples.push((vec![vip.address.clone()], flag(vip.is_served())));
         } else {
-            of_services.insert(&vip.address, vip.is_served());
+            service_addresses.insert(&vip.address, vip.is_served());
         }
     }
 
     // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
-    samples.extend(of_services.into_iter().map(|(address, is_served)| (vec![address.clone()], flag(is_served))));
+    samples.extend(service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], flag(is_served))));
     samples.truncate(MAX_SERIES);
     let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
     scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
@@ -421,14 +426,17 @@ fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sampl
     samples
 }
 
+/// The sample value of a boolean.
 fn flag(is_set: bool) -> f64 {
     f64::from(u8::from(is_set))
 }
 
+/// The sample value of a length.
 pub(super) fn count(number: usize) -> f64 {
     total(u64::try_from(number).unwrap_or(u64::MAX))
 }
 
+/// The sample value of a counter.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
 pub(super) fn total(number: u64) -> f64 {
     number as f64

@@ -47,10 +47,12 @@ pub(crate) fn watch(
     }
     let route = kubernetes?.api.route("labels");
     let (all_removed, all_removed_rx) = publish::channel(true);
+
     let has_vips = !config.vips.is_empty();
     let has_services = config.services.is_some();
     // Another vipcast process on this node may manage the other labels.
     let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE_PREFIX));
+
     let node = config.node_name.clone();
     tasks.spawn("node labeller", reconcile(route, node, is_ours, subscriptions, all_removed));
     Some(all_removed_rx)
@@ -69,7 +71,7 @@ async fn reconcile(
     let mut desired = DesiredLabels::default();
     // The labels that the Node has. `None` until they have been read, and after a failure.
     let mut written = None;
-    let mut read_at = now();
+    let mut next_read = now();
     loop {
         desired.update(&announcer.get_and_update().bound, vips.get_and_update(), &services.get_and_update().verdicts);
         let wanted = desired.labels().clone();
@@ -77,7 +79,7 @@ async fn reconcile(
         let current = match written.take() {
             Some(written) => Ok(written),
             None => {
-                read_at = now() + RESYNC_INTERVAL;
+                next_read = now() + RESYNC_INTERVAL;
                 read_labels(&mut route, &node, &is_ours).await
             }
         };
@@ -85,11 +87,12 @@ async fn reconcile(
             Ok(current) => patch_labels(&mut route, &node, &current, &wanted).await,
             Err(error) => Err(error),
         };
+
         all_removed.set(outcome.is_ok() && wanted.is_empty());
         match outcome {
             Ok(()) => written = Some(wanted),
             Err(error) => {
-                read_at = now() + RETRY_INTERVAL;
+                next_read = now() + RETRY_INTERVAL;
                 if log_throttle.should_log(now(), &error.to_string()) {
                     tracing::warn!(
                         node,
@@ -106,7 +109,7 @@ async fn reconcile(
             Ok(()) = vips.changed() => {}
             Ok(()) = services.changed() => {}
             // The labels may have been removed, or the Node recreated.
-            () = timer.until(Some(read_at)) => written = None,
+            () = timer.until(Some(next_read)) => written = None,
         }
     }
 }
@@ -119,16 +122,18 @@ async fn patch_labels(route: &mut Route, node: &str, current: &Labels, wanted: &
     if changes.is_empty() {
         return Ok(());
     }
+
     let patch = json!({"metadata": {"labels": changes}});
-    let patched =
-        route.call(REQUEST_TIMEOUT, |client| {
-            let node = node.to_owned();
-            let patch = patch.clone();
-            async move {
-                Api::<Node>::all(client).patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
-            }
-        });
-    patched.await.map(drop)
+    let patching = route.call(REQUEST_TIMEOUT, |client| {
+        let node = node.to_owned();
+        let patch = patch.clone();
+        async move {
+            let nodes = Api::<Node>::all(client);
+            nodes.patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
+        }
+    });
+    patching.await?;
+    Ok(())
 }
 
 /// Reads the labels that this process manages.

@@ -110,19 +110,18 @@ impl Report<'_> {
         let now = self.moment.now;
         let is_holder_stale = election.is_old(now);
 
-        let standby = self.standby_until(lease);
+        let standby_until = self.standby_until(lease);
         let holder = self.holder(election);
         let (term, until) = match leadership {
             Leadership::Held { until, term, .. } => (Some(*term), Some(*until)),
-            Leadership::Follower { .. } => (None, standby),
+            Leadership::Follower { .. } => (None, standby_until),
         };
-        let role = self.role(leadership, holder.as_deref(), standby);
+        let role = self.role(leadership, holder.as_deref(), standby_until);
 
         // A holder that has stopped renewing is reported as gone since its last renewal.
-        let since = self.log.leadership_since.get(lease).copied().unwrap_or(self.started);
         let since = match &history.renewed {
             Some(last) if is_holder_stale => last.at,
-            Some(_) | None => since,
+            Some(_) | None => self.log.leadership_since.get(lease).copied().unwrap_or(self.started),
         };
         let renewed = match &history.renewed {
             Some(last) if role == Role::Holder => Some(Since::new(last.at, &self.moment)),
@@ -190,14 +189,17 @@ impl Report<'_> {
     }
 
     fn health_state(&self) -> String {
+        // Not ready, because restarting another member now could break the quorum.
+        if self.snapshot.is_not_voting {
+            return "waiting".to_owned();
+        }
+
         let checks = &self.snapshot.health;
         // A node on which no API server has run since startup is a worker.
         let is_worker = !checks.was_good && checks.last_error.as_ref().is_some_and(|error| error.is_refused);
         let serves_services = self.snapshot.for_services.health == NodeHealth::Healthy;
 
         let state = match (self.snapshot.condition.health, checks.state) {
-            // Not ready, because restarting another member now could break the quorum.
-            _ if self.snapshot.is_not_voting => "waiting",
             (NodeHealth::Healthy, HealthState::Off) => "unchecked",
             (NodeHealth::Unhealthy, _) if is_worker && serves_services => "services-only",
             (health, _) => candidates::encode_health(health),
@@ -238,11 +240,7 @@ impl Report<'_> {
 
     fn peer(&self, key: &PeerKey, peer: &PeerStatus) -> document::Peer {
         let negotiated = peer.session();
-        let message =
-            |message: &Option<StatusMessage>| message.as_ref().map(|message| timed_message(message, &self.moment));
         let traffic = peer.traffic.counts();
-        // A route that is meant for other peers is not a problem of this one.
-        let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
 
         document::Peer {
             peer: key.to_string(),
@@ -255,13 +253,11 @@ impl Report<'_> {
             hold_time_seconds: negotiated.map(|negotiated| negotiated.hold_time.map_or(0, |hold| hold.as_secs())),
             bfd: peer.bfd.as_ref().map(|bfd| bfd_session(bfd, &self.moment)),
             last_error: peer.last_error.clone(),
-            last_down: message(&peer.last_down),
-            last_sent: message(&peer.last_sent),
-            last_received: message(&peer.last_received),
+            last_down: peer.last_down.as_ref().map(|message| timed_message(message, &self.moment)),
+            last_sent: peer.last_sent.as_ref().map(|message| timed_message(message, &self.moment)),
+            last_received: peer.last_received.as_ref().map(|message| timed_message(message, &self.moment)),
             announced: peer.announced.keys().map(ToString::to_string).collect(),
-            unsendable: unsendable
-                .map(|(route, why)| document::Unsendable { route: route.to_string(), why: why.to_string() })
-                .collect(),
+            unsendable: unsendable_routes(peer),
             heard: traffic.last_received_at.map(|at| Since::new(at, &self.moment)),
             messages: counts_by_direction(&traffic.messages, |kind| kind.name().to_owned()),
             notifications: counts_by_direction(&traffic.notifications, |(code, subcode)| format!("{code}/{subcode}")),
@@ -288,6 +284,12 @@ fn configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configurat
         }),
         needs_restart: reload.needs_restart.clone(),
     }
+}
+
+fn unsendable_routes(peer: &PeerStatus) -> Vec<document::Unsendable> {
+    // A route that is meant for other peers is not a problem of this one.
+    let unsendable = peer.unsendable.iter().filter(|(_, why)| **why != Unsendable::OtherPeers);
+    unsendable.map(|(route, why)| document::Unsendable { route: route.to_string(), why: why.to_string() }).collect()
 }
 
 fn to_last_holder(former: &ObservedHolder) -> LastHolder {

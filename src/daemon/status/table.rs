@@ -1,7 +1,7 @@
 //! Renders the status as text, wrapped at 100 columns. Pure.
 
 use super::document::{
-    Balancer, BalancerServer, Configuration, Drain, Event, HealthReport, Leadership, Mode, NodeStatus, Peer, Role,
+    Balancer, BalancerServer, Bfd, Configuration, Drain, Event, HealthReport, Leadership, Mode, NodeStatus, Peer, Role,
     Service, Since, TimedMessage, Vip, state_label,
 };
 use super::failover::Failover;
@@ -17,11 +17,7 @@ const MAX_EVENTS: usize = 12;
 pub(crate) fn render(status: &NodeStatus) -> String {
     let mut text = Text::default();
     add_header(&mut text, status);
-    text.rows(
-        &["VIP", "BOUND", "ANNOUNCED TO", "SINCE"],
-        status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers)),
-    );
-    text.remarks(status.vips.iter().filter_map(|vip| Some(format!("{}: {}", vip.address, vip.why_not.as_ref()?))));
+    add_vips(&mut text, status);
 
     if !status.services.is_empty() {
         text.blank();
@@ -46,12 +42,30 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     text.0
 }
 
+fn add_vips(text: &mut Text, status: &NodeStatus) {
+    let rows = status.vips.iter().flat_map(|vip| vip_rows(vip, &status.peers));
+    text.rows(&["VIP", "BOUND", "ANNOUNCED TO", "SINCE"], rows);
+
+    let remarks = status.vips.iter().filter_map(|vip| {
+        let reason = vip.why_not.as_ref()?;
+        Some(format!("{}: {reason}", vip.address))
+    });
+    text.remarks(remarks);
+}
+
 fn add_balancers(text: &mut Text, balancers: &[Balancer]) {
-    let rows =
-        balancers.iter().flat_map(|balancer| balancer.servers.iter().map(|server| server_row(balancer.port, server)));
+    let mut rows = Vec::new();
+    let mut remarks = Vec::new();
+    for balancer in balancers {
+        for server in &balancer.servers {
+            rows.push(server_row(balancer.port, server));
+            if let Some(reason) = &server.reason {
+                remarks.push(format!("{}: {reason}", server.address));
+            }
+        }
+    }
     text.rows(&["PORT", "BACKEND", "READY", "OPEN", "TOTAL", "FAILED"], rows);
-    let servers = balancers.iter().flat_map(|balancer| &balancer.servers);
-    text.remarks(servers.filter_map(|server| Some(format!("{}: {}", server.address, server.reason.as_ref()?))));
+    text.remarks(remarks);
 }
 
 fn add_header(text: &mut Text, status: &NodeStatus) {
@@ -103,6 +117,7 @@ fn add_health(text: &mut Text, health: &HealthReport) {
 /// Reports a failed reload or a required restart, if any.
 fn add_configuration(text: &mut Text, configuration: &Configuration) {
     let Configuration { since, refused, needs_restart } = configuration;
+    // Only the first line has the label.
     let mut name = "config";
     if let Some(refused) = refused {
         let loaded = age(since);
@@ -237,10 +252,11 @@ fn peer_row(peer: &Peer) -> Vec<String> {
         Some(0) => "none".to_owned(),
         Some(seconds) => format!("{seconds} s"),
     };
-    let bfd = peer.bfd.as_ref().map_or("-".to_owned(), |bfd| match bfd.detection_ms {
-        Some(ms) => format!("{} {ms} ms", bfd.state),
-        None => bfd.state.clone(),
-    });
+    let bfd = match &peer.bfd {
+        None => "-".to_owned(),
+        Some(Bfd { state, detection_ms: None, .. }) => state.clone(),
+        Some(Bfd { state, detection_ms: Some(ms), .. }) => format!("{state} {ms} ms"),
+    };
     let name = peer.description.clone().unwrap_or_default();
     let since = age(&peer.since);
     vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
@@ -291,11 +307,14 @@ fn timed_remark(label: &str, message: &TimedMessage) -> String {
 }
 
 fn add_events(text: &mut Text, events: &[Event]) {
-    let shown = events.get(events.len().saturating_sub(MAX_EVENTS)..).unwrap_or_default();
-    let more =
-        if shown.len() < events.len() { format!(" (last {MAX_EVENTS}; use --json for all)") } else { String::new() };
-    text.line("", &format!("EVENTS{more}"));
-    for event in shown {
+    let hidden = events.len().saturating_sub(MAX_EVENTS);
+    if hidden > 0 {
+        text.line("", &format!("EVENTS (last {MAX_EVENTS}; use --json for all)"));
+    } else {
+        text.line("", "EVENTS");
+    }
+
+    for event in events.iter().skip(hidden) {
         // Omit the date to save space. The header shows the current one.
         let time = event.at.time.split_once('T').map_or(event.at.time.as_str(), |(_, time)| time);
         text.wrap_hanging(&format!("  {} ", time.trim_end_matches('Z')), &event.text);
@@ -322,6 +341,7 @@ pub(crate) fn age(since: &Since) -> String {
     }
 }
 
+/// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
 #[derive(Default)]
 pub(crate) struct Text(pub(crate) String);
 
@@ -373,6 +393,7 @@ impl Text {
         self.wrap(head, &" ".repeat(head.chars().count()), sentence);
     }
 
+    /// Wraps at [`WIDTH`]. The first line starts with `first`, and the others with `continuation`.
     fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
         let mut line = first.to_owned();
         let mut has_text = false;

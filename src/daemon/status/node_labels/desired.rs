@@ -46,8 +46,13 @@ impl DesiredLabels {
 
         let mut dirty = self.update_services(verdicts);
         for vip in bound.changed_keys(&self.bound) {
-            is_control_plane_dirty |= self.vip_set.contains(&vip.address());
-            dirty.extend(self.users.get(&vip.address()).into_iter().flatten().cloned());
+            let address = vip.address();
+            if self.vip_set.contains(&address) {
+                is_control_plane_dirty = true;
+            }
+            if let Some(services) = self.users.get(&address) {
+                dirty.extend(services.iter().cloned());
+            }
         }
         self.bound = bound.clone();
 
@@ -96,8 +101,9 @@ impl DesiredLabels {
 
     /// The label value for those of `addresses` that are bound. `None` if none is.
     fn bound_value(&self, addresses: &[IpAddr]) -> Option<String> {
-        let value = label_value(addresses.iter().filter(|address| self.bound.contains(&Vip::new(**address))));
-        (!value.is_empty()).then_some(value)
+        let bound = addresses.iter().filter(|address| self.bound.contains(&Vip::new(**address)));
+        let value = label_value(bound);
+        if value.is_empty() { None } else { Some(value) }
     }
 }
 

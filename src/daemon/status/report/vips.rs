@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnetwork::IpNetwork;
 
 use super::Report;
+use crate::announcer::ElasticIpStatuses;
 use crate::base::time::Until;
 use crate::base::vip::{Announcement, Claim, DesiredVip, Grant, Leftovers, NodeHealth, Nodes, Owner, Route, Via, Vip};
 use crate::controller::ServiceVerdict;
@@ -65,13 +66,16 @@ impl Report<'_> {
     fn is_down(&self, verdict: &ServiceVerdict) -> bool {
         // A Service that only waits for its address, or is being deleted, has no refusal.
         let is_refused = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
+
         let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
         let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
         // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
         let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
+
+        let is_placed_without_owner = self.snapshot.placements.services.get(&verdict.name) == Some(&None);
         // The control plane's leader announces a VIP that it shares, so no placed address has to exist.
-        let has_no_owner =
-            !verdict.served.is_empty() && self.snapshot.placements.services.get(&verdict.name) == Some(&None);
+        let has_no_owner = !verdict.served.is_empty() && is_placed_without_owner;
+
         is_refused || is_unserved || has_no_owner
     }
 
@@ -81,16 +85,11 @@ impl Report<'_> {
         let bound = self.snapshot.announcer.bound.contains(&vip);
         let routes: Vec<&Route> = self.snapshot.facts.routed(vip).flat_map(|claim| claim.via.routes()).collect();
 
-        let why_not = match (&desired, claim) {
-            (None, _) if !routes.is_empty() => None,
-            (Some(DesiredVip::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
-            (Some(desired), _) if desired.is_bound() && !bound => Some(self.why_unbound(vip)),
-            (Some(DesiredVip::Announce(announcement)), _) => self.why_incomplete(vip, announcement),
-            (None, None) if self.snapshot.facts.is_incomplete => {
-                Some("left by a previous vipcast process; waiting for the Service list".to_owned())
-            }
-            (None, None) => Some("no longer requested".to_owned()),
-            (None, Some(claim)) => Some(self.why_unwanted(claim)),
+        let why_not = if desired.is_none() && !routes.is_empty() {
+            // The VIP is served only through its routes, which `why_unrouted` covers.
+            None
+        } else {
+            self.why_unannounced(vip, desired.as_ref(), claim)
         };
         let reasons: Vec<String> = why_not.into_iter().chain(self.why_unrouted(vip, &routes)).collect();
 
@@ -104,6 +103,21 @@ impl Report<'_> {
             announced_to: self.announced_to(vip, &routes),
             withdrawing_from: if wanted { Vec::new() } else { self.withdrawing_from(&prefixes) },
             why_not: join_reasons(&reasons),
+        }
+    }
+
+    /// Why the VIP itself is not fully announced. `None` if it is.
+    fn why_unannounced(&self, vip: Vip, desired: Option<&DesiredVip>, claim: Option<&Claim>) -> Option<String> {
+        let bound = self.snapshot.announcer.bound.contains(&vip);
+        match (desired, claim) {
+            (Some(DesiredVip::Bind { .. }), _) => Some(BOOTSTRAP.to_owned()),
+            (Some(desired), _) if desired.is_bound() && !bound => Some(self.why_unbound(vip)),
+            (Some(DesiredVip::Announce(announcement)), _) => self.why_incomplete(vip, announcement),
+            (None, None) if self.snapshot.facts.is_incomplete => {
+                Some("left by a previous vipcast process; waiting for the Service list".to_owned())
+            }
+            (None, None) => Some("no longer requested".to_owned()),
+            (None, Some(claim)) => Some(self.why_unwanted(claim)),
         }
     }
 
@@ -235,32 +249,21 @@ impl Report<'_> {
         }
 
         if let Some(elastic_ips) = &self.snapshot.elastic_ips {
-            let elastic_ip = elastic_ips.get(&vip).cloned().unwrap_or_default();
-            if let Some(error) = &elastic_ip.failure {
-                return Some(format!("failed to {error}"));
-            }
-            let is_assigned = match term {
-                Some(term) => elastic_ip.is_here_in(*term),
-                None => elastic_ip.here == Some(true),
-            };
-            if is_assigned {
-                return None;
-            }
-            return Some("the Elastic IP is being assigned to this device".to_owned());
+            return why_elastic_ip_unassigned(elastic_ips, vip, *term);
         }
         if self.has_only_routed_peers {
             return warning;
         }
 
         let route = vip.network();
-        let peers = || self.snapshot.peers.iter().filter(|(key, _)| attributes.is_for(&key.host));
-        if peers().next().is_none() && !self.snapshot.peers.is_empty() {
+        let selected_peers = || self.snapshot.peers.iter().filter(|(key, _)| attributes.is_for(&key.host));
+        if selected_peers().next().is_none() && !self.snapshot.peers.is_empty() {
             return Some("the VIP's peers option matches none of this node's peers".to_owned());
         }
 
-        let is_advertised = peers().any(|(_, peer)| peer.announced.contains_key(&route));
+        let is_advertised = selected_peers().any(|(_, peer)| peer.announced.contains_key(&route));
         let mut reasons = Vec::new();
-        for (key, peer) in peers() {
+        for (key, peer) in selected_peers() {
             // A peer list that all racks share has routers that this node never reaches.
             let is_unused = is_advertised && !peer.established() && peer.established_count == 0;
             if is_unused || peer.announced.contains_key(&route) {
@@ -271,6 +274,24 @@ impl Report<'_> {
         reasons.extend(warning);
         join_reasons(&reasons)
     }
+}
+
+/// Why an Elastic IP is not assigned to this device. `None` if it is.
+fn why_elastic_ip_unassigned(elastic_ips: &ElasticIpStatuses, vip: Vip, term: Option<u64>) -> Option<String> {
+    let elastic_ip = elastic_ips.get(&vip).cloned().unwrap_or_default();
+    if let Some(error) = &elastic_ip.failure {
+        return Some(format!("failed to {error}"));
+    }
+
+    // An assignment is valid only for the term in which it was observed.
+    let is_assigned = match term {
+        Some(term) => elastic_ip.is_here_in(term),
+        None => elastic_ip.here == Some(true),
+    };
+    if is_assigned {
+        return None;
+    }
+    Some("the Elastic IP is being assigned to this device".to_owned())
 }
 
 fn join_reasons(reasons: &[String]) -> Option<String> {
