@@ -23,6 +23,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 use crate::base::clock::wall;
+use crate::controller::metallb::Object;
 use crate::integrations::kube::workstation::Selection;
 use api::Api;
 pub(crate) use discovery::Address;
@@ -108,6 +109,7 @@ impl ClusterReader {
     }
 }
 
+/// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
 async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
@@ -136,23 +138,29 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
     let metallb_namespaces: BTreeSet<&str> =
         statuses.filter_map(|status| status.metallb_namespace.as_deref()).collect();
-    let mut pool_objects = Vec::new();
-    for namespace in &metallb_namespaces {
-        let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::encoded(namespace));
-        let list = api.list(&path).await;
-        let objects = or_warn(list, "IPAddressPools", &mut warnings).unwrap_or_default();
-        pool_objects.extend(objects);
-    }
+    let pool_objects = list_pool_objects(api, &metallb_namespaces, &mut warnings).await;
 
     let pools = match &services {
         Some(services) => {
             let tries_default = !services.is_empty() && metallb_namespaces.is_empty();
             read_pools(api, &responses, tries_default, &mut warnings).await
         }
-        // The usage would be wrong.
+        // Usage is counted from the Services, so without them every pool would appear unused.
         None => BTreeMap::new(),
     };
     Ok(ClusterData { responses, leases, services: services.unwrap_or_default(), pools, pool_objects, warnings })
+}
+
+/// The IPAddressPools in `namespaces`.
+async fn list_pool_objects(api: &Api, namespaces: &BTreeSet<&str>, warnings: &mut Vec<String>) -> Vec<Object> {
+    let mut pools = Vec::new();
+    for namespace in namespaces {
+        let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::encoded(namespace));
+        let list = api.list(&path).await;
+        let objects = or_warn(list, "IPAddressPools", warnings).unwrap_or_default();
+        pools.extend(objects);
+    }
+    pools
 }
 
 fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
@@ -166,6 +174,7 @@ fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<S
 }
 
 /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
+/// If no node names a pool and `tries_default` is set, [`DEFAULT_POOL`] is read.
 async fn read_pools(
     api: &Api,
     responses: &[NodeResponse],

@@ -1,6 +1,6 @@
 //! `status --cluster`, and the same command as the kubectl plugin `kubectl vipcast`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
+use super::control::wants_json;
 use super::{fail, print, report};
 use crate::base::text::escape_json;
 use crate::commands::cluster::{self, Address, ClusterReader, Overview, Query, Source};
@@ -88,39 +89,52 @@ pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
     if program.is_none_or(|name| name != PLUGIN) {
         return;
     }
-    let status = args.iter().position(|arg| arg == "status");
-    let is_flag = |arg: &OsString| arg.as_encoded_bytes().starts_with(b"-") && arg != "--version" && arg != "-V";
-    if status == Some(1) || args.get(1).is_none_or(is_flag) {
-        if let Some(index) = status {
-            args.remove(index);
-        }
-        args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
+
+    let status_index = args.iter().position(|arg| arg == "status");
+    let runs_status = status_index == Some(1) || args.get(1).is_none_or(|arg| is_status_flag(arg));
+    if !runs_status {
+        return;
     }
+
+    // Flags may precede `status`, as in `kubectl vipcast -n NAME status`, so it moves to the front.
+    if let Some(index) = status_index {
+        args.remove(index);
+    }
+    args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
+}
+
+/// Every flag of the plugin belongs to `status`, except those that print the version.
+fn is_status_flag(arg: &OsStr) -> bool {
+    arg.as_encoded_bytes().starts_with(b"-") && arg != "--version" && arg != "-V"
 }
 
 /// `None` for any other command line.
-pub(super) fn request(all: &ArgMatches) -> Option<ClusterRequest> {
-    let own = all.subcommand_matches("status").filter(|own| own.get_flag(CLUSTER))?;
-    let text = |name| own.get_one::<String>(name).cloned();
-    let source = match own.get_many::<Address>("node") {
+pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
+    let matches = global.subcommand_matches("status")?;
+    if !matches.get_flag(CLUSTER) {
+        return None;
+    }
+
+    let text = |name| matches.get_one::<String>(name).cloned();
+    let source = match matches.get_many::<Address>("node") {
         Some(nodes) => Source::Nodes(nodes.cloned().collect()),
         None => {
             let files = text("kubeconfig").map(PathBuf::from).into_iter().collect();
-            let namespace = text(NAMESPACE.flag).or_else(|| all.get_one::<String>(NAMESPACE.flag).cloned());
+            let namespace = text(NAMESPACE.flag).or_else(|| global.get_one::<String>(NAMESPACE.flag).cloned());
             let selection = Selection { files, context: text("context"), server: text("server") };
             Source::Api { selection, namespace: namespace.unwrap_or_else(|| NAMESPACE.default.to_owned()) }
         }
     };
 
-    let timeout = Duration::from_secs(own.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
-    let mode = if own.get_flag(WATCH) {
+    let timeout = Duration::from_secs(matches.get_one("timeout").copied().unwrap_or(DEFAULT_TIMEOUT_SECONDS));
+    let mode = if matches.get_flag(WATCH) {
         Mode::Watch
-    } else if own.get_flag("ready") {
+    } else if matches.get_flag("ready") {
         Mode::Ready
     } else {
         Mode::Once
     };
-    Some(ClusterRequest { query: Query { source, timeout }, json: super::control::wants_json(own), mode })
+    Some(ClusterRequest { query: Query { source, timeout }, json: wants_json(matches), mode })
 }
 
 pub(super) fn run(mut request: ClusterRequest) -> ExitCode {

@@ -161,6 +161,8 @@ fn option<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
     if let Some(value) = variable(container, spec) {
         return Some(value);
     }
+
+    // The flag is either `--flag=value` or `--flag value`.
     let flag = format!("--{}", spec.flag);
     let mut args = items(container.get("args")).filter_map(Value::as_str).skip_while(|arg| !arg.starts_with(&flag));
     match args.next()?.split_once('=') {
@@ -184,42 +186,42 @@ pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<
     // One process has a Lease for the control plane and one for Services. The newer one takes precedence.
     let mut candidates: Vec<Instance> = leases.iter().filter_map(candidate).collect();
     candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
-    let mut all = Instances::new();
+    let mut instances = Instances::new();
     for instance in candidates {
         let key = (instance.node.clone(), instance.port());
-        all.insert(key, instance);
+        instances.insert(key, instance);
     }
 
     for pod in pods {
-        add_pod(&mut all, pod, namespace);
+        add_pod(&mut instances, pod, namespace);
     }
-    all.into_values().collect()
+    instances.into_values().collect()
 }
 
 /// Processes by node name and status port.
 type Instances = BTreeMap<(Option<String>, Option<u16>), Instance>;
 
 /// Attaches a daemon's pod to the instance that its Lease describes, or adds an instance. Ignores other pods.
-fn add_pod(all: &mut Instances, pod: &Pod, namespace: &str) {
+fn add_pod(instances: &mut Instances, pod: &Pod, namespace: &str) {
     let Some(container) = pod.container() else { return };
     let Some(node) = pod.text("/spec/nodeName") else { return };
     let Some(name) = pod.text("/metadata/name") else { return };
     let node = Some(node.to_owned());
 
-    let Listener { host, port } = status_listener(all, container, &node);
+    let Listener { host, port } = status_listener(instances, container, &node);
     let host = host.or(pod.text("/status/podIP"));
     let address = host.zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
 
     let mut key = (node.clone(), port);
     // With --nodeName, the Lease may name the node differently.
-    if !all.contains_key(&key)
+    if !instances.contains_key(&key)
         && address.is_some()
-        && let Some((other, _)) = all.iter().find(|(_, instance)| instance.address == address)
+        && let Some((other, _)) = instances.iter().find(|(_, instance)| instance.address == address)
     {
         key = other.clone();
     }
 
-    let instance = all.entry(key).or_insert(Instance { node, address: address.clone(), ..Instance::default() });
+    let instance = instances.entry(key).or_insert(Instance { node, address: address.clone(), ..Instance::default() });
     let waiting = pod.waiting_reason().map(str::to_owned);
     instance.pod = Some(PodInfo { namespace: namespace.to_owned(), name: name.to_owned(), address, waiting });
 }
@@ -232,16 +234,16 @@ struct Listener<'a> {
     port: Option<u16>,
 }
 
-fn status_listener<'a>(all: &Instances, container: &'a Value, node: &Option<String>) -> Listener<'a> {
+fn status_listener<'a>(instances: &Instances, container: &'a Value, node: &Option<String>) -> Listener<'a> {
     if let Some(text) = option(container, &HTTP) {
         return parse_listener(text);
     }
 
     // A configuration file may set another port, which only the Lease reveals.
     let may_have_other_port =
-        option(container, &CONFIG_FILE).is_some() && !all.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
+        option(container, &CONFIG_FILE).is_some() && !instances.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
     if may_have_other_port
-        && let Some(unmatched) = all.values().find(|instance| instance.node == *node && instance.pod.is_none())
+        && let Some(unmatched) = instances.values().find(|instance| instance.node == *node && instance.pod.is_none())
     {
         return Listener { host: None, port: unmatched.port() };
     }
@@ -263,8 +265,13 @@ fn is_loopback_host(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
+/// The process that a candidate Lease describes. `None` for any other Lease.
 fn candidate(lease: &Lease) -> Option<Instance> {
-    lease.metadata.labels.as_ref()?.get(LEASE)?;
+    let labels = lease.metadata.labels.as_ref()?;
+    if !labels.contains_key(LEASE) {
+        return None;
+    }
+
     let annotations = lease.metadata.annotations.as_ref()?;
     let report = LeaseReport {
         state: annotations.get(HEALTH)?.clone(),
@@ -282,8 +289,10 @@ fn candidate(lease: &Lease) -> Option<Instance> {
 
 /// The candidates that the responses mention and that have not been queried.
 pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
-    let mut known: BTreeSet<(&str, Option<u16>)> = responses.iter().map(|it| (it.node(), it.instance.port())).collect();
-    let addresses: BTreeSet<&Address> = responses.iter().filter_map(|it| it.instance.address.as_ref()).collect();
+    let mut known: BTreeSet<(&str, Option<u16>)> =
+        responses.iter().map(|response| (response.node(), response.instance.port())).collect();
+    let addresses: BTreeSet<&Address> =
+        responses.iter().filter_map(|response| response.instance.address.as_ref()).collect();
     let nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
 
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());

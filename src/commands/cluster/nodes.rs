@@ -57,13 +57,19 @@ pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, t
     let mut responses: Vec<NodeResponse> = Vec::new();
     for _ in 0..MAX_DISCOVERY_ROUNDS {
         let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
-        responses.extend(queries.buffer_unordered(CONCURRENCY).collect::<Vec<_>>().await);
+        let round: Vec<NodeResponse> = queries.buffer_unordered(CONCURRENCY).collect().await;
+        responses.extend(round);
         instances = discovery::referred(&responses);
     }
+
     // Two addresses may lead to one process.
     let mut seen = BTreeSet::new();
     responses.retain(|response| {
-        response.status.is_err() || seen.insert((response.node().to_owned(), response.instance.port()))
+        if response.status.is_err() {
+            return true;
+        }
+        let process = (response.node().to_owned(), response.instance.port());
+        seen.insert(process)
     });
     responses
 }
@@ -124,6 +130,7 @@ pub(super) async fn first_success<T: Send + 'static>(
 
     // The attempts time out first, with errors that name their paths.
     let limit = timeout + 2 * FALLBACK_DELAY;
+    // Attempt 0 starts at once, and the policy schedules the others.
     let mut policy = InOrder::new(1..attempts.len());
     let response = hedge::call(&mut policy, 0, limit, |index: usize| start(attempts.get(index))).await;
     match response.map(|response| response.result) {

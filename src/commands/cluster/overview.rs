@@ -72,7 +72,7 @@ impl Service {
         ["/metadata/namespace", "/metadata/name"].map(|pointer| self.text(pointer).unwrap_or_default()).join("/")
     }
 
-    fn annotation(&self) -> Option<&str> {
+    fn address_annotation(&self) -> Option<&str> {
         self.text("/metadata/annotations/kube-vip.io~1loadbalancerIPs")
     }
 
@@ -83,16 +83,20 @@ impl Service {
         }
         match self.text("/spec/loadBalancerClass") {
             Some(class) => class.starts_with("kube-vip.io/"),
-            None => self.annotation().is_some(),
+            None => self.address_annotation().is_some(),
         }
     }
 
     /// The addresses that it requests or has.
     fn addresses(&self) -> BTreeSet<IpAddr> {
-        let requested = self.annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
+        let requested = self.address_annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
         let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array).into_iter().flatten();
-        let all = requested.chain(ingress.filter_map(|it| it.get("ip")?.as_str()));
-        all.filter_map(|text| text.parse().ok()).filter(|ip: &IpAddr| !ip.is_unspecified()).collect()
+        let assigned = ingress.filter_map(|entry| entry.get("ip")?.as_str());
+        requested
+            .chain(assigned)
+            .filter_map(|text| text.parse().ok())
+            .filter(|ip: &IpAddr| !ip.is_unspecified())
+            .collect()
     }
 }
 
@@ -215,7 +219,7 @@ struct Reports<'a> {
     reasons: BTreeMap<(ReasonSource, String), BTreeSet<&'a str>>,
 }
 
-/// The source of a reason.
+/// The source of a reason, from the most to the least specific.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReasonSource {
     Owner,
@@ -242,7 +246,7 @@ impl Overview {
             .map(|node| node.node.as_str())
             .collect();
         let mut vips: Vec<Vip> =
-            collect_reports(cluster).into_iter().map(|(key, all)| all.into_row(&key, &unreachable)).collect();
+            collect_reports(cluster).into_iter().map(|(key, reports)| reports.into_row(&key, &unreachable)).collect();
         vips.sort_by_key(|vip| !vip.control_plane);
 
         let taken = cluster.services.iter().flat_map(Service::addresses).collect();
@@ -336,29 +340,30 @@ fn unreachable_node(known: Node, instance: &Instance, error: &NodeError, now: i6
 /// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
 fn standby_predicate(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
     let listed: BTreeSet<&String> = status.standby.iter().collect();
-    let by_role = listed.is_empty() && status.leadership.as_ref().is_some_and(|it| it.role == Role::Standby);
+    let by_role =
+        listed.is_empty() && status.leadership.as_ref().is_some_and(|leadership| leadership.role == Role::Standby);
     move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
 }
 
 fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
-    let mut all = BTreeMap::<RowKey, Reports<'_>>::new();
+    let mut by_row = BTreeMap::<RowKey, Reports<'_>>::new();
     for status in cluster.responses.iter().filter_map(|response| response.status.as_ref().ok()) {
-        add_vip_reports(&mut all, status);
-        add_service_reports(&mut all, status);
-        add_egress_reports(&mut all, status);
+        add_vip_reports(&mut by_row, status);
+        add_service_reports(&mut by_row, status);
+        add_egress_reports(&mut by_row, status);
     }
 
     // A Service that no node mentions still needs a row.
-    let known: BTreeSet<String> = all.values().flat_map(|reports| reports.services.iter().cloned()).collect();
+    let known: BTreeSet<String> = by_row.values().flat_map(|reports| reports.services.iter().cloned()).collect();
     for service in cluster.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
         for key in row_keys(&service.name(), service.addresses().into_iter()) {
-            all.entry(key).or_default().services.insert(service.name());
+            by_row.entry(key).or_default().services.insert(service.name());
         }
     }
-    all
+    by_row
 }
 
-fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     let is_standby = standby_predicate(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
     let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
@@ -366,7 +371,7 @@ fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a Node
 
     for vip in &status.vips {
         let Ok(address) = vip.address.parse() else { continue };
-        let reports = all.entry(RowKey::Address(address)).or_default();
+        let reports = by_row.entry(RowKey::Address(address)).or_default();
         reports.add(&status.node, vip, is_standby(vip), failing.get(&vip.address).copied());
         // A standby has no reason of its own that would name the leader.
         if is_standby(vip)
@@ -378,17 +383,18 @@ fn add_vip_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a Node
     }
 }
 
-fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+fn add_service_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     for service in &status.services {
         let address_rows = row_keys(&service.name, service.addresses.iter().filter_map(|text| text.parse().ok()));
         let own_row = [RowKey::Service(service.name.clone())];
         for text in service.why_not.iter().chain(&service.refused) {
             // A rejected address gets a row without it, because it may be another Service's.
-            let subject = text.split(' ').next().and_then(|first| first.parse().ok()).map(RowKey::Address);
+            let first_word = text.split(' ').next().unwrap_or_default();
+            let subject = first_word.parse().ok().map(RowKey::Address);
             let is_rejected = subject.is_some_and(|key| !address_rows.contains(&key));
             let rows = if is_rejected { own_row.as_slice() } else { address_rows.as_slice() };
             for key in rows {
-                let reports = all.entry(key.clone()).or_default();
+                let reports = by_row.entry(key.clone()).or_default();
                 reports.services.insert(service.name.clone());
                 reports.add_reason(ReasonSource::Service, text.clone(), &status.node);
             }
@@ -396,11 +402,11 @@ fn add_service_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a 
     }
 }
 
-fn add_egress_reports<'a>(all: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
+fn add_egress_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a NodeStatus) {
     let egress = status.service_features.iter().flat_map(|features| &features.egress);
-    for blocked in egress.filter(|one| one.is_blocked()) {
+    for blocked in egress.filter(|entry| entry.is_blocked()) {
         let Some(Ok(address)) = blocked.address.as_deref().map(str::parse) else { continue };
-        let reports = all.entry(RowKey::Address(address)).or_default();
+        let reports = by_row.entry(RowKey::Address(address)).or_default();
         reports.services.insert(blocked.service.clone());
         reports.is_egress_blocked = true;
         let text =
@@ -416,8 +422,10 @@ fn row_keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKe
 }
 
 impl<'a> Reports<'a> {
+    /// Records one node's view of the VIP. `hook` is its gain hook for this address, if that is failing.
     fn add(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
         self.services.extend(vip.services.iter().cloned());
+        // A VIP that is requested, but by no Service, belongs to the control plane.
         let is_requested = !vip.why_not.as_deref().is_some_and(is_leftover);
         if vip.services.is_empty() && is_requested {
             self.is_control_plane = true;

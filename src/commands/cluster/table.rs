@@ -87,10 +87,10 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
         VipState::Down => "DOWN",
     };
 
-    let users = match names(services, "") {
-        services if !control_plane => services,
-        services => format!("control plane, {services}").trim_end_matches([',', ' ']).to_owned(),
-    };
+    let mut users = names(services, "");
+    if *control_plane {
+        users = format!("control plane, {users}").trim_end_matches([',', ' ']).to_owned();
+    }
 
     let mut owner = names(owners, "-") + note;
     if !standby.is_empty() {
@@ -155,6 +155,7 @@ fn detail(text: Option<&str>) -> String {
 fn pool_row(Usage { config_map, key, family, size, used, .. }: &Usage) -> Vec<String> {
     let free = size.saturating_sub(*used as u128);
     let free = if free > MAX_EXACT { format!("{free:.1e}") } else { free.to_string() };
-    let counted = |text: String| or_dash((*size > 0).then_some(text));
-    vec![key.clone(), or_dash(config_map.as_deref()), or_dash(*family), counted(used.to_string()), counted(free)]
+    // DHCP pools and invalid pools have no addresses to count.
+    let (used, free) = if *size > 0 { (used.to_string(), free) } else { ("-".to_owned(), "-".to_owned()) };
+    vec![key.clone(), or_dash(config_map.as_deref()), or_dash(*family), used, free]
 }

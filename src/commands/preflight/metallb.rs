@@ -35,7 +35,10 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
     checks.extend(check_crd_access(endpoint).await);
     let inventory: Inventory = match list(endpoint, "/api/v1/nodes").await {
         Ok(nodes) => nodes.iter().map(inventory_entry).collect(),
-        Err(error) => return [checks, vec![read_failure("nodes", &error)]].concat(),
+        Err(error) => {
+            checks.push(read_failure("nodes", &error));
+            return checks;
+        }
     };
 
     let local = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
@@ -76,14 +79,16 @@ fn read_failure(what: &str, error: &ReadError) -> Check {
     Check::unknown("MetalLB objects", format!("failed to read {what}: {error}"))
 }
 
-/// `None` if a kind cannot be read, because the results for the others would mislead.
+/// `None` if one of MetalLB's own kinds cannot be read, because the results for the others would mislead.
 async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Check>) -> Option<Store> {
     let mut store = Store::default();
     let mut missing = Vec::new();
     for kind in Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]) {
         let api = kind.api(endpoint.client.clone(), namespace);
         match list(endpoint, api.resource_url()).await {
-            Ok(items) => drop(store.apply(kind, WatchUpdate::All { version: String::new(), items })),
+            Ok(items) => {
+                let _ = store.apply(kind, WatchUpdate::All { version: String::new(), items });
+            }
             Err(ReadError::NotFound) => missing.push(kind.name()),
             Err(error) => {
                 checks.push(read_failure(kind.plural(), &error));
@@ -109,6 +114,7 @@ async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     Some(Check::warning("CRDs", finding).remedy("apply the rules of vipcast manifest rbac --metallbNamespace"))
 }
 
+/// Findings about the translated pools and advertisements where vipcast differs from MetalLB.
 fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
     let mut checks = Vec::new();
     if model.pools.is_empty() {
@@ -116,7 +122,8 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
         checks.push(Check::warning("pools", format!("{namespace} has no valid IPAddressPool")).remedy(remedy));
     }
     for pool in &model.pools {
-        if pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref()).is_some_and(|names| names.is_empty()) {
+        let admitted = pool.scope.as_ref().and_then(|scope| scope.namespaces.as_ref());
+        if admitted.is_some_and(|namespaces| namespaces.is_empty()) {
             let finding = "namespaceSelectors matches no namespace, so it admits no Service; MetalLB admits all";
             checks.push(Check::warning(subject(Kind::Pool, &pool.name), finding));
         }
@@ -132,13 +139,7 @@ fn model_differences(model: &Model, namespace: &str) -> Vec<Check> {
 /// Fields that are valid for both programs, but may have another result.
 fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
     let mut checks = Vec::new();
-    let mut has_internal_peer = false;
     for peer in store.objects(Kind::Peer) {
-        let is_dynamic_internal = spec_field(peer, "dynamicASN").is_some_and(|mode| mode == "internal");
-        if spec_field(peer, "peerASN") == spec_field(peer, "myASN") || is_dynamic_internal {
-            has_internal_peer = true;
-        }
-
         for name in ["sourceAddress", "localASN"] {
             if spec_field(peer, name).is_some() {
                 let finding = format!("{name} applies; MetalLB's frr-k8s backend disregards it");
@@ -151,6 +152,7 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
         }
     }
 
+    let has_internal_peer = store.objects(Kind::Peer).into_iter().any(is_internal_peer);
     for advertisement in store.objects(Kind::BgpAdvertisement) {
         if has_internal_peer && advertisement.spec.get("localPref").is_none() {
             let finding = "LOCAL_PREF is 100, where MetalLB's native backend sends 0; set localPref to keep ECMP while \
@@ -159,6 +161,12 @@ fn object_differences(config: &Config, store: &Store) -> Vec<Check> {
         }
     }
     checks
+}
+
+/// Whether a BGPPeer describes an iBGP session.
+fn is_internal_peer(peer: &Object) -> bool {
+    let is_dynamic_internal = spec_field(peer, "dynamicASN").is_some_and(|mode| mode == "internal");
+    spec_field(peer, "peerASN") == spec_field(peer, "myASN") || is_dynamic_internal
 }
 
 /// A field of the object's spec. An empty string and `false` count as unset.

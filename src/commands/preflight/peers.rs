@@ -32,7 +32,8 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
     let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
     let speaker = speaker::settings(config, id);
     let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
-    checks.extend(downgrade_unreachable(join_all(peers).await));
+    let results = join_all(peers).await;
+    checks.extend(downgrade_unreachable(results));
     checks
 }
 
@@ -73,31 +74,34 @@ async fn check_router_id(config: &Config) -> Check {
         return Check::pass(name, id.to_string());
     }
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
-    let all = match backends::addresses(config).await {
+    let local = match backends::addresses(config).await {
         Ok(addresses) => addresses.all().await.unwrap_or_default(),
         Err(_) => Default::default(),
     };
-    match router_id(Identity::find(&peers, &all, &config.vip_addresses())) {
+    match router_id(Identity::find(&peers, &local, &config.vip_addresses())) {
         Some(id) => Check::pass(name, format!("{id}, derived from the node's addresses")),
         None => Check::fail(name, "this host has neither an IPv4 nor a global IPv6 address")
             .remedy("set --bgpRouterID (bgp_routerid)"),
     }
 }
 
-fn existing_session(check: String, owner: &str) -> PeerCheck {
+/// The result for a peer that has a session with the local process named `owner`.
+fn existing_session(subject: String, owner: &str) -> PeerCheck {
     let check = match owner {
-        "vipcast" => Check::pass(check, "has a session with the running vipcast; not probed"),
-        "kube-vip" => Check::warning(check, "has a session with the running kube-vip; not probed")
+        "vipcast" => Check::pass(subject, "has a session with the running vipcast; not probed"),
+        "kube-vip" => Check::warning(subject, "has a session with the running kube-vip; not probed")
             .remedy("stop kube-vip before starting vipcast: a router accepts one session per address pair"),
-        owner => Check::fail(check, format!("already has a session with {owner} on this host; not probed"))
+        owner => Check::fail(subject, format!("already has a session with {owner} on this host; not probed"))
             .remedy(format!("a router accepts one session per address, so vipcast would stay down: {CONFLICT_REMEDY}")),
     };
     let reachability = if check.verdict == Verdict::Wrong { Reachability::Other } else { Reachability::Usable };
     PeerCheck { check, reachability }
 }
 
-async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
-    let unknown = |why: &str| PeerCheck { check: Check::unknown(&check, why), reachability: Reachability::Other };
+/// Connects to a peer, unless a process on this host already has a session with it. A peer that closes the connection
+/// is retried for [`IDLE_HOLD_TIME`].
+async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
+    let unknown = |why: &str| PeerCheck { check: Check::unknown(&subject, why), reachability: Reachability::Other };
     if peer.host.address().is_none() {
         return unknown("unnumbered peer, discovered at run time");
     }
@@ -106,7 +110,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     let reached = loop {
         match connected_speaker(peer, speaker) {
             Ok(Some(other)) => {
-                return existing_session(check, other.process_name().as_deref().unwrap_or("another process"));
+                return existing_session(subject, other.process_name().as_deref().unwrap_or("another process"));
             }
             Ok(None) => {}
             Err(error) => return unknown(&format!("not probed, because listing this host's sessions failed: {error}")),
@@ -124,7 +128,7 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
         reached,
         Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::TimedOut | Reach::OutOfReach | Reach::Failed(_))
     );
-    let check = describe_probe(check, peer, reached);
+    let check = describe_probe(subject, peer, reached);
     let reachability = match check.verdict {
         Verdict::Good => Reachability::Usable,
         _ if is_unreachable => Reachability::Unreachable,
@@ -133,37 +137,37 @@ async fn probe(check: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> P
     PeerCheck { check, reachability }
 }
 
-fn describe_probe(check: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
+fn describe_probe(subject: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
     match reached {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
-            Check::fail(check, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
+            Check::fail(subject, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
                 .remedy("correct --peerAS, or the second field of --bgppeers")
         }
         Ok(Reach::Answers { from, asn: Some(asn) }) => {
-            Check::pass(check, format!("is reachable from {}, and is in AS {asn}", from.ip()))
+            Check::pass(subject, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }
-        Ok(Reach::Answers { from, asn: None }) => Check::pass(check, format!("is reachable from {}", from.ip())),
-        Ok(Reach::Rejects(why)) => Check::fail(check, format!("rejected the session: {why}"))
+        Ok(Reach::Answers { from, asn: None }) => Check::pass(subject, format!("is reachable from {}", from.ip())),
+        Ok(Reach::Rejects(why)) => Check::fail(subject, format!("rejected the session: {why}"))
             .remedy("configure this node as a neighbour on the router, and check the router's log"),
-        Ok(Reach::Closes) => Check::fail(check, "accepted the connection and closed it immediately").remedy(
+        Ok(Reach::Closes) => Check::fail(subject, "accepted the connection and closed it immediately").remedy(
             "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
              hold down a failed session",
         ),
-        Ok(Reach::OutOfReach) => Check::fail(check, "is not directly connected, and multihop is off (TTL 1)")
+        Ok(Reach::OutOfReach) => Check::fail(subject, "is not directly connected, and multihop is off (TTL 1)")
             .remedy("set --multihop, or the peer's fourth field in --bgppeers to true"),
-        Ok(Reach::Refused) => Check::fail(check, "connection refused")
+        Ok(Reach::Refused) => Check::fail(subject, "connection refused")
             .remedy("configure this node as a neighbour on the router, or correct the port"),
         Ok(Reach::TimedOut) if peer.password.is_some() => {
-            Check::fail(check, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs())).remedy(
+            Check::fail(subject, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs())).remedy(
                 "check the TCP-MD5 password on the router and any firewall in between; `vipcast status` shows the \
                  cause once vipcast is running",
             )
         }
         Ok(Reach::TimedOut) => {
-            Check::fail(check, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()))
+            Check::fail(subject, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()))
                 .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password")
         }
-        Ok(Reach::Failed(why)) => Check::fail(check, format!("cannot be reached: {why}")),
-        Err(error) => Check::fail(check, format!("failed to {error}")),
+        Ok(Reach::Failed(why)) => Check::fail(subject, format!("cannot be reached: {why}")),
+        Err(error) => Check::fail(subject, format!("failed to {error}")),
     }
 }

@@ -70,6 +70,7 @@ pub(super) async fn check_etcd(config: &Config, etcd: &EtcdConfig, vips: &Vips) 
         return vec![Check::new(name, verdict, format!("{url}: {error}"))];
     }
 
+    // The first endpoint that succeeds or denies access decides the result.
     let mut errors = Vec::new();
     for (url, result) in results {
         match result {
@@ -160,21 +161,23 @@ fn holder_of(lease: Option<&Lease>) -> &str {
     lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_deref()).unwrap_or_default()
 }
 
+/// Reports the holder, and warns if its lease duration differs from this node's.
 fn check_holder(config: &LeaseConfig, lease: Option<&Lease>) -> Check {
-    let theirs = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
-    let ours = config.duration.as_secs();
+    let stored = lease.and_then(|lease| lease.spec.as_ref()?.lease_duration_seconds).unwrap_or_default();
+    let configured = config.duration.as_secs();
     let name = lease_subject(config);
 
     match holder_of(lease) {
         "" => Check::pass(name, "has no holder"),
-        holder if u64::try_from(theirs) == Ok(ours) => Check::pass(name, format!("is held by {holder}")),
+        holder if u64::try_from(stored) == Ok(configured) => Check::pass(name, format!("is held by {holder}")),
         holder => {
             let finding = format!(
-                "is held by {holder} with a duration of {theirs} s, but this node uses {ours} s; failover waits for \
-                 the longer one"
+                "is held by {holder} with a duration of {stored} s, but this node uses {configured} s; failover \
+                 waits for the longer one"
             );
-            let remedy =
-                format!("set --leaseDuration (vip_leaseduration) to {theirs} on this node, or to {ours} on {holder}");
+            let remedy = format!(
+                "set --leaseDuration (vip_leaseduration) to {stored} on this node, or to {configured} on {holder}"
+            );
             Check::warning(name, finding).remedy(remedy)
         }
     }

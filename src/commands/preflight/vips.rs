@@ -1,6 +1,7 @@
 //! Preflight checks of the VIPs: whether they are in use, and whether their subnet suits the mode.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -45,37 +46,41 @@ fn describe_error(error: &net::Error) -> Check {
 }
 
 async fn check_vip(config: &Config, addresses: &Addresses, vip: IpAddr, is_local: bool) -> Check {
-    let check = format!("VIP {vip}");
+    let subject = format!("VIP {vip}");
     if is_local {
-        return Check::warning(check, "is already bound on this host, by a running or previous vipcast or kube-vip")
+        return Check::warning(subject, "is already bound on this host, by a running or previous vipcast or kube-vip")
             .remedy("vipcast adopts the address if it is on the configured interface");
     }
     if config.arp.is_some() && !addresses.is_near(vip).await.unwrap_or(true) {
         let finding = format!("is outside the subnets of {}", addresses.interface());
-        return Check::warning(check, finding).remedy(
+        return Check::warning(subject, finding).remedy(
             "clients need an on-link route to reach it; choose an address in the LAN's subnet, change --interface \
              (vip_interface), or add --bgp",
         );
     }
     if config.arp.is_none() && is_directly_connected(vip).unwrap_or_default() {
-        return Check::warning(check, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
+        return Check::warning(subject, "is in a directly connected subnet, where hosts resolve it by ARP or NDP")
             .remedy("choose an address outside this host's subnets, because BGP routes do not reach on-link hosts");
     }
 
-    let target = SocketAddr::new(vip, config.api_port);
+    probe_api_port(config, vip, subject).await
+}
+
+/// Detects another host at the VIP. Even a refused connection shows that some host has the address.
+async fn probe_api_port(config: &Config, vip: IpAddr, subject: String) -> Check {
+    let port = config.api_port;
+    let target = SocketAddr::new(vip, port);
     match timeout(TIMEOUT, TcpStream::connect(target)).await {
-        Ok(Ok(_)) if config.election.is_some() => Check::pass(
-            check,
-            format!("answers on port {}, presumably from the leader (see the lease below)", config.api_port),
-        ),
-        Ok(Ok(_)) => Check::warning(check, format!("answers on port {} from another host", config.api_port))
+        Ok(Ok(_)) if config.election.is_some() => {
+            Check::pass(subject, format!("answers on port {port}, presumably from the leader (see the lease below)"))
+        }
+        Ok(Ok(_)) => Check::warning(subject, format!("answers on port {port} from another host"))
             .remedy("unless another node of this cluster announces it, the address is already in use"),
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => Check::warning(
-            check,
-            format!("another host has the address and refuses connections on port {}", config.api_port),
-        )
-        .remedy("the address is already in use, unless that host is a cluster node whose API server is down"),
-        Ok(Err(_)) | Err(_) => Check::pass(check, "no host answers at this address"),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            Check::warning(subject, format!("another host has the address and refuses connections on port {port}"))
+                .remedy("the address is already in use, unless that host is a cluster node whose API server is down")
+        }
+        Ok(Err(_)) | Err(_) => Check::pass(subject, "no host answers at this address"),
     }
 }
 

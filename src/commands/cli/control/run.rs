@@ -134,6 +134,9 @@ fn drain_one(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcom
     Ok(Outcome { text, ..Outcome::default() })
 }
 
+/// Runs `operation` on the process at `own` and on those at `others`. Sockets without a process are skipped.
+///
+/// If only one process runs, its error fails the call. The errors of several are listed in the outcome.
 fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Result<Outcome, Error> {
     // The requests run concurrently, so that all processes start to drain at once and share one timeout.
     let threads: Vec<_> = others.into_iter().map(|socket| spawn_request(operation.clone(), socket)).collect();
@@ -148,6 +151,7 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
         return Err(Error::OnlyOther { own: own.socket, other: other.socket.clone() });
     }
 
+    // With no other process, a missing one at `own` is an error instead of being skipped.
     if !others.iter().any(Reply::has_process) {
         let notes = others.iter().filter_map(Reply::skip_note).collect();
         return Ok(Outcome { text: describe(operation, &own.result?)?, notes, errors: Vec::new() });

@@ -47,7 +47,7 @@ pub(super) fn pod(options: &Options<'_>) -> Result<(PodSpec, Vec<String>), Confi
     let mut mounts = Mounts::default();
     let mut notes = options.warnings.clone();
     notes.extend(secrets.notes(options));
-    mount(options, &secrets, &mut mounts, &mut notes)?;
+    mount_all(options, &secrets, &mut mounts, &mut notes)?;
 
     let probe = status_command(options);
     let container = Container {
@@ -136,7 +136,7 @@ struct MountedVolume {
 struct Mounts(Vec<MountedVolume>);
 
 impl Mounts {
-    /// Mounts `volume` at `path`, unless that path is taken.
+    /// Mounts `volume` at `path`, unless that path is taken. A duplicate volume name gets a numeric suffix.
     fn add(&mut self, mut volume: Volume, path: &str) {
         if self.0.iter().any(|entry| entry.mount.mount_path == path) {
             return;
@@ -157,7 +157,7 @@ impl Mounts {
         self.0.push(MountedVolume { volume, mount });
     }
 
-    /// Adds a hostPath volume.
+    /// Mounts the node's `source_path` at `path`. `kind` is the hostPath type, such as `File`.
     fn add_host_path(&mut self, name: &str, source_path: &str, kind: &str, path: &str) {
         let host_path = Some(HostPathVolumeSource { path: source_path.to_owned(), type_: Some(kind.to_owned()) });
         self.add(Volume { name: name.to_owned(), host_path, ..Volume::default() }, path);
@@ -200,7 +200,7 @@ impl Mounts {
 }
 
 /// Adds all volumes that the configuration needs.
-fn mount(
+fn mount_all(
     options: &Options<'_>,
     secrets: &Secrets,
     mounts: &mut Mounts,
@@ -266,11 +266,12 @@ fn mount_hook_programs(
     for spec in [&GAIN_COMMAND, &LOSS_COMMAND] {
         let programs = options.values(spec).into_iter().filter_map(|text| Program::parse(text).ok());
         for Program { path, .. } in programs.filter(|program| !program.path.starts_with(IMAGE_HOOKS)) {
-            if let Some(above) = mounts.0.iter().find(|entry| path.starts_with(&entry.mount.mount_path)) {
-                if above.volume.host_path.is_some() {
+            if let Some(enclosing) = mounts.0.iter().find(|entry| path.starts_with(&entry.mount.mount_path)) {
+                // A hostPath volume already exposes the program.
+                if enclosing.volume.host_path.is_some() {
                     continue;
                 }
-                let mount_path = &above.mount.mount_path;
+                let mount_path = &enclosing.mount.mount_path;
                 let text = format!("{path:?} is hidden by the volume at {mount_path}; move the program elsewhere");
                 return Err(option_error(spec, text));
             }

@@ -127,6 +127,7 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
     let companions = companion_defaults(options);
 
+    // An option with several variables is written once, under the first.
     for name in VARIABLE_ORDER {
         if *name == "vip_nodename" {
             environment.variables.push(node_name());
@@ -171,21 +172,21 @@ fn companion_defaults(options: &Options<'_>) -> BTreeMap<&'static str, &'static 
     defaults
 }
 
-/// Adds an option if it is set or its default must be written.
+/// Adds an option if it is set, or if it has a `companion_default` from [`companion_defaults`].
 fn add_option(
     environment: &mut Environment,
     options: &Options<'_>,
     secrets: &Secrets,
     spec: &'static Spec,
-    companion: Option<&str>,
+    companion_default: Option<&str>,
 ) {
     let name = spec.variables.first().copied();
     let text = match secrets.substitution(spec) {
         Some(Substitution::Replace(text)) => text.as_str(),
         Some(Substitution::Omit) => return,
         None if options.is_given(spec) => options.raw.get(spec).text,
-        None => match companion {
-            Some(otherwise) if spec.default.is_empty() => otherwise,
+        None => match companion_default {
+            Some(kube_vip_default) if spec.default.is_empty() => kube_vip_default,
             Some(_) => spec.default,
             None => return,
         },

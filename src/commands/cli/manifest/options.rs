@@ -17,6 +17,7 @@ use crate::settings::{GRACE_PERIOD, SHUTDOWN_ALLOWANCE, check, go_bool, password
 
 /// The default image. It names no registry, because operators use their own.
 const DEFAULT_IMAGE: &str = concat!("vipcast:", env!("CARGO_PKG_VERSION"));
+/// The metrics address of a Services-only instance.
 const SERVICES_HTTP: &str = ":2113";
 /// Granted if the configuration file cannot be evaluated.
 const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
@@ -97,6 +98,7 @@ impl<'a> Options<'a> {
         if self.variants.is_empty() { std::slice::from_ref(&self.raw) } else { &self.variants }
     }
 
+    /// Whether `--config-file` is set but could not be read or parsed here.
     fn has_unread_file(&self) -> bool {
         self.is_vipcast() && self.raw.file_path().is_some() && self.variants.is_empty()
     }
@@ -124,9 +126,8 @@ impl<'a> Options<'a> {
         variables: Vec<(String, String)>,
         read: ReadFile<'_>,
     ) -> Result<Self, ConfigErrors> {
-        let given = Self::unchecked(request, flags.clone(), variables.clone()).with_file(read);
-        given.check_booleans()?;
-        let mut options = given;
+        let mut options = Self::unchecked(request, flags.clone(), variables.clone()).with_file(read);
+        options.check_booleans()?;
 
         let mut implied = options.implied_flags();
         implied.retain(|(spec, _)| !options.is_given(spec));
@@ -138,16 +139,23 @@ impl<'a> Options<'a> {
         if options.is_on(&CONTROL_PLANE) && !options.has_address() {
             return Err(option_error(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
         }
-        if options.is_on_by("vip_arp") || options.is_on_by("vip_ddns") || !options.is_vipcast() {
-            options.requirements.capabilities.insert("NET_RAW");
-        }
-        options.requirements.privileged = options.raw.get(&LB_METHOD).text == "masquerade";
-        if options.has_unread_file() {
-            options.requirements.assume_worst_case();
-        } else if options.is_vipcast() && !options.is_unsupported() {
-            options.evaluate()?;
-        }
+        options.derive_requirements()?;
         Ok(options)
+    }
+
+    /// Determines the pod's privileges, grace period and need for a kubeconfig.
+    fn derive_requirements(&mut self) -> Result<(), ConfigErrors> {
+        if self.is_on_by("vip_arp") || self.is_on_by("vip_ddns") || !self.is_vipcast() {
+            self.requirements.capabilities.insert("NET_RAW");
+        }
+        self.requirements.privileged = self.raw.get(&LB_METHOD).text == "masquerade";
+
+        if self.has_unread_file() {
+            self.requirements.assume_worst_case();
+        } else if self.is_vipcast() && !self.is_unsupported() {
+            self.evaluate()?;
+        }
+        Ok(())
     }
 
     /// The flags that the pod needs in addition to the given ones.
@@ -175,6 +183,7 @@ impl<'a> Options<'a> {
         let validate = |raw| check(raw, Command::Manager, &HostFacts::elsewhere(raw));
         let results: Vec<_> = self.effective().iter().map(validate).collect();
         let has_overrides = results.len() > 1;
+        // Only a valid configuration can show that it needs no kubeconfig.
         self.requirements.kubeconfig = results.iter().any(Result::is_err);
 
         for result in results {
@@ -295,6 +304,7 @@ impl<'a> Options<'a> {
         name.split(':').next() != Some("kube-vip")
     }
 
+    /// Whether a flag or a variable sets the option. The configuration file does not count.
     pub fn is_given(&self, spec: &'static Spec) -> bool {
         self.raw.get(spec).origin != Origin::Default
     }
@@ -304,6 +314,7 @@ impl<'a> Options<'a> {
         !self.raw.get(spec).text.is_empty()
     }
 
+    /// Whether a switch is enabled on any node, including by the configuration file.
     pub fn is_on(&self, spec: &'static Spec) -> bool {
         self.effective().iter().any(|raw| go_bool(raw.get(spec).text) == Some(true))
     }

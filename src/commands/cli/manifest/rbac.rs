@@ -85,6 +85,9 @@ const KUBE_VIP_RULES: [Rule; 7] = [
 ];
 
 /// The YAML documents and notes for the operator.
+///
+/// The default is a ClusterRole with a ClusterRoleBinding. `role` selects a Role per namespace instead, and
+/// `rolebinding` binds the ClusterRole per namespace.
 pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
     let account = ServiceAccount { metadata: meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
@@ -96,8 +99,9 @@ pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) ->
 
     documents.push(yaml::document(&cluster_role(options)));
     if rolebinding {
-        for (scope, _) in by_namespace(options) {
-            documents.push(yaml::document(&binding(NAME, scope, options.namespace(), "ClusterRole", CLUSTER_ROLE)));
+        for (namespace, _) in by_namespace(options) {
+            let binding = binding(NAME, namespace, options.namespace(), role_ref("ClusterRole", CLUSTER_ROLE));
+            documents.push(yaml::document(&binding));
         }
     } else {
         documents.push(yaml::document(&cluster_binding(options.namespace())));
@@ -110,7 +114,7 @@ fn metallb_role(options: &Options<'_>) -> Vec<String> {
     let Some(namespace) = options.metallb_namespace() else { return Vec::new() };
     let rules = policies(options, access::IN_NAMESPACE.iter().map(Rule::of).collect());
     let role = Role { metadata: meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
-    let binding = binding(METALLB_ROLE, namespace, options.namespace(), "Role", METALLB_ROLE);
+    let binding = binding(METALLB_ROLE, namespace, options.namespace(), role_ref("Role", METALLB_ROLE));
     vec![yaml::document(&role), yaml::document(&binding)]
 }
 
@@ -155,7 +159,7 @@ fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
 fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
     ClusterRoleBinding {
         metadata: meta(CLUSTER_BINDING, None),
-        role_ref: reference("ClusterRole", CLUSTER_ROLE),
+        role_ref: role_ref("ClusterRole", CLUSTER_ROLE),
         subjects: Some(vec![account_subject(account_namespace)]),
     }
 }
@@ -196,11 +200,11 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let base =
         [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY), (DEFAULT_NAMESPACE, EVENTS)];
     let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
-    for (scope, rule) in base.into_iter().chain(service_rules(options)) {
-        match namespaces.iter_mut().find(|(known, _)| *known == scope) {
+    for (namespace, rule) in base.into_iter().chain(service_rules(options)) {
+        match namespaces.iter_mut().find(|(known, _)| *known == namespace) {
             Some((_, rules)) if rules.contains(&rule) => {}
             Some((_, rules)) => rules.push(rule),
-            None => namespaces.push((scope, vec![rule])),
+            None => namespaces.push((namespace, vec![rule])),
         }
     }
     namespaces
@@ -210,12 +214,12 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
     let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
-    for (scope, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
-        match namespaces.iter_mut().find(|(known, _)| *known == scope) {
+    for (namespace, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
+        match namespaces.iter_mut().find(|(known, _)| *known == namespace) {
             // The pod's namespace already has these rules.
-            Some(_) if scope == options.namespace() => {}
+            Some(_) if namespace == options.namespace() => {}
             Some((_, rules)) => rules.push(rule),
-            None => namespaces.push((scope, vec![rule])),
+            None => namespaces.push((namespace, vec![rule])),
         }
     }
     namespaces
@@ -224,10 +228,11 @@ fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule
 /// A Role and a RoleBinding for each namespace.
 fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
     let mut documents = Vec::new();
-    for (scope, rules) in by_namespace(options) {
-        let role = Role { metadata: meta(NAME, Some(scope)), rules: Some(policies(options, rules)) };
+    for (namespace, rules) in by_namespace(options) {
+        let role = Role { metadata: meta(NAME, Some(namespace)), rules: Some(policies(options, rules)) };
         documents.push(yaml::document(&role));
-        documents.push(yaml::document(&binding(NAME, scope, options.namespace(), "Role", NAME)));
+        let binding = binding(NAME, namespace, options.namespace(), role_ref("Role", NAME));
+        documents.push(yaml::document(&binding));
     }
     documents
 }
@@ -260,12 +265,13 @@ fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     policies
 }
 
-fn binding(name: &str, scope: &str, account: &str, kind: &str, role: &str) -> RoleBinding {
-    let metadata = meta(name, Some(scope));
-    RoleBinding { metadata, role_ref: reference(kind, role), subjects: Some(vec![account_subject(account)]) }
+/// A RoleBinding in `namespace` for the service account.
+fn binding(name: &str, namespace: &str, account_namespace: &str, role_ref: RoleRef) -> RoleBinding {
+    let metadata = meta(name, Some(namespace));
+    RoleBinding { metadata, role_ref, subjects: Some(vec![account_subject(account_namespace)]) }
 }
 
-fn reference(kind: &str, name: &str) -> RoleRef {
+fn role_ref(kind: &str, name: &str) -> RoleRef {
     RoleRef { api_group: RBAC.to_owned(), kind: kind.to_owned(), name: name.to_owned() }
 }
 

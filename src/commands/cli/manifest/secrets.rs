@@ -58,15 +58,7 @@ impl Secrets {
             return Ok(secrets);
         }
 
-        let with_credentials = [&GAIN_URL, &LOSS_URL].into_iter().find(|spec| {
-            let url = Url::parse(options.raw.get(spec).text);
-            url.is_ok_and(|url| url.has_credentials())
-        });
-        if let Some(spec) = with_credentials {
-            let text = "the URL contains credentials, which the manifest would expose; move them to \
-                        --hookHeadersFile, or set --passwordInManifest";
-            return Err(option_error(spec, text));
-        }
+        reject_url_credentials(options)?;
 
         if options.has(&PEER_PASS) {
             secrets.extract_peer_password(options);
@@ -81,16 +73,21 @@ impl Secrets {
             return Err(option_error(spec, text));
         }
 
+        secrets.omit_remaining(options);
+        secrets.extract_metal_token(options);
+        Ok(secrets)
+    }
+
+    /// Omits the secret options other than the BGP password and the hooks.
+    fn omit_remaining(&mut self, options: &Options<'_>) {
         // The pod needs its hooks. They are secret only because they may hold credentials.
         let handled = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY]
             .map(|spec| spec.flag);
         for &spec in OPTIONS {
             if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec) {
-                secrets.options.insert(spec.flag, Substitution::Omit);
+                self.options.insert(spec.flag, Substitution::Omit);
             }
         }
-        secrets.extract_metal_token(options);
-        Ok(secrets)
     }
 
     /// Adds the operator's own files to the Secret.
@@ -123,6 +120,7 @@ impl Secrets {
         self.options.get(spec.flag)
     }
 
+    /// Registers a password file for the peer `owner`, and returns its path.
     fn add_password_file(&mut self, owner: &str) -> String {
         let file = format!("bgp-{}", file_name(owner));
         let path = format!("{DIRECTORY}/{file}");
@@ -156,8 +154,8 @@ impl Secrets {
     /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
     /// not produce a file that overrides the operator's.
     fn extract_metal_token(&mut self, options: &Options<'_>) {
-        let is_intended = options.has(&METAL_KEY) && options.text("config_file").is_some();
-        let is_used = options.is_on_by("vip_packet") || is_intended;
+        let file_may_enable_metal = options.has(&METAL_KEY) && options.text("config_file").is_some();
+        let is_used = options.is_on_by("vip_packet") || file_may_enable_metal;
         let uses_fallback = options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
         let has_token = options.has(&METAL_KEY) || uses_fallback;
         if !has_token || !is_used {
@@ -211,6 +209,18 @@ impl Secrets {
         }
         vec![lines.join("\n")]
     }
+}
+
+fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
+    for spec in [&GAIN_URL, &LOSS_URL] {
+        let url = Url::parse(options.raw.get(spec).text);
+        if url.is_ok_and(|url| url.has_credentials()) {
+            let text = "the URL contains credentials, which the manifest would expose; move them to \
+                        --hookHeadersFile, or set --passwordInManifest";
+            return Err(option_error(spec, text));
+        }
+    }
+    Ok(())
 }
 
 /// Converts a peer's name to a valid file name and Secret key.
