@@ -7,6 +7,9 @@ use http::Uri;
 use secrecy::SecretString;
 use tokio_rustls::rustls::pki_types::ServerName;
 
+/// Appended to a SOCKS URL without a port (RFC 1928 §3).
+const DEFAULT_SOCKS_PORT: &str = ":1080";
+
 /// An invalid URL or server name. Credentials in it are redacted.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum UrlError {
@@ -50,11 +53,11 @@ impl BaseUrl {
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
 
         // `Uri` accepts any text in brackets, and ignores a port that is not a number.
-        if let Some(literal) = host.strip_prefix('[') {
-            literal.split(['%', ']']).next()?.parse::<Ipv6Addr>().ok()?;
+        if host.strip_prefix('[').is_some_and(|literal| !starts_with_ipv6(literal)) {
+            return None;
         }
         let port = match address.strip_prefix(host)? {
-            "" | ":" if scheme == "socks5" => ":1080",
+            "" | ":" if scheme == "socks5" => DEFAULT_SOCKS_PORT,
             "" | ":" => "",
             port if uri.port_u16().is_some_and(|number| number != 0) => port,
             _ => return None,
@@ -101,6 +104,12 @@ impl fmt::Display for BaseUrl {
 pub(crate) fn server_name(name: &str) -> Result<ServerName<'static>, UrlError> {
     let without_brackets = name.trim_matches(['[', ']']).to_owned();
     ServerName::try_from(without_brackets).map_err(|_| UrlError::ServerName(name.to_owned()))
+}
+
+/// Whether the text up to a zone ID or the closing bracket is an IPv6 address.
+fn starts_with_ipv6(literal: &str) -> bool {
+    let address = literal.split(['%', ']']).next().unwrap_or_default();
+    address.parse::<Ipv6Addr>().is_ok()
 }
 
 fn decode(text: &str) -> String {

@@ -22,7 +22,7 @@ use crate::base::{clock, files};
 use crate::integrations::http::auth::{Authenticator, InvalidHeader, Secrets, basic, bearer, sensitive_header};
 use crate::integrations::http::tls::{Identity, PemError};
 use crate::integrations::http::url::BaseUrl;
-use plugin::PluginError;
+use plugin::{Issued, PluginError};
 
 /// Size limit of a token file. The API server accepts no larger request header.
 const MAX_TOKEN_BYTES: u64 = 1 << 20;
@@ -136,23 +136,29 @@ impl Cache {
 /// Reads the secrets and their lifetime, from a plugin if necessary. Blocks.
 pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), AuthError> {
     let mut secrets = from_files(context)?;
-    let user = &context.user;
-    let issued = match (&user.auth_provider, &user.exec) {
-        // As in client-go, static credentials take precedence over a plugin.
-        _ if secrets.headers.contains_key(AUTHORIZATION) => None,
-        (Some(provider), _) => Some(plugin::auth_provider(provider)?),
-        (None, Some(exec)) if secrets.identity.is_none() => {
-            Some(plugin::exec(exec, &context.cluster, context.console)?)
-        }
-        (None, _) => None,
-    };
-    let Some(issued) = issued else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
+    let Some(issued) = from_plugin(context, &secrets)? else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
 
     if let Some(token) = issued.token {
         secrets.headers.insert(AUTHORIZATION, bearer(&token)?);
     }
     secrets.identity = issued.identity.or(secrets.identity);
     Ok((secrets, issued.lifetime))
+}
+
+/// Runs the user's plugin, if there is one. As in client-go, static credentials take precedence over it. Blocks.
+fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Option<Issued>, PluginError> {
+    if static_secrets.headers.contains_key(AUTHORIZATION) {
+        return Ok(None);
+    }
+    if let Some(provider) = &context.user.auth_provider {
+        return plugin::auth_provider(provider).map(Some);
+    }
+    if let Some(exec) = &context.user.exec
+        && static_secrets.identity.is_none()
+    {
+        return plugin::exec(exec, &context.cluster, context.console).map(Some);
+    }
+    Ok(None)
 }
 
 /// Reads the secrets in the kubeconfig and in the files that it names. Blocks.

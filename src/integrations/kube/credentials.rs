@@ -97,26 +97,17 @@ pub(super) fn load_cluster(path: &Path) -> Result<Credentials, CredentialsError>
 /// Loads `super-admin.conf`, if it exists next to `path`. Blocks.
 pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, CredentialsError>> {
     let sibling = path.with_file_name(SUPER_ADMIN);
-    (sibling != path && sibling.is_file()).then(|| load(&sibling))
+    if sibling == path || !sibling.is_file() {
+        return None;
+    }
+    Some(load(&sibling))
 }
 
 /// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
 pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
     let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
         Ok(content) => content,
-        Err(error) => {
-            return match error.kind() {
-                io::ErrorKind::NotFound => match fallback_kubeconfig(path) {
-                    Some(other) => find(&other),
-                    None => service_account(path),
-                },
-                io::ErrorKind::IsADirectory => {
-                    service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned()))
-                }
-                io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
-                _ => Err(CredentialsError::Read(path.to_owned(), error)),
-            };
-        }
+        Err(error) => return fall_back(path, error),
     };
     if content.trim_ascii().is_empty() {
         return service_account(path).map_err(|_| CredentialsError::Empty(path.to_owned()));
@@ -124,6 +115,19 @@ pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
     match kubeconfig::parse(&content, path).map_err(|error| CredentialsError::invalid(path, error))? {
         Some(context) => Ok(Source { path: path.to_owned(), context, content }),
         None => service_account(path).map_err(|_| CredentialsError::invalid(path, KubeconfigError::NoCluster)),
+    }
+}
+
+/// Looks for other credentials after reading `path` has failed, but only if there is no file at that path. Blocks.
+fn fall_back(path: &Path, error: io::Error) -> Result<Source, CredentialsError> {
+    match error.kind() {
+        io::ErrorKind::NotFound => match fallback_kubeconfig(path) {
+            Some(other) => find(&other),
+            None => service_account(path),
+        },
+        io::ErrorKind::IsADirectory => service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned())),
+        io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
+        _ => Err(CredentialsError::Read(path.to_owned(), error)),
     }
 }
 
@@ -140,6 +144,7 @@ fn fallback_kubeconfig(path: &Path) -> Option<PathBuf> {
     candidates.find(|candidate| candidate.is_file())
 }
 
+/// The pod's service account. `path` is the kubeconfig that it replaces, for the error message.
 fn service_account(path: &Path) -> Result<Source, CredentialsError> {
     let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
     #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]

@@ -168,13 +168,14 @@ async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) 
     let mut failed = VecDeque::new();
     let mut retry_at = now();
     loop {
+        // New Events go before retries, unless the retry queue is full.
         let (namespace, event) = tokio::select! {
             biased;
             notice = queue.recv(), if failed.len() < QUEUE_DEPTH => match notice {
                 Some(notice) => (notice.about.event_namespace().to_owned(), notice.event(&node)),
                 None => return,
             },
-            Some(event) = async { sleep_until(retry_at).await; failed.pop_front() }, if !failed.is_empty() => event,
+            Some(retry) = next_retry(&mut failed, retry_at), if !failed.is_empty() => retry,
         };
 
         match create(&mut route, &mut permissions, &namespace, &event).await {
@@ -187,6 +188,12 @@ async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) 
         }
         sleep_until(now() + MIN_INTERVAL).await;
     }
+}
+
+/// Waits until `retry_at`, then takes the oldest failed Event with its namespace. Cancel safe.
+async fn next_retry(failed: &mut VecDeque<(String, Event)>, retry_at: Instant) -> Option<(String, Event)> {
+    sleep_until(retry_at).await;
+    failed.pop_front()
 }
 
 /// Creates an Event if the account is permitted to. Returns an error only if a retry may succeed.

@@ -212,6 +212,7 @@ where
         convert: impl Fn(K) -> T,
     ) -> Result<WatchUpdate<T>, ListError> {
         loop {
+            // A step that fails or is cancelled leaves `List` in place, so the watcher recovers by relisting.
             match std::mem::replace(&mut self.stage, Stage::List) {
                 Stage::List => return self.list(convert).await,
                 Stage::Open { from } => self.open(from).await,
@@ -233,8 +234,8 @@ where
         let result = self.fetch(convert).await;
         if let Err(error) = &result {
             let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
-            let is_new = self.record_failure(error);
-            if is_new && let Some(impact) = impact {
+            let should_log = self.record_failure(error);
+            if should_log && let Some(impact) = impact {
                 let kind = &self.plural;
                 let namespace = &self.scope.namespace;
                 tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
@@ -264,10 +265,13 @@ where
             self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
 
         let listed = revision(&version);
+        // A list that is older than an earlier result reveals an etcd restore.
         if self.cache == Cache::Trusted && went_back(self.revision, listed) {
             self.route.report_restore();
         }
         self.revision = listed;
+
+        // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
         if went_back(cached, listed) {
             self.schedule_poll(now() - started);
         } else {
@@ -333,7 +337,8 @@ where
                 self.stage = Stage::Watching(Watch { events, version: from, opened: now(), server, failovers });
             }
             Err(error) => {
-                if self.record_failure(&error) {
+                let should_log = self.record_failure(&error);
+                if should_log {
                     let kind = &self.plural;
                     let namespace = &self.scope.namespace;
                     tracing::warn!(
@@ -367,19 +372,23 @@ where
             self.failures = 0;
         }
 
+        let Ok(received) = received else {
+            self.route.leave_stale(&format!("no watch event for {idle_timeout:?}"));
+            return None;
+        };
         match received {
-            Ok(Some(Ok(event))) => return self.apply(watch, event),
-            Ok(Some(Err(error))) => {
+            Some(Ok(event)) => return self.apply(watch, event),
+            Some(Err(error)) => {
                 self.route.leave(&format!("watch failed: {error}"));
                 self.back_off(self.max_backoff());
             }
-            Ok(None) if now() >= watch.opened + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
-            Ok(None) => self.back_off(self.max_backoff()),
-            Err(_) => self.route.leave_stale(&format!("no watch event for {idle_timeout:?}")),
+            None if now() >= watch.opened + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
+            None => self.back_off(self.max_backoff()),
         }
         None
     }
 
+    /// Advances the watch past `event`, or ends it if the event is an error. A bookmark yields no update.
     fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
         let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
         let (version, update) = match event {

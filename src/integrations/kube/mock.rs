@@ -101,7 +101,7 @@ impl Etcd {
         let etcd = self.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(connection(etcd.clone(), stream, mode.clone()));
+                tokio::spawn(serve_connection(etcd.clone(), stream, mode.clone()));
             }
         });
         let mut config = kube::Config::new(url.parse().unwrap());
@@ -114,23 +114,25 @@ impl Etcd {
         let bare = path.split('?').next().unwrap();
         let name = bare.strip_prefix(&format!("{LEASES}/")).or(sent["metadata"]["name"].as_str());
         let current = name.and_then(|name| self.named(name));
-        match (method, path.starts_with(&format!("{LEASES}/"))) {
-            ("GET", false) if path == "/readyz" => (200, json!("ok")),
-            ("GET", true) => current.map_or_else(|| failure(404, "NotFound"), |object| (200, object)),
-            ("GET", false) if path.starts_with(LEASES) => {
+        let is_object_path = path.starts_with(&format!("{LEASES}/"));
+
+        match method {
+            "GET" if path == "/readyz" => (200, json!("ok")),
+            "GET" if is_object_path => current.map_or_else(|| failure(404, "NotFound"), |object| (200, object)),
+            "GET" if path.starts_with(LEASES) => {
                 let state = Store::clone(&self.state.get());
                 let items: Vec<Value> = state.objects.into_values().filter(|object| selects(path, object)).collect();
                 let metadata = json!({ "resourceVersion": state.revision.to_string() });
                 (200, json!({ "kind": "LeaseList", "metadata": metadata, "items": items }))
             }
-            ("POST", _) if current.is_some() => failure(409, "AlreadyExists"),
-            ("POST", _) => (201, self.put(sent)),
-            ("PUT", true) => {
+            "POST" if current.is_some() => failure(409, "AlreadyExists"),
+            "POST" => (201, self.put(sent)),
+            "PUT" if is_object_path => {
                 let Some(current) = current else { return failure(404, "NotFound") };
                 let same = sent["metadata"]["resourceVersion"] == current["metadata"]["resourceVersion"];
                 if same { (200, self.put(sent)) } else { failure(409, "Conflict") }
             }
-            (_, _) => failure(404, "NotFound"),
+            _ => failure(404, "NotFound"),
         }
     }
 }
@@ -157,9 +159,9 @@ fn failure(code: u16, reason: &str) -> (u16, Value) {
     (code, status)
 }
 
-async fn connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<ServerMode>) {
+async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<ServerMode>) {
     let mut stream = BufReader::new(stream);
-    while let Some((method, path, body)) = request(&mut stream).await {
+    while let Some((method, path, body)) = read_request(&mut stream).await {
         etcd.requests.lock().unwrap().push(format!("{method} {path}"));
         let mode = *mode.get();
         let (code, response) = match mode {
@@ -177,9 +179,14 @@ async fn connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<Serve
     }
 }
 
-async fn request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, Vec<u8>)> {
-    let mut first = String::new();
-    stream.read_line(&mut first).await.ok().filter(|&read| read > 0)?;
+/// The method, path and body of the next request. `None` if the connection has ended.
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, Vec<u8>)> {
+    let mut request_line = String::new();
+    let read = stream.read_line(&mut request_line).await.ok()?;
+    if read == 0 {
+        return None;
+    }
+
     let mut length = 0;
     loop {
         let mut line = String::new();
@@ -194,7 +201,7 @@ async fn request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, V
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
-    let mut parts = first.split_whitespace();
+    let mut parts = request_line.split_whitespace();
     Some((parts.next()?.to_owned(), parts.next()?.to_owned(), body))
 }
 

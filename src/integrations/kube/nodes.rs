@@ -116,8 +116,10 @@ pub(crate) enum Lookup {
 #[derive(Clone, Debug, Default)]
 struct Demand {
     api: Option<Endpoints>,
+    /// Whether a subscriber needs the local Node.
     local: bool,
-    addresses: bool,
+    /// Whether a subscriber needs the addresses or the inventory of all Nodes.
+    all_nodes: bool,
 }
 
 /// A handle for subscribing to the watch.
@@ -151,16 +153,17 @@ impl NodeWatch {
 
     /// Subscribes to the addresses of all nodes.
     pub(crate) fn addresses(&self, api: &Endpoints) -> publish::Receiver<NodeAddresses> {
-        self.require(api, |demand| &mut demand.addresses);
+        self.require(api, |demand| &mut demand.all_nodes);
         self.addresses.clone()
     }
 
     /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
     pub(crate) fn inventory(&self, api: &Endpoints) -> publish::Receiver<Option<Arc<Inventory>>> {
-        self.require(api, |demand| &mut demand.addresses);
+        self.require(api, |demand| &mut demand.all_nodes);
         self.inventory.clone()
     }
 
+    /// Sets one flag of the demand. The watch restarts only if the flag was not set yet.
     fn require(&self, api: &Endpoints, flag: fn(&mut Demand) -> &mut bool) {
         self.demand.update_if(|demand| {
             demand.api = Some(api.clone());
@@ -209,9 +212,9 @@ impl Cache {
             Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
         };
         let named = Selector::Named(self.resolved.clone());
-        let covers_all = demand.addresses || is_searching;
+        let covers_all = demand.all_nodes || is_searching;
         let select = if covers_all { Selector::All } else { named.clone() };
-        let preferred = open(select, demand.addresses.then_some(WITHOUT_ADDRESSES));
+        let preferred = open(select, demand.all_nodes.then_some(WITHOUT_ADDRESSES));
 
         // An account may be restricted to its own Node, as a kubelet is.
         let has_fallback = covers_all && demand.local;
@@ -222,7 +225,7 @@ impl Cache {
             let is_from_all_nodes = covers_all && source == Source::Preferred;
             match update {
                 Ok(change) => {
-                    if is_from_all_nodes && demand.addresses {
+                    if is_from_all_nodes && demand.all_nodes {
                         // Reconciliation waits for the addresses, and needs the inventory by then.
                         self.update_inventory(&change);
                         self.update_addresses(&change);
@@ -234,8 +237,9 @@ impl Cache {
                         self.local.set(lookup);
                     }
 
-                    // A search starts when the Node is missing by name, and stops when it is found.
-                    if !demand.addresses && is_found == is_searching {
+                    // A search is needed while the Node is missing, unless the watch covers all Nodes anyway.
+                    let needs_search = !is_found;
+                    if !demand.all_nodes && needs_search != is_searching {
                         return;
                     }
                 }
@@ -333,6 +337,11 @@ impl Cache {
             }
         }
 
+        self.select_local()
+    }
+
+    /// Picks the Node that was identified before, or else the one with the configured name, or else the only candidate.
+    fn select_local(&mut self) -> Lookup {
         let Self { name, resolved, candidates, .. } = self;
         let only = if candidates.len() == 1 { candidates.values().next() } else { None };
         let Some(node) = candidates.get(resolved).or_else(|| candidates.get(name)).or(only) else {

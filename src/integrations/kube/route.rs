@@ -36,10 +36,13 @@ pub struct Route {
     current: Option<String>,
     /// The last logged errors of each failing endpoint.
     errors: BTreeMap<String, ErrorLog>,
+    /// The readiness probe of the first endpoint, while another one is in use.
     probe: Option<JoinHandle<bool>>,
+    /// When the last probe started. Leaving the first endpoint sets it too, which delays the first probe by a period.
     probed_at: Option<Instant>,
     /// Kept per route, so that a throttled list never delays a lease renewal.
     throttle: Throttle,
+    /// The longest `Retry-After` that this route honours.
     max_delay: Option<Duration>,
     renews_lease: bool,
     last_success: Option<Instant>,
@@ -209,6 +212,7 @@ impl Route {
         self.switch(reason, None);
     }
 
+    /// Switches to `target`, or else to the next endpoint, without recording an error.
     fn switch(&mut self, reason: &str, target: Option<Endpoint>) {
         let Some((previous, next)) = self.rotate(target) else { return };
         if previous.name == next.name {
@@ -253,6 +257,7 @@ impl Route {
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
     }
 
+    /// Waits up to `limit` for a non-empty list, and returns to the first endpoint if it has recovered.
     async fn await_endpoints(&mut self, limit: Duration) {
         // After a timeout the list is still empty, which the caller reports.
         let _ = tokio::time::timeout(limit, self.list.wait_for(|list| !list.is_empty())).await;

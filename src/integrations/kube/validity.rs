@@ -33,6 +33,7 @@ pub enum Validity {
 /// # Errors
 /// If the credentials are missing or invalid.
 pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
+    // Loading validates every field, so that the daemon's errors are reported here too.
     credentials::load(path)?;
     let source = credentials::find(path)?;
     let invalid = |error| CredentialsError::invalid(&source.path, error);

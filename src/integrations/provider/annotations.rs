@@ -15,6 +15,9 @@ use crate::settings::{FilePassword, Provided, ProvidedPeer, asn, before_colon, l
 /// Maximum number of peers, which bounds the work done on each Node update.
 const MAX_PEERS: usize = 256;
 
+/// The index of keys that have none. The other indexes inherit from it.
+const BASE_INDEX: u32 = 0;
+
 /// Base64 as lenient as Go's decoder.
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
@@ -40,8 +43,9 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     }
     let mut reader = Reader { prefix, given, errors: Vec::new() };
     let local_as = reader.local_as();
-    let source = reader.source(0);
-    if source.is_none() && reader.scalar(0, SRC_IP).is_none() {
+    let source = reader.source(BASE_INDEX);
+    // An invalid source address has been reported already.
+    if source.is_none() && reader.scalar(BASE_INDEX, SRC_IP).is_none() {
         reader.report_missing(SRC_IP, "0");
     }
 
@@ -94,7 +98,7 @@ fn count_peers(given: &Fields<'_>) -> usize {
 fn parse_key(name: &str) -> Option<(u32, &'static str)> {
     let known = |name: &str| FIELDS.into_iter().find(|field| *field == name);
     if let Some(field) = known(name) {
-        return Some((0, field));
+        return Some((BASE_INDEX, field));
     }
     let (index, field) = name.strip_prefix("bgp-peers-")?.split_once('-')?;
     // `parse` would accept a leading plus sign.
@@ -104,6 +108,13 @@ fn parse_key(name: &str) -> Option<(u32, &'static str)> {
     Some((index.parse().ok()?, known(field)?))
 }
 
+/// Compares peers without their labels, which name the annotation that lists them.
+fn is_same_peer(peer: &ProvidedPeer, other: &ProvidedPeer) -> bool {
+    let relabeled = ProvidedPeer { label: other.label.clone(), ..peer.clone() };
+    relabeled == *other
+}
+
+/// Parses the fields, and collects all errors instead of stopping at the first.
 struct Reader<'a> {
     prefix: &'a str,
     given: Fields<'a>,
@@ -151,7 +162,7 @@ impl<'a> Reader<'a> {
     }
 
     fn inherited(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
-        self.scalar(index, field).or_else(|| self.scalar(0, field))
+        self.scalar(index, field).or_else(|| self.scalar(BASE_INDEX, field))
     }
 
     fn asn(&mut self, annotation: Annotation<'_>) -> Option<u32> {
@@ -167,13 +178,13 @@ impl<'a> Reader<'a> {
 
     /// The local AS number, which must be the same at every index.
     fn local_as(&mut self) -> Option<u32> {
-        let Some(first) = self.scalar(0, NODE_ASN) else {
+        let Some(first) = self.scalar(BASE_INDEX, NODE_ASN) else {
             self.report_missing(NODE_ASN, "0");
             return None;
         };
 
         let local_as = self.asn(first)?;
-        for index in self.indexes_with(NODE_ASN).into_iter().filter(|index| *index > 0) {
+        for index in self.indexes_with(NODE_ASN).into_iter().filter(|index| *index > BASE_INDEX) {
             let Some(other) = self.scalar(index, NODE_ASN) else { continue };
             if self.asn(other).is_some_and(|asn| asn != local_as) {
                 self.error(format!(
@@ -212,15 +223,14 @@ impl<'a> Reader<'a> {
         if indexes.is_empty() {
             self.report_missing(PEER_IP, "N");
             // Continue, to report the other missing annotations too.
-            indexes.push(0);
+            indexes.push(BASE_INDEX);
         }
 
         let mut peers: Vec<ProvidedPeer> = Vec::new();
         for index in indexes {
             for peer in self.peers_at(index, source) {
                 // kube-vip concatenates all lists. Identical entries are one peer.
-                let same = |other: &ProvidedPeer| ProvidedPeer { label: other.label.clone(), ..peer.clone() } == *other;
-                if !peers.iter().any(same) {
+                if !peers.iter().any(|other| is_same_peer(&peer, other)) {
                     peers.push(peer);
                 }
             }
@@ -241,7 +251,8 @@ impl<'a> Reader<'a> {
         };
         let password = self.inherited(index, BGP_PASS).and_then(|given| self.password(given.key, given.value));
         let multihop = self.inherited(index, MULTI_HOP).is_some_and(|given| self.multihop(given.key, given.value));
-        let source_ip = if index == 0 { None } else { self.source(index).filter(|own| Some(*own) != source) };
+        // A peer has its own source address only if that differs from the default.
+        let source_ip = if index == BASE_INDEX { None } else { self.source(index).filter(|own| Some(*own) != source) };
 
         let mut peers = Vec::new();
         for Annotation { key, value: list } in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {

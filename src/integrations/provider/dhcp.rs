@@ -28,14 +28,15 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, pu
     let family = if is_v6 { "IPv6" } else { "IPv4" };
     loop {
         let outcome = dhcp_client.ensure_lease().await;
+        // Both families share the name's entry, so this lease changes only the address of its own family.
         publisher.change(|reported| {
-            let problem = match outcome {
+            let errors = match outcome {
                 Ok(address) => {
                     let addresses = reported.learned.names.entry(name.to_owned()).or_default();
                     addresses.retain(|known| known.is_ipv6() != is_v6);
                     addresses.push(address);
                     addresses.sort_unstable();
-                    None
+                    Vec::new()
                 }
                 Err(error) => {
                     if error.revokes_address()
@@ -43,11 +44,11 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, pu
                     {
                         addresses.retain(|known| known.is_ipv6() != is_v6);
                     }
-                    Some(format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}"))
+                    vec![format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}")]
                 }
             };
 
-            reported.set_errors(&format!("{family} by DHCP for {name}"), problem.into_iter().collect());
+            reported.set_errors(&format!("{family} by DHCP for {name}"), errors);
         });
 
         sleep_until(now() + dhcp_client.next_attempt_in()).await;

@@ -66,6 +66,7 @@ struct Resolved {
 }
 
 impl Resolved {
+    /// Applies a lookup, and starts the grace period of each address that it replaces.
     fn update(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
         // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
         let mut new = found.to_vec();
@@ -93,6 +94,7 @@ impl Resolved {
         self.current = new;
     }
 
+    /// Drops the replaced addresses whose grace period has ended, and returns all addresses that remain.
     fn served(&mut self, now: Instant) -> Vec<IpAddr> {
         self.previous.retain(|(_, until)| now < *until);
         let previous = self.previous.iter().map(|(address, _)| address);

@@ -18,15 +18,16 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
 /// A CA may sign with any of these digests. A handshake uses SHA-512 only.
-static P521_SHA256: P521Verifier = P521Verifier(alg_id::ECDSA_SHA256, &digest::SHA256);
-static P521_SHA384: P521Verifier = P521Verifier(alg_id::ECDSA_SHA384, &digest::SHA384);
-static P521_SHA512: P521Verifier = P521Verifier(alg_id::ECDSA_SHA512, &digest::SHA512);
+static P521_SHA256: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA256, digest: &digest::SHA256 };
+static P521_SHA384: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA384, digest: &digest::SHA384 };
+static P521_SHA512: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA512, digest: &digest::SHA512 };
 static FOR_CERTIFICATES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA256, &P521_SHA384, &P521_SHA512];
 static FOR_HANDSHAKES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512];
 
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let ring = crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
+    // rustls requires static slices. They are leaked once per process.
     let signature_verification_algorithms = WebPkiSupportedAlgorithms {
         all: [all, FOR_CERTIFICATES].concat().leak(),
         mapping: [mapping, &[(SCHEME, FOR_HANDSHAKES)]].concat().leak(),
@@ -35,13 +36,17 @@ pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 });
 
 #[derive(Debug)]
-struct P521Verifier(AlgorithmIdentifier, &'static digest::Algorithm);
+struct P521Verifier {
+    algorithm: AlgorithmIdentifier,
+    digest: &'static digest::Algorithm,
+}
 
 impl SignatureVerificationAlgorithm for P521Verifier {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        key.verify_prehash(digest::digest(self.1, message).as_ref(), &signature).map_err(|_| InvalidSignature)
+        let hash = digest::digest(self.digest, message);
+        key.verify_prehash(hash.as_ref(), &signature).map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
@@ -49,7 +54,7 @@ impl SignatureVerificationAlgorithm for P521Verifier {
     }
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.0
+        self.algorithm
     }
 }
 

@@ -85,14 +85,20 @@ pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<I
     let mut command = Command::new(program);
     command.args(exec.args.iter().flatten().map(|argument| &argument.0));
     command.envs(exec.env.iter().flatten().map(|variable| (&variable.name.0, &variable.value.0)));
-    let output = run(command.env("KUBERNETES_EXEC_INFO", info.to_string()), mode)?;
+    command.env("KUBERNETES_EXEC_INFO", info.to_string());
+    let output = run(&mut command, mode)?;
+    parse_credential(program, &output)
+}
 
-    let credential: Value = serde_saphyr::from_str(&output).unwrap_or_default();
-    let identity =
-        match (status_field(&credential, "clientCertificateData"), status_field(&credential, "clientKeyData")) {
-            (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
-            _ => None,
-        };
+/// Parses the ExecCredential that `program` has printed.
+fn parse_credential(program: &str, output: &str) -> Result<Issued, PluginError> {
+    let credential: Value = serde_saphyr::from_str(output).unwrap_or_default();
+    let chain = status_field(&credential, "clientCertificateData");
+    let key = status_field(&credential, "clientKeyData");
+    let identity = match (chain, key) {
+        (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
+        _ => None,
+    };
     let token = status_field(&credential, "token").map(str::to_owned);
     if token.is_none() && identity.is_none() {
         return Err(PluginError::NoCredential(program.to_owned()));
@@ -172,6 +178,7 @@ fn run(command: &mut Command, mode: Mode) -> Result<String, PluginError> {
 
 fn collect_output(child: &mut Child, deadline: Option<Instant>) -> io::Result<String> {
     let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    // Reads must not block, so that the deadline applies to a plugin that prints nothing.
     rustix::io::ioctl_fionbio(&stdout, true)?;
     let mut stdout = stdout.take(MAX_OUTPUT_BYTES + 1);
     let mut output = Vec::new();
@@ -184,17 +191,19 @@ fn collect_output(child: &mut Child, deadline: Option<Instant>) -> io::Result<St
             return Err(error);
         }
 
-        let failure = match status {
-            _ if stdout.limit() == 0 => format!("its output exceeds the size limit of {MAX_OUTPUT_BYTES} bytes"),
-            Some(status) if status.success() => return Ok(String::from_utf8_lossy(&output).into_owned()),
-            Some(status) => status.to_string(),
-            None if deadline.is_some_and(|deadline| clock::now() >= deadline) => format!("timed out after {TIMEOUT:?}"),
-            None => {
-                std::thread::sleep(POLL_INTERVAL);
-                continue;
+        if stdout.limit() == 0 {
+            return Err(io::Error::other(format!("its output exceeds the size limit of {MAX_OUTPUT_BYTES} bytes")));
+        }
+        if let Some(status) = status {
+            if !status.success() {
+                return Err(io::Error::other(status.to_string()));
             }
-        };
-        return Err(io::Error::other(failure));
+            return Ok(String::from_utf8_lossy(&output).into_owned());
+        }
+        if deadline.is_some_and(|deadline| clock::now() >= deadline) {
+            return Err(io::Error::other(format!("timed out after {TIMEOUT:?}")));
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

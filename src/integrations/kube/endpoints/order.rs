@@ -38,6 +38,8 @@ pub(super) struct Candidates {
 impl Candidates {
     /// The servers in order of preference, without VIPs or duplicates. The local server's other addresses follow the
     /// other nodes: if it hangs, calling it again would use up a leader's renew deadline.
+    ///
+    /// `is_own` tests whether an address belongs to this node.
     pub fn ordered(&self, is_own: impl Fn(IpAddr) -> bool) -> Vec<Target> {
         let scheme = self.kubeconfig.url.scheme();
         let is_local = |address, port| port == self.local.port() && is_own(address);
@@ -54,8 +56,8 @@ impl Candidates {
 
         let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
         for server in configured.filter(|server| self.is_usable(server)) {
-            let is_alias = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
-            let list = if is_alias && self.has_local { &mut last } else { &mut preferred };
+            let is_local_server = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
+            let list = if is_local_server && self.has_local { &mut last } else { &mut preferred };
             list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
         }
         if self.has_proxy && !self.is_vip(&self.kubeconfig) {

@@ -40,10 +40,14 @@ pub(super) struct RequestPolicy {
     pub(super) allows_slow: bool,
 }
 
+/// The result of a request. The outer error goes to the route, which may fail over. The inner one is a denial, which
+/// must not count against the endpoint.
+type Classified<T> = kube::Result<Result<T, ListError>>;
+
 /// The state of a request when endpoint failover has settled on a server.
 enum Reply<T> {
     Complete(Result<T, ListError>),
-    Slow(Client, BoxFuture<'static, kube::Result<Result<T, ListError>>>),
+    Slow(Client, BoxFuture<'static, Classified<T>>),
 }
 
 /// Lists all objects once, page by page, waiting for slow pages.
@@ -114,12 +118,20 @@ impl RequestPolicy {
                 }
             }
         });
-        let (client, pending) = match reply.await? {
-            Reply::Complete(result) => return result,
-            Reply::Slow(client, pending) => (client, pending),
-        };
+        let reply = reply.await?;
+        match reply {
+            Reply::Complete(result) => result,
+            Reply::Slow(client, pending) => self.await_slow(route, &client, pending).await,
+        }
+    }
 
-        // The route has returned, so this request is waited for only while its server responds to others.
+    /// Waits for a request that has outlasted the route's call, for as long as its server responds to others.
+    async fn await_slow<T>(
+        self,
+        route: &mut Route,
+        client: &Client,
+        pending: BoxFuture<'static, Classified<T>>,
+    ) -> Result<T, ListError> {
         let error = tokio::select! {
             result = pending => match result {
                 Ok(result) => return result,
@@ -132,7 +144,7 @@ impl RequestPolicy {
                 }
             },
             () = sleep(SLOW_TIMEOUT) => CallError::timeout(SLOW_TIMEOUT),
-            () = self.until_unresponsive(&client) => CallError::timeout(self.timeout),
+            () = self.until_unresponsive(client) => CallError::timeout(self.timeout),
         };
         route.leave(&error.to_string());
         Err(error.into())
@@ -150,10 +162,7 @@ impl RequestPolicy {
 
 /// Separates a denial from other failures. The client has confirmed a 403. A 404 counts only if the server is ready,
 /// because a proxy without a backend may return it too.
-async fn classify<T>(
-    client: Client,
-    request: BoxFuture<'static, kube::Result<T>>,
-) -> kube::Result<Result<T, ListError>> {
+async fn classify<T>(client: Client, request: BoxFuture<'static, kube::Result<T>>) -> Classified<T> {
     let error = match request.await {
         Err(error) if is_denial(&error) => error,
         result => return result.map(Ok),

@@ -12,6 +12,8 @@ use crate::settings::{MetalDevice, Provided, ProvidedPeer, password_rules};
 
 /// The maximum number of names listed in a "not found" error.
 const MAX_LISTED: usize = 10;
+/// IDs are UUIDs, which have 36 characters.
+const MAX_ID_LENGTH: usize = 64;
 
 /// Why a response does not contain what vipcast needs.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +161,7 @@ pub enum Entry {
 #[must_use]
 pub fn is_id(text: &str) -> bool {
     let has_safe_characters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    (1..=64).contains(&text.len()) && has_safe_characters
+    (1..=MAX_ID_LENGTH).contains(&text.len()) && has_safe_characters
 }
 
 /// Finds a project's ID by name.
