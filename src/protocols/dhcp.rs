@@ -124,7 +124,8 @@ impl DhcpClient {
         &mut self,
         recorded: impl Fn() -> Option<IpAddr> + Sync,
     ) -> Result<IpAddr, Error> {
-        self.attempt(&|address| if recorded() == Some(address) { Probe::Available } else { Probe::Conflict }).await
+        let classify = |address: IpAddr| if recorded() == Some(address) { Probe::Available } else { Probe::Conflict };
+        self.attempt(&classify).await
     }
 
     /// How long to wait before the next call to [`Self::ensure_lease`].
@@ -140,7 +141,9 @@ impl DhcpClient {
         }
     }
 
+    /// Runs the exchanges that are due, and schedules the next attempt.
     async fn attempt(&mut self, classify: &Classify<'_>) -> Result<IpAddr, Error> {
+        // This value stays if a socket error ends the attempt early.
         self.next_attempt_in = RETRY_INTERVAL;
         let result = match self.machine.idle_address(now()) {
             Some(address) => Ok(address),
@@ -183,6 +186,7 @@ impl DhcpClient {
             }
 
             if let Some(address) = machine.address_to_probe() {
+                // If the VIP's name resolves to the address, the host that uses it is the VIP's owner.
                 let is_suspect =
                     transport.is_in_use(address).await? && !resolves_to(dns_name.as_deref(), address).await;
                 let probe = if is_suspect { classify(address) } else { Probe::Available };

@@ -95,6 +95,13 @@ impl Thread {
             }
         }
 
+        self.remove_finished(now);
+        let should_exit = self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed);
+        !should_exit
+    }
+
+    /// Removes the sessions that have shut down, and closes the receive sockets that no session uses.
+    fn remove_finished(&mut self, now: Instant) {
         let finished = self.sessions.iter().filter(|(_, running)| running.is_finished(now));
         let finished: Vec<u64> = finished.map(|(number, _)| *number).collect();
         for number in finished {
@@ -106,10 +113,9 @@ impl Thread {
 
         let sessions = &self.sessions;
         self.listeners.retain(|endpoint, _| sessions.values().any(|running| running.endpoint == *endpoint));
-        let should_exit = self.sessions.is_empty() && self.shared.with_table(|table| table.is_closed);
-        !should_exit
     }
 
+    /// Starts, replaces or shuts down the session of one handle.
     fn reconcile_session(&mut self, now: Instant, number: u64, desired: DesiredSession) {
         if self.sessions.get(&number).is_some_and(|running| desired.path.as_ref() != Some(&running.path)) {
             // The peer on the old path, if any, will time out.
@@ -208,15 +214,12 @@ impl Thread {
             Err(why) => return running.report_discard(&why.to_string()),
         };
 
-        match packet.your_discriminator {
-            Some(number) if number != running.session.discriminator() => {
-                running.report_discard("Your Discriminator matches no session with this peer");
-            }
-            Some(_) | None => {
-                running.session.handle(now, Input::Received(packet));
-                running.run_actions(now, &mut self.listeners);
-            }
+        if packet.your_discriminator.is_some_and(|number| number != running.session.discriminator()) {
+            return running.report_discard("Your Discriminator matches no session with this peer");
         }
+
+        running.session.handle(now, Input::Received(packet));
+        running.run_actions(now, &mut self.listeners);
     }
 
     fn run_timers(&mut self, now: Instant) {
@@ -226,6 +229,7 @@ impl Thread {
         }
     }
 
+    /// Blocks until a packet arrives, a timer is due or the desired state changes.
     fn sleep(&self) {
         let deadlines = self
             .sessions

@@ -187,7 +187,12 @@ impl AdjOut {
         let previous = self.desired.deadlines().clone();
         for prefix in self.desired.update(now, &self.policy, routes) {
             let desired = self.desired.get(prefix);
-            self.unsendable.put(prefix, desired.as_ref().and_then(|route| route.as_ref().err()).copied());
+            let unsendable = match &desired {
+                Some(Err(reason)) => Some(*reason),
+                Some(Ok(_)) | None => None,
+            };
+            self.unsendable.put(prefix, unsendable);
+
             match desired {
                 Some(Ok(route)) => self.queue_advertisement(prefix, route),
                 Some(Err(_)) | None => self.queue_withdrawal(prefix, &previous),
@@ -258,7 +263,7 @@ impl AdjOut {
             {
                 return Some(self.advertise(now, prefix, route));
             }
-            // The route expired in the queue. A renewal would not visit it, so it needs another way back.
+            // The route expired in the queue. A renewal visits no routes, so force a full evaluation to requeue it.
             self.desired.invalidate();
             self.update_status(prefix);
         }
@@ -274,6 +279,7 @@ impl AdjOut {
         self.pending_end_of_rib.insert(family);
     }
 
+    /// Moves a route from `sent` to `withdrawn`. Its deadline stays in force until the withdrawal is delivered.
     fn withdraw(&mut self, prefix: IpNetwork) -> PendingUpdate {
         if let Some(sent) = self.sent.remove(&prefix) {
             self.withdrawn.insert(prefix, Withdrawn { deadline: sent.deadline, offset: None });
@@ -293,6 +299,7 @@ impl AdjOut {
         let until = self.desired.deadlines().resolve(&deadline);
         self.expiry = [self.expiry, until.end()].into_iter().flatten().min();
         self.held.add(&deadline);
+
         let path = self.share(prefix, path);
         if let Some(replaced) = self.sent.insert(prefix, Sent { path, since, deadline, term, offset: None }) {
             self.held.remove(&replaced.deadline);

@@ -60,8 +60,11 @@ impl SessionOptions {
 
     /// Whether the change to `other` resets the session, apart from what [`Self::speaker`] covers.
     pub(super) fn needs_reset(&self, other: &Self) -> bool {
-        let restarts = |options: &Self| options.own.is_some_and(|own| own.graceful_restart);
-        self.vrf != other.vrf || restarts(self) != restarts(other)
+        self.vrf != other.vrf || self.requests_graceful_restart() != other.requests_graceful_restart()
+    }
+
+    fn requests_graceful_restart(&self) -> bool {
+        self.own.is_some_and(|own| own.graceful_restart)
     }
 }
 
@@ -72,9 +75,9 @@ pub(super) struct Sessions {
     pub(super) config: SpeakerConfig,
     /// The options of the sessions that are declared.
     pub(super) options: BTreeMap<PeerKey, SessionOptions>,
-    /// The form in which each declared peer is in use.
+    /// The last accepted declaration of each peer.
     accepted: BTreeMap<PeerName, DeclaredPeer>,
-    /// Those of them that share a session whose settings come from elsewhere.
+    /// The accepted peers that share a session configured by the flags or by another declaration.
     overruled: BTreeSet<PeerName>,
     /// The declared peers that have no session, with the reason.
     pub(super) rejected: BTreeMap<PeerKey, String>,
@@ -94,17 +97,22 @@ impl Sessions {
         }
     }
 
-    /// Adds declared peers to `flags`. One that is rejected keeps the form that it has in `self`, if any.
-    pub(super) fn merged(&self, flags: SpeakerConfig, declared: &[DeclaredPeer], may_restart: bool) -> Self {
+    /// Adds declared peers to `flags`. A rejected peer keeps its last accepted declaration, if any.
+    pub(super) fn merged(
+        &self,
+        flags: SpeakerConfig,
+        declared: &[DeclaredPeer],
+        allows_graceful_restart: bool,
+    ) -> Self {
         // The first declaration of a session decides its settings, so a newcomer must not precede it.
         let mut declared: Vec<&DeclaredPeer> = declared.iter().collect();
         declared.sort_by_key(|peer| !self.is_in_effect(peer));
 
         let mut next = Self::new(flags);
         for peer in declared {
-            let Err(reason) = next.add(peer, may_restart) else { continue };
+            let Err(reason) = next.add(peer, allows_graceful_restart) else { continue };
             let keeps_previous = match self.accepted.get(&peer.name) {
-                Some(previous) => next.add(previous, may_restart).is_ok(),
+                Some(previous) => next.add(previous, allows_graceful_restart).is_ok(),
                 None => false,
             };
             if keeps_previous {
@@ -137,7 +145,7 @@ impl Sessions {
     }
 
     /// Adds one declared peer. Nothing changes on error.
-    fn add(&mut self, peer: &DeclaredPeer, may_restart: bool) -> Result<(), Rejection> {
+    fn add(&mut self, peer: &DeclaredPeer, allows_graceful_restart: bool) -> Result<(), Rejection> {
         let options = SessionOptions::of(peer);
         let settings = validated_settings(peer, &options, &self.config)?;
         let key = settings.key();
@@ -148,7 +156,7 @@ impl Sessions {
                 self.config.check_bfd(&settings)?;
                 self.config.peers.push(settings);
                 self.options.insert(key, options);
-                if peer.graceful_restart && !may_restart { Some(NO_RESTART.to_owned()) } else { None }
+                if peer.graceful_restart && !allows_graceful_restart { Some(NO_RESTART.to_owned()) } else { None }
             }
         };
 
@@ -199,6 +207,8 @@ fn validated_settings(
     if let (LocalEnd::Any, Some(vrf)) = (&settings.source, &peer.vrf) {
         settings.source = LocalEnd::Interface(vrf.clone());
     }
+
+    // Validate the peer as the only one of a speaker, so that any error is its own.
     let mut alone = SpeakerConfig { peers: vec![settings], ..options.speaker(config) };
     alone.check()?;
     Ok(alone.peers.remove(0))

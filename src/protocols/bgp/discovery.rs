@@ -115,9 +115,10 @@ struct DiscoveryTask {
     /// Open while the interface exists.
     socket: Option<IcmpSocket>,
     lookup: Lookup,
+    /// Receives the result of the lookup in progress.
     answer: Option<Reply>,
-    advertise_at: Instant,
-    advertised_at: Option<Instant>,
+    next_advertisement: Instant,
+    last_advertisement: Option<Instant>,
     timer: Timer,
 }
 
@@ -131,13 +132,21 @@ impl DiscoveryTask {
     fn new(interface: String) -> io::Result<Self> {
         let lookup = Lookup::default();
         let timer = Timer::new()?;
-        Ok(Self { interface, socket: None, lookup, answer: None, advertise_at: now(), advertised_at: None, timer })
+        Ok(Self {
+            interface,
+            socket: None,
+            lookup,
+            answer: None,
+            next_advertisement: now(),
+            last_advertisement: None,
+            timer,
+        })
     }
 
     async fn run(mut self, mut request_rx: mpsc::Receiver<Reply>) {
         loop {
             self.run_timers(now());
-            let deadline = self.lookup.next_deadline().into_iter().chain([self.advertise_at]).min();
+            let deadline = self.lookup.next_deadline().into_iter().chain([self.next_advertisement]).min();
             tokio::select! {
                 answer = request_rx.recv() => match answer {
                     Some(answer) => self.begin(answer),
@@ -214,21 +223,25 @@ impl DiscoveryTask {
                 }
                 Some(Message::EchoReply { .. } | Message::NeighborAdvertisement { .. }) | None => continue,
             };
-            if self.lookup.handle_response(now, from, response) {
+
+            // A new router may not know this node yet, and would reject its connection.
+            let is_new_router = self.lookup.handle_response(now, from, response);
+            if is_new_router {
                 self.advertise_soon(now);
             }
         }
     }
 
+    /// Moves the next router advertisement forward as far as [`MIN_DELAY_BETWEEN_RAS`] allows.
     fn advertise_soon(&mut self, now: Instant) {
-        let soon = self.advertised_at.map_or(now, |at| at + MIN_DELAY_BETWEEN_RAS);
-        self.advertise_at = self.advertise_at.min(soon.max(now));
+        let soon = self.last_advertisement.map_or(now, |at| at + MIN_DELAY_BETWEEN_RAS);
+        self.next_advertisement = self.next_advertisement.min(soon.max(now));
     }
 
     fn run_timers(&mut self, now: Instant) {
-        if now >= self.advertise_at {
-            self.advertise_at = now + ADVERTISE_INTERVAL;
-            self.advertised_at = Some(now);
+        if now >= self.next_advertisement {
+            self.next_advertisement = now + ADVERTISE_INTERVAL;
+            self.last_advertisement = Some(now);
             // A missing interface is reported by the connection attempt.
             if self.open().is_ok() {
                 self.send(&ndp::router_advertisement(), ndp::ALL_NODES);
@@ -276,12 +289,12 @@ impl IcmpSocket {
 
 fn has_link_local_address(interface: &str, index: u32) -> io::Result<bool> {
     let is_link_local = |ip: IpAddr| matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
-    // This runs for each advertisement, and the list below includes every bound VIP.
+    // Try a route lookup first: this runs for each advertisement, and listing the addresses visits every bound VIP.
     let source = source_towards(SocketAddrV6::new(ndp::ALL_NODES, BGP_PORT, 0, index).into());
     if source.is_some_and(|source| is_link_local(source.ip())) {
         return Ok(true);
     }
-    // The kernel selects no address whose duplicate address detection is pending.
+    // The route lookup misses an address whose duplicate address detection is pending.
     let addresses = sockopt::local_addresses()?;
     Ok(addresses.iter().any(|own| own.interface == interface && is_link_local(own.address)))
 }

@@ -41,7 +41,7 @@ impl Keys {
             return false;
         }
         self.configured = Some(password.clone());
-        self.uses_previous = connected && self.differs();
+        self.uses_previous = connected && self.has_previous();
         true
     }
 
@@ -71,10 +71,11 @@ impl Keys {
 
     /// Records a timeout with [`Self::in_use`] and switches to the other password, if any.
     pub(crate) fn timed_out(&mut self) {
-        self.uses_previous = !self.uses_previous && self.differs();
+        self.uses_previous = !self.uses_previous && self.has_previous();
     }
 
-    fn differs(&self) -> bool {
+    /// Whether the last password that worked differs from the configured one.
+    fn has_previous(&self) -> bool {
         self.verified.is_some() && !is_same(self.verified.as_ref(), self.configured.as_ref())
     }
 }

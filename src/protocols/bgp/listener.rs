@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::net::RecvFlags;
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use secrecy::{ExposeSecret, SecretString};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
@@ -80,13 +80,17 @@ impl PeerQueue {
             LocalEnd::Any => true,
             LocalEnd::Address(address) => *address == local.ip(),
             LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scoped_to(remote, name),
-            LocalEnd::Interface(name) => sockopt::local_addresses().is_ok_and(|all| {
-                all.iter().any(|own| own.address == local.ip() && own.interface == primary_name(name))
-            }),
+            LocalEnd::Interface(name) => interface_has_address(name, local.ip()),
         }
     }
 }
 
+fn interface_has_address(name: &str, address: IpAddr) -> bool {
+    let Ok(addresses) = sockopt::local_addresses() else { return false };
+    addresses.iter().any(|own| own.address == address && own.interface == primary_name(name))
+}
+
+/// Whether the link-local address `remote` is on the interface `name`.
 fn is_scoped_to(remote: SocketAddr, name: &str) -> bool {
     match remote {
         SocketAddr::V4(_) => false,
@@ -204,10 +208,11 @@ impl Listener {
         let previous = bindings(before)?;
         let desired = bindings(after)?;
         let new: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
-        let gone: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
+        let removed: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
 
-        // A wildcard and a specific address cannot listen on the same port.
-        let mut overlapping = gone.clone();
+        // A wildcard and a specific address cannot listen on the same port, so these must close first. The other
+        // removed sockets stay open until the change has succeeded.
+        let mut overlapping = removed.clone();
         overlapping.retain(|old| new.iter().any(|new| overlap(old, new)));
         self.close(&overlapping).await;
 
@@ -220,7 +225,7 @@ impl Listener {
 
         let result = bound.and_then(|bound| self.activate(bound, md5_addresses(before), &desired));
         match &result {
-            Ok(()) => self.close(&gone).await,
+            Ok(()) => self.close(&removed).await,
             Err(_) => {
                 self.close(&new).await;
                 if let Err(error) = self.set_keys(&previous, &md5_addresses(after)) {
@@ -250,8 +255,8 @@ impl Listener {
         self.accept().map_err(Error::Accept)
     }
 
-    /// Installs the peers' keys on each socket and removes the obsolete keys among `others`.
-    fn set_keys(&self, bindings: &Bindings<'_>, others: &BTreeSet<IpAddr>) -> Result<(), Error> {
+    /// Installs the peers' keys on each socket and removes the obsolete keys among `previously_keyed`.
+    fn set_keys(&self, bindings: &Bindings<'_>, previously_keyed: &BTreeSet<IpAddr>) -> Result<(), Error> {
         let sockets = lock(&self.sockets);
         for (at, peers) in bindings {
             let Some(socket) = sockets.get(at) else { continue };
@@ -259,7 +264,7 @@ impl Listener {
                 set_key(socket, peer)?;
             }
 
-            for &address in others {
+            for &address in previously_keyed {
                 let host = PeerHost::Address(address);
                 let is_keyed = peers.iter().any(|peer| peer.host == host && peer.password.is_some());
                 if address.is_ipv4() == at.is_ipv4() && !is_keyed {
@@ -312,6 +317,7 @@ fn lock(sockets: &Sockets) -> MutexGuard<'_, BTreeMap<SocketAddr, Socket>> {
 /// The listen addresses and the peers that each serves.
 type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
 
+/// Validates the peers that accept incoming connections, and assigns each to all listen addresses of its IP version.
 fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
     let peers: Vec<_> = config.peers.iter().filter(|peer| peer.accepts_incoming()).collect();
     for (number, peer) in peers.iter().enumerate() {
@@ -341,8 +347,8 @@ fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
 
 /// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.
 fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
-    let is_same_end = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
-    is_same_end && (one.ip().is_unspecified() || other.ip().is_unspecified())
+    let is_same_port = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
+    is_same_port && (one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
 /// The TCP-MD5 keys that the listening sockets have.
@@ -485,6 +491,7 @@ fn is_connection_error(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | HostUnreachable | Interrupted | NetworkDown)
 }
 
+/// Queues a connection for its peer, or rejects it with a Cease and returns the reason.
 fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Result<(), &'static str> {
     let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
     let (stream, why) = match queues.values().find(|queue| queue.is_for(remote, local)) {
@@ -502,8 +509,8 @@ fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Resul
 pub(super) fn refuse(stream: &TcpStream, why: &Notification) {
     let bytes = encode(&Outgoing::Notification(why.clone()), &Session::default());
     // The empty send buffer has room for the message. Delivery is best effort.
-    let _ = rustix::net::send(stream, &bytes, rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL);
-    let _ = rustix::net::shutdown(stream, rustix::net::Shutdown::Write);
+    let _ = rustix::net::send(stream, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+    let _ = rustix::net::shutdown(stream, Shutdown::Write);
     // Closing a socket with unread data sends a RST, which could discard the NOTIFICATION.
     let _ = rustix::net::recv(stream, &mut [0_u8; 4096], RecvFlags::DONTWAIT);
 }

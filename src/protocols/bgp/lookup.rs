@@ -82,6 +82,7 @@ pub struct Lookup {
 #[derive(Clone, Debug)]
 struct Search {
     probe_at: Instant,
+    /// When a sole candidate is selected. `None` until a router has responded.
     settled_at: Option<Instant>,
     ends_at: Instant,
     responses: BTreeMap<Ipv6Addr, Rank>,
@@ -98,12 +99,13 @@ impl Lookup {
     /// Records a message. Returns true for a new default router, which may not have discovered this node yet.
     pub(crate) fn handle_response(&mut self, now: Instant, from: Ipv6Addr, response: Response) -> bool {
         let is_new = match response {
-            Response::Advertisement { lifetime } => self.advertised(now, from, lifetime),
+            Response::Advertisement { lifetime } => self.record_advertisement(now, from, lifetime),
             Response::RouterEcho | Response::NodeEcho => false,
         };
 
+        let is_default_router = self.advertised.get(&from).is_some_and(|until| *until > now);
         let rank = match response {
-            _ if self.advertised.get(&from).is_some_and(|until| *until > now) => Rank::DefaultRouter,
+            _ if is_default_router => Rank::DefaultRouter,
             Response::Advertisement { .. } | Response::RouterEcho => Rank::Router,
             Response::NodeEcho => Rank::Node,
         };
@@ -114,7 +116,8 @@ impl Lookup {
         is_new
     }
 
-    fn advertised(&mut self, now: Instant, from: Ipv6Addr, lifetime: Duration) -> bool {
+    /// Updates the default routers. Returns whether `from` has just become one.
+    fn record_advertisement(&mut self, now: Instant, from: Ipv6Addr, lifetime: Duration) -> bool {
         if lifetime.is_zero() {
             self.advertised.remove(&from);
             return false;
@@ -125,12 +128,17 @@ impl Lookup {
                 return false;
             }
         }
-        self.advertised.insert(from, now + lifetime).is_none_or(|until| until <= now)
+
+        let previous_expiry = self.advertised.insert(from, now + lifetime);
+        previous_expiry.is_none_or(|until| until <= now)
     }
 
     /// Returns whether probes are due, and if so schedules the next round.
     pub(crate) fn poll_probe(&mut self, now: Instant) -> bool {
-        let Some(search) = self.search.as_mut().filter(|search| now >= search.probe_at) else { return false };
+        let Some(search) = &mut self.search else { return false };
+        if now < search.probe_at {
+            return false;
+        }
         search.probe_at = now + SOLICIT_INTERVAL;
         true
     }
@@ -178,10 +186,11 @@ impl Search {
             return None;
         }
         match self.candidates().as_slice() {
-            [] => is_over.then_some(Err(LookupError::Nobody)),
-            [one] => Some(Ok(*one)),
-            // One of them may turn out to be the default router.
-            several => is_over.then(|| Err(LookupError::Several(several.to_vec()))),
+            [router] => Some(Ok(*router)),
+            // An advertisement may still break the tie by identifying the default router.
+            _ if !is_over => None,
+            [] => Some(Err(LookupError::Nobody)),
+            several => Some(Err(LookupError::Several(several.to_vec()))),
         }
     }
 }

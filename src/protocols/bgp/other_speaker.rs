@@ -61,23 +61,27 @@ impl Ends {
 /// Finds another process's connection between `ends`, including one that it has accepted on `listen_port`.
 pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeaker>> {
     let listeners = list(Selector::ListeningOn(listen_port))?;
-    let listen_port = (!listeners.is_empty()).then_some(listen_port);
+    let listen_port = if listeners.is_empty() { None } else { Some(listen_port) };
     let before = ends.connections(listen_port)?;
     if before.is_empty() {
         return Ok(None);
     }
 
-    // A socket that is listed both before and after the descriptors was open while they were read.
+    // This process opens and closes sockets concurrently. Only one that is listed both before and after reading the
+    // descriptors is certain to be another process's if it is not among them.
     let own = own_sockets()?;
     let mut others = ends.connections(listen_port)?;
     others.retain(|socket| {
         let was_listed = before.iter().any(|known| known.inode == socket.inode);
         was_listed && !own.contains(&socket.inode)
     });
+
+    // Prefer an established connection to one that is still connecting.
     let Some(socket) = others.iter().max_by_key(|socket| socket.state == TcpState::Established) else {
         return Ok(None);
     };
 
+    // A pod cannot see other processes, so the cgroup shows whether a listener belongs to the same speaker.
     let is_its_listener = |listener: &TcpSocket| listener.cgroup == socket.cgroup && !own.contains(&listener.inode);
     Ok(Some(OtherSpeaker {
         inode: socket.inode,

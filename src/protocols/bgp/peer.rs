@@ -115,7 +115,7 @@ pub(super) struct Peer {
     /// The connection attempt in progress.
     attempt: Option<Attempt>,
     /// The TCPMinTTLDrop counter at the start of the last attempt.
-    dropped: Option<u64>,
+    ttl_drops_before: Option<u64>,
     /// Probes the new password while the session uses the old one.
     password_probe: Option<PasswordProbe>,
     repeated_failure: RepeatedFailure,
@@ -160,7 +160,7 @@ impl Peer {
             links: BySide::default(),
             dial_pending: false,
             attempt: None,
-            dropped: None,
+            ttl_drops_before: None,
             password_probe: None,
             repeated_failure: RepeatedFailure::default(),
             bfd,
@@ -177,16 +177,17 @@ impl Peer {
         self.fsm.handle_both(clock::now(), &Input::Start);
         loop {
             self.turn();
-            if self.is_done() {
+            // BFD signals AdminDown only after the BGP session has closed.
+            if self.is_session_shut_down() && self.take_down_bfd() {
                 return;
             }
             self.wait().await;
         }
     }
 
-    fn is_done(&self) -> bool {
+    fn is_session_shut_down(&self) -> bool {
         let is_idle = self.fsm.is_stopped() && self.links.iter().all(|link| matches!(link, Link::None));
-        self.stopping.is_some() && is_idle && self.take_down_bfd()
+        self.stopping.is_some() && is_idle
     }
 
     /// Performs all work that is ready, starting with timers.
@@ -215,6 +216,7 @@ impl Peer {
         }
     }
 
+    /// Waits for one event and handles it. The branches are in order of priority.
     async fn wait(&mut self) {
         let can_admit = self.can_admit(clock::now());
         let deadline = self.next_deadline();
@@ -288,6 +290,7 @@ impl Peer {
         }
     }
 
+    /// Starts an outgoing attempt once the previous connection has closed. An unnumbered peer is discovered first.
     fn dial(&mut self, now: Instant) {
         if !matches!(self.links.outgoing, Link::None) {
             self.dial_pending = true;
@@ -299,6 +302,7 @@ impl Peer {
         }
     }
 
+    /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
     fn connect(&mut self, now: Instant) {
         if let Some(why) = self.outgoing_conflict(now).or_else(|| self.blocked_by_bfd()) {
             return self.fsm.handle(now, Side::Outgoing, Input::Down(why));

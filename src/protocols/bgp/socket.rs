@@ -104,8 +104,8 @@ impl Target {
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
     #[must_use]
     pub fn is_out_of_reach(&self) -> bool {
-        (self.ttl == 1 || self.lowest_ttl == Some(u8::MAX))
-            && is_directly_connected(self.peer.ip()).is_ok_and(|on_link| !on_link)
+        let is_single_hop = self.ttl == 1 || self.lowest_ttl == Some(u8::MAX);
+        is_single_hop && is_directly_connected(self.peer.ip()).is_ok_and(|on_link| !on_link)
     }
 
     /// Applies the session's socket options to an accepted connection, which inherits its key from the listener.
@@ -188,19 +188,20 @@ impl Target {
             Err(e) => return Err(self.failed("find a route", e)),
         };
 
+        // The kernel would choose a VIP, which moves on failover. Find another address with a route to the peer.
         let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
-        let mut others: Vec<_> = addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
+        let mut candidates: Vec<_> =
+            addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
         // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
-        others.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
-        let reaches = |local: &LocalAddress| self.route_from(Some(local.address)).is_ok();
-        match others.iter().find(|local| reaches(local)) {
+        candidates.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
+        match candidates.iter().find(|local| self.route_from(Some(local.address)).is_ok()) {
             Some(local) => Ok(Some(local.address)),
             None => Err(Error::NoSource(self.peer.into(), vip)),
         }
     }
 
     fn is_usable_source(&self, local: &LocalAddress, is_vip: &dyn Fn(IpAddr) -> bool) -> bool {
-        let scope = match local.address {
+        let is_routable = match local.address {
             IpAddr::V4(v4) => !v4.is_loopback(),
             IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
         };
@@ -208,7 +209,7 @@ impl Target {
             LocalEnd::Interface(name) => primary_name(name) == local.interface,
             LocalEnd::Any | LocalEnd::Address(_) => true,
         };
-        scope && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
+        is_routable && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
     }
 
     /// The kernel's source address for the peer, bound to `source` if given. Connecting a UDP socket sends nothing.

@@ -101,6 +101,7 @@ enum ClientState {
     /// A conflicting address is requested too, because servers accept a decline only for a lease.
     Requesting {
         offer: Offer,
+        /// Whether to decline the address once it is acknowledged.
         conflict: bool,
     },
     Declining(Offer),
@@ -241,8 +242,10 @@ impl Machine {
             // Refused.
             (ClientState::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
             (ClientState::Verifying(offer, _), Some(_)) => {
+                // Only DHCPv4 asks about this very address, so only its refusal shows that the user is another host.
                 self.begin(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
             }
+            // A refused request starts over only if this attempt has not done so yet.
             (ClientState::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
             (_, Some(text)) => {
                 self.revoked = Some(text);
@@ -284,6 +287,7 @@ impl Machine {
 
     /// Handles a reply with the current transaction ID.
     pub(super) fn handle_reply(&mut self, Reply { server, kind }: Reply, now: Instant) {
+        // The address that the current exchange is about, and its server if one has been chosen.
         let (address, chosen_server) = match &self.state {
             ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
             ClientState::Declining(_) | ClientState::Releasing(_) => return self.finish_decline_or_release(now),
@@ -304,6 +308,7 @@ impl Machine {
             return self.handle_ack(server, *grant, now);
         }
 
+        // A DHCPNAK may lack the server identifier.
         if !server.is_empty() && chosen_server.is_some_and(|chosen| *chosen != server) {
             return;
         }
@@ -355,22 +360,28 @@ impl Machine {
     }
 
     fn handle_ack(&mut self, server: Server, grant: Grant, now: Instant) {
-        // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
-        let at = |timer| (self.exchange.started + timer).max(now + MIN_T1);
-        let max_t1 = if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
-        let t1 = grant.t1.min(max_t1);
-        let lease = Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) };
-
+        let lease = self.lease_from(server, grant, now);
         match self.state.clone() {
+            // The server has already leased the address to this client, so its user is the VIP's owner.
             ClientState::Verifying(offer, _) => self.begin(ClientState::Requesting { offer, conflict: false }, now),
             ClientState::Requesting { offer, conflict: true } => self.begin(ClientState::Declining(offer), now),
             ClientState::Requesting { conflict: false, .. } => {
                 self.state = ClientState::Settling(lease);
                 self.deadline = now + self.collect_time() + PROBE_TIME + SETTLE_MARGIN;
             }
+            // A check must not postpone the renewal.
             ClientState::Checking(current) => self.finish_check(Lease { t1: current.t1.min(lease.t1), ..lease }),
             _ => self.bind(lease, now),
         }
+    }
+
+    /// Converts the timers of a grant to deadlines, none of which is less than [`MIN_T1`] away.
+    fn lease_from(&self, server: Server, grant: Grant, now: Instant) -> Lease {
+        // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
+        let at = |timer: Duration| (self.exchange.started + timer).max(now + MIN_T1);
+        let max_t1 = if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
+        let t1 = grant.t1.min(max_t1);
+        Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) }
     }
 
     fn probe_or_request(&mut self, offer: Offer, now: Instant) {
@@ -404,11 +415,15 @@ impl Machine {
         self.state = state;
         self.exchange = Exchange { started: now, transmissions: 0, refusal: None };
         self.transmit(now);
+
+        // DHCPv4 servers do not answer a decline or a release, so sending it completes the exchange.
         if !self.is_v6 {
             self.finish_decline_or_release(now);
         }
     }
 
+    /// Sends or retransmits the current state's message and sets its timeout, which ends at T1 at the latest for a
+    /// check, and at T2 for a renewal.
     fn transmit(&mut self, now: Instant) {
         let (request, limit) = match self.state.clone() {
             ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
@@ -459,6 +474,7 @@ impl Machine {
 
     fn bind(&mut self, lease: Lease, now: Instant) {
         self.known = Some(lease.address);
+        // DHCPv4 wakes up halfway to T1 for `ClientState::Checking`.
         let deadline = if self.is_v6 { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
         self.report(Ok(lease.address), deadline, ClientState::Bound(lease));
     }

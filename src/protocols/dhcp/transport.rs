@@ -68,19 +68,24 @@ impl Transport {
             _ => self.source,
         };
 
-        let to =
+        let datagram_to =
             |server: IpAddr| Datagram { from: (source, client_port).into(), to: (server, server_port).into(), payload };
-        // If there is no route to the server or the host firewall rejects the packet, a broadcast still reaches it.
+
+        // The node that has the VIP unicasts its DHCPv4 renewals (RFC 2131 §4.4.5).
         if let Request::Renew(vip, server) = request
             && source == *vip
             && let Ok(server) = <[u8; 4]>::try_from(server.as_slice())
-            && self.datagrams.send_unicast_v4(&to(server.into())).is_ok()
         {
-            return Ok(());
+            // If there is no route to the server or the host firewall rejects the packet, a broadcast still reaches it.
+            let unicast = self.datagrams.send_unicast_v4(&datagram_to(server.into()));
+            if unicast.is_ok() {
+                return Ok(());
+            }
         }
 
-        let all = if source.is_ipv6() { ALL_DHCP_RELAY_AGENTS_AND_SERVERS.into() } else { Ipv4Addr::BROADCAST.into() };
-        self.datagrams.send(&to(all)).map_err(|error| self.error(error))
+        let all_servers =
+            if source.is_ipv6() { ALL_DHCP_RELAY_AGENTS_AND_SERVERS.into() } else { Ipv4Addr::BROADCAST.into() };
+        self.datagrams.send(&datagram_to(all_servers)).map_err(|error| self.error(error))
     }
 
     /// Waits for messages to the client port. Cancel-safe.
@@ -94,6 +99,7 @@ impl Transport {
     }
 
     async fn probe(&self, address: IpAddr) -> io::Result<bool> {
+        // This node does not answer its own probes, so check its addresses directly.
         if self.link.has(address) {
             return Ok(self.link.own().any(|own| own == address));
         }
@@ -103,7 +109,8 @@ impl Transport {
         lan.listen_for(&[address])?;
         for _ in 0..PROBE_NUM {
             lan.probe(address)?;
-            if lan.collect_claims(PROBE_TIME / PROBE_NUM).await.contains_key(&address) {
+            let claims = lan.collect_claims(PROBE_TIME / PROBE_NUM).await;
+            if claims.contains_key(&address) {
                 return Ok(true);
             }
         }

@@ -28,7 +28,8 @@ impl Directory {
         // One watch per name, so that a name that times out does not delay the others.
         let watches = names.iter().map(|name| {
             super::watch(slice::from_ref(name), move |results| {
-                self.store(name, results.into_iter().flatten().flatten().collect());
+                let addresses = results.into_iter().filter_map(Result::ok).flatten().collect();
+                self.store(name, addresses);
                 on_lookup();
             })
         });
@@ -37,10 +38,14 @@ impl Directory {
 
     /// Resolves the names among `hosts` once.
     pub async fn look_up(&self, hosts: &[String]) {
-        let update = |name: String| async move { self.store(&name, super::lookup(&name).await.unwrap_or_default()) };
-        join_all(names(hosts).into_iter().map(update)).await;
+        let lookups = names(hosts).into_iter().map(|name: String| async move {
+            let addresses = super::lookup(&name).await.unwrap_or_default();
+            self.store(&name, addresses);
+        });
+        join_all(lookups).await;
     }
 
+    /// Replaces the addresses of `name`. If the lookup failed or found none that is usable, the previous ones stay.
     fn store(&self, name: &str, found: Vec<IpAddr>) {
         // Debian maps a host's own name to 127.0.1.1, which other hosts cannot reach.
         let found: Vec<IpAddr> = found.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
@@ -50,6 +55,7 @@ impl Directory {
     }
 }
 
+/// The hosts that are not IP literals.
 fn names(hosts: &[String]) -> Vec<String> {
     hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect()
 }

@@ -56,6 +56,7 @@ impl NameServers {
             servers.push(NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into()));
         }
 
+        // Failover, caching and the hosts file are handled outside hickory.
         options.timeout = QUERY_TIMEOUT;
         options.attempts = 0;
         options.cache_size = 0;
@@ -73,21 +74,21 @@ impl NameServers {
         let name = Name::from_ascii(name).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
         let mut remaining = self.servers.iter();
         let mut pending = FuturesUnordered::new();
-        let mut kind = ErrorKind::Other;
+        let mut has_negative_answer = false;
         let mut failures = Vec::new();
 
         loop {
-            if kind != ErrorKind::NotFound
-                && let Some(server) = remaining.next()
-            {
+            if !has_negative_answer && let Some(server) = remaining.next() {
                 let query = timeout(SERVER_TIMEOUT, self.query_server(server, name.clone()));
                 pending.push(async move { (server.ip, query.await.unwrap_or(Err(NetError::Timeout))) });
             }
+
+            // The next server is queried after the delay, or as soon as a query fails.
             let Ok(finished) = timeout(FAILOVER_DELAY, pending.next()).await else { continue };
             match finished {
                 Some((_, Ok(answer))) => return Ok(answer),
                 Some((server, Err(error))) if error.is_no_records_found() => {
-                    kind = ErrorKind::NotFound;
+                    has_negative_answer = true;
                     failures.push(format!("name server {server}: no such host"));
                 }
                 Some((server, Err(error))) => failures.push(format!("name server {server}: {error}")),
@@ -95,8 +96,9 @@ impl NameServers {
             }
         }
 
-        // Callers log an error again when its text changes.
+        // Keep the text independent of response order, because callers log an error again when its text changes.
         failures.sort_unstable();
+        let kind = if has_negative_answer { ErrorKind::NotFound } else { ErrorKind::Other };
         Err(io::Error::new(kind, failures.join(", ")))
     }
 

@@ -89,6 +89,7 @@ impl Profile {
         [self.next_hop_v4, self.next_hop_v6].into_iter().flatten().map(|next_hop| IpNetwork::from(next_hop.address()))
     }
 
+    /// Computes the attributes of a route. `names` are the names by which routes select this session.
     pub(super) fn path(
         &self,
         prefix: IpNetwork,
@@ -103,6 +104,26 @@ impl Profile {
             return Err(Unsendable::FamilyNotNegotiated);
         }
 
+        let next_hop = self.usable_next_hop(family, routes)?;
+        if let Some(weight) = announcement.weight {
+            attributes.communities =
+                attributes.communities.with(Community::link_bandwidth(self.local_as, weight.get()));
+        }
+
+        // The preference fences an earlier leader's stale route. A configured MED or LOCAL_PREF replaces its value.
+        let Preference { med, local_pref, prepend } = announcement.preference;
+        Ok(Path {
+            next_hop,
+            as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
+            med: attributes.med.or(med),
+            // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
+            local_pref: self.ibgp.then(|| attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF)),
+            communities: attributes.communities,
+        })
+    }
+
+    /// The next hop for routes of `family`, or why the session has none that the peer could use.
+    fn usable_next_hop(&self, family: Family, routes: &RouteSet) -> Result<NextHop, Unsendable> {
         let next_hop = match family {
             Family::Ipv4Unicast => self.next_hop_v4,
             Family::Ipv6Unicast => self.next_hop_v6,
@@ -114,23 +135,11 @@ impl Profile {
             return Err(Unsendable::NextHopIsVip);
         }
 
-        if is_martian(address) && !(self.loopback_next_hop && address.is_loopback()) {
+        let is_allowed_loopback = self.loopback_next_hop && address.is_loopback();
+        if is_martian(address) && !is_allowed_loopback {
             return Err(Unsendable::MartianNextHop);
         }
-        if let Some(weight) = announcement.weight {
-            attributes.communities =
-                attributes.communities.with(Community::link_bandwidth(self.local_as, weight.get()));
-        }
-
-        let Preference { med, local_pref, prepend } = announcement.preference;
-        Ok(Path {
-            next_hop,
-            as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
-            med: attributes.med.or(med),
-            // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
-            local_pref: self.ibgp.then(|| attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF)),
-            communities: attributes.communities,
-        })
+        Ok(next_hop)
     }
 
     /// The attributes of the route and of the peer together. `None` if the route is meant for other peers.

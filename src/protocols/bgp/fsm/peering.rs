@@ -61,12 +61,13 @@ impl Peering {
     /// Delivers a peer-wide event to both state machines: [`Input::Start`], [`Input::Stop`] or [`Input::Reset`].
     pub(crate) fn handle_both(&mut self, now: Instant, input: &Input) {
         for side in Side::ALL {
-            let starts = match (self.connect, side) {
+            let is_enabled = match (self.connect, side) {
                 (Connect::Active | Connect::Both, Side::Outgoing)
                 | (Connect::Passive | Connect::Both, Side::Incoming) => true,
                 (Connect::Active, Side::Incoming) | (Connect::Passive, Side::Outgoing) => false,
             };
-            if starts || *input != Input::Start {
+            // A direction that is not enabled is never started, so it stays in Idle.
+            if is_enabled || *input != Input::Start {
                 self.step(now, side, |fsm| fsm.handle(now, input.clone()));
             }
         }
@@ -213,18 +214,22 @@ impl Peering {
             && self.side(Side::Incoming).name() >= StateName::OpenConfirm
     }
 
-    fn step(&mut self, now: Instant, side: Side, input: impl FnOnce(&mut Fsm)) {
+    /// Runs `event` on one state machine, collects its actions, and updates the retry state that both sides share.
+    fn step(&mut self, now: Instant, side: Side, event: impl FnOnce(&mut Fsm)) {
         let was_stable =
             matches!(self.side(side), SessionState::Established { since, .. } if now - *since >= STABLE_AFTER);
         let was_suspended = self.is_suspended(Side::Outgoing);
-        input(&mut self.machines[side]);
+
+        event(&mut self.machines[side]);
         self.collect(side);
+
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].reset_backoff();
         }
 
-        // The router may have opened the lost session, but only this node retries promptly.
+        // The loss of an incoming session also starts the fast retries of the outgoing side.
         self.machines.outgoing.lost_at = self.machines.outgoing.lost_at.max(self.machines.incoming.lost_at);
+
         if was_suspended && !self.is_suspended(Side::Outgoing) {
             // Process a retry that became due while attempts were suspended.
             self.machines.outgoing.handle_timeout(now);

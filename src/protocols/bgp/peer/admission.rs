@@ -37,9 +37,13 @@ impl Peer {
         match self.fsm.admission() {
             Admission::Take => {
                 let is_free = matches!(self.links.incoming, Link::None) && self.stopping.is_none();
+                if !is_free || self.context.incoming.is_none() {
+                    return false;
+                }
+
                 // Only the connection reveals an unnumbered peer's address, which BFD needs.
                 let is_unnumbered = self.settings.host.interface().is_some();
-                is_free && self.context.incoming.is_some() && (is_unnumbered || !self.waits_for_bfd(now))
+                is_unnumbered || !self.waits_for_bfd(now)
             }
             Admission::Refuse(_) => true,
             Admission::Replace => self.stopping.is_none(),
@@ -54,6 +58,7 @@ impl Peer {
         match self.fsm.admission() {
             Admission::Take => self.take_connection(now, stream),
             Admission::Replace => {
+                // The new connection needs the link at once, so write the Cease without waiting for its delivery.
                 self.fsm.handle(now, Side::Incoming, Input::Yield);
                 self.run_actions(now);
                 self.write(Side::Incoming);

@@ -32,8 +32,15 @@ pub(super) struct Attempt {
 #[derive(Debug)]
 pub(super) struct PasswordProbe {
     probe: Probe,
-    /// Whether the rejection of this password has been logged.
-    is_logged: bool,
+    round: ProbeRound,
+}
+
+/// Whether the new password has been probed before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ProbeRound {
+    First,
+    /// An earlier probe has failed, which was logged.
+    Retry,
 }
 
 impl PasswordProbe {
@@ -54,6 +61,7 @@ impl Peer {
         move |address| avoided.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
     }
 
+    /// Selects the password for an outgoing attempt, and prepares the diagnosis of a timeout.
     pub(super) fn begin_attempt(&mut self, now: Instant) {
         self.target.password = self.keys.in_use().cloned();
         let unsigned = if self.target.password.is_some() {
@@ -64,7 +72,7 @@ impl Peer {
         };
 
         let netstat = netstat();
-        self.dropped = gtsm::dropped(&netstat);
+        self.ttl_drops_before = gtsm::dropped(&netstat);
         let before = Counters::parse(&netstat);
         self.attempt = Some(Attempt { began: now, before, unsigned });
     }
@@ -92,14 +100,14 @@ impl Peer {
     /// succeeds and only later segments are dropped.
     pub(super) fn ttl_diagnosis(&self, from: StateName, reason: &Reason) -> Option<gtsm::Diagnosis> {
         let Hops::Security(hops) = self.settings.hops else { return None };
-        let dropped = self.dropped.zip(gtsm::dropped(&netstat()));
+        let dropped = self.ttl_drops_before.zip(gtsm::dropped(&netstat()));
         let dropped = dropped.map(|(before, after)| after.saturating_sub(before));
-        let is_timeout = match from {
+        let may_be_ttl_mismatch = match from {
             StateName::Connect => *reason == Reason::ConnectTimeout,
             StateName::OpenSent | StateName::OpenConfirm => dropped.is_some_and(|dropped| dropped > 0),
             StateName::Idle | StateName::Active | StateName::Established => false,
         };
-        is_timeout.then_some(gtsm::Diagnosis { hops, dropped })
+        may_be_ttl_mismatch.then_some(gtsm::Diagnosis { hops, dropped })
     }
 
     /// Updates password rotation after a state transition.
@@ -112,15 +120,17 @@ impl Peer {
             self.attempt = None;
         }
         match (from, to) {
+            // A peer drops segments with a wrong key silently, so only a timeout suggests trying the other password.
             (StateName::Connect, StateName::Idle) if *reason == Reason::ConnectTimeout => self.keys.timed_out(),
             (StateName::Connect, StateName::Idle) => {}
             (_, StateName::Idle) => {
                 self.keys.use_configured();
                 self.password_probe = None;
             }
+            // The TCP handshake proves that the peer accepts the password in use.
             (_, StateName::OpenSent) => {
                 self.keys.connected();
-                self.probe_new_password(Duration::ZERO, false);
+                self.probe_new_password(ProbeRound::First);
             }
             _ => {}
         }
@@ -175,22 +185,27 @@ impl Peer {
         }
 
         if connected {
-            self.probe_new_password(Duration::ZERO, false);
+            self.probe_new_password(ProbeRound::First);
         } else {
             self.reconnect(now);
         }
     }
 
-    fn probe_new_password(&mut self, delay: Duration, is_logged: bool) {
+    /// Starts a probe with the configured password if the connection still uses the previous one.
+    fn probe_new_password(&mut self, round: ProbeRound) {
         if self.keys.uses_previous() {
+            let delay = match round {
+                ProbeRound::First => Duration::ZERO,
+                ProbeRound::Retry => PROBE_INTERVAL,
+            };
             let target = Target { password: self.keys.configured().cloned(), ..self.target.clone() };
             let probe = Probe::start(target, self.options.vrf.clone(), delay, self.is_vip());
-            self.password_probe = Some(PasswordProbe { probe, is_logged });
+            self.password_probe = Some(PasswordProbe { probe, round });
         }
     }
 
     pub(super) fn on_probe_result(&mut self, now: Instant, answer: ProbeResult) {
-        let is_logged = self.password_probe.take().is_some_and(|password_probe| password_probe.is_logged);
+        let round = self.password_probe.take().map(|finished| finished.round);
         // The result matters only if the session uses the old password and is not shutting down.
         if !self.keys.uses_previous() || self.stopping.is_some() {
             return;
@@ -208,7 +223,7 @@ impl Peer {
             return self.reconnect(now);
         }
 
-        if !is_logged {
+        if round != Some(ProbeRound::Retry) {
             tracing::warn!(
                 %peer,
                 description,
@@ -216,7 +231,7 @@ impl Peer {
                 "the peer does not accept the new password yet; keeping the session with the previous one"
             );
         }
-        self.probe_new_password(PROBE_INTERVAL, true);
+        self.probe_new_password(ProbeRound::Retry);
     }
 
     /// Resets the session and reconnects immediately. An open connection cannot be rekeyed: the kernel would accept the

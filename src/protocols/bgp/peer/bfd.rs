@@ -99,7 +99,8 @@ impl Bfd {
         }
     }
 
-    /// Handles a new BGP connection over `path`.
+    /// Handles a new BGP connection over `path`. BFD starts on a new path after a delay (see [`START_DELAY`]), except
+    /// in strict mode, in which BGP waits for BFD.
     fn connected(&mut self, now: Instant, path: Path) {
         if self.is_strict || self.path.as_ref() == Some(&path) {
             return self.start(path);
@@ -212,6 +213,7 @@ impl Peer {
         let Some(bfd) = &mut self.bfd else { return };
         let status = bfd.handle.status();
         let before = std::mem::replace(&mut bfd.reported, status.clone());
+        // Status updates are coalesced, so only the counter reveals a failure from which BFD has already recovered.
         let has_failed = status.failures > before.failures;
         if has_failed {
             let was_up = before.view.state == bfd::State::Up;
@@ -222,6 +224,7 @@ impl Peer {
         self.log_bfd(&before, &status, has_failed);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
         self.context.report.update(|peer_status| peer_status.bfd = Some(status));
+
         if has_failed {
             self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
             self.run_actions(now);
@@ -231,8 +234,8 @@ impl Peer {
         }
 
         // The peer is reachable again, so skip the remaining backoff.
-        let waits = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
-        if has_come_up && is_stable && waits {
+        let is_backing_off = matches!(self.fsm.side(Side::Outgoing), SessionState::Idle { retry_at: Some(_) });
+        if has_come_up && is_stable && is_backing_off {
             self.fsm.handle(now, Side::Outgoing, Input::Start);
         }
     }

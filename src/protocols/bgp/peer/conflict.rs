@@ -80,6 +80,11 @@ impl Conflict {
         self.blocked.as_ref().map(|blocked| blocked.recheck_at)
     }
 
+    /// Aborts the watch and discards its result.
+    fn cancel_watch(&mut self) {
+        self.watch = JoinSet::new();
+    }
+
     /// Waits for the result of the watch. Never completes if none is running. Cancel-safe.
     pub(super) async fn attempts(&mut self) -> io::Result<Attempts> {
         match self.watch.join_next().await {
@@ -89,6 +94,7 @@ impl Conflict {
     }
 }
 
+/// Watches for another speaker's rejected connection attempt until [`YIELD_PERIOD`] ends.
 async fn watch_attempts(ends: Ends) -> io::Result<Attempts> {
     let start = clock::now();
     sleep_until(start + YIELD_DELAY).await;
@@ -111,7 +117,7 @@ impl Peer {
         self.check_conflict(now, Ends { local, remote })
     }
 
-    /// Returns the reason if another speaker rules out a session between `ends`.
+    /// Searches for another speaker between `ends`, and blocks or unblocks the session. Returns why it is blocked.
     fn check_conflict(&mut self, now: Instant, ends: Ends) -> Option<String> {
         let result = match other_speaker::find(ends, BGP_PORT) {
             Ok(Some(other)) if other.is_routing_daemon => SearchResult::RoutingDaemon,
@@ -189,7 +195,7 @@ impl Peer {
             self.conflict.blocked = None;
             self.start_watch();
         } else if state != StateName::Established {
-            self.conflict.watch = JoinSet::new();
+            self.conflict.cancel_watch();
         }
 
         // A collision with this peer's other connection is normal, and a blocked attempt has not reached the router.
@@ -209,7 +215,7 @@ impl Peer {
     }
 
     fn start_watch(&mut self) {
-        self.conflict.watch = JoinSet::new();
+        self.conflict.cancel_watch();
         if let Some(local) = self.links[self.fsm.furthest()].local() {
             let ends = self.ends_from(local);
             self.conflict.watch.spawn(watch_attempts(ends));

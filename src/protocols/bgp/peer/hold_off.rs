@@ -26,6 +26,7 @@ pub(super) struct HoldOff {
     first_seen: Option<Instant>,
     /// Whether the last search found a connection.
     is_present: bool,
+    /// When the hold-off ends.
     until: Option<Instant>,
     /// Since when the router has rejected every attempt with Cease, Connection Collision Resolution.
     colliding_since: Option<Instant>,
@@ -47,7 +48,8 @@ impl HoldOff {
     /// Starts the hold-off for a speaker that has no connection at the moment.
     pub(super) fn start(&mut self, now: Instant) {
         let first_seen = *self.first_seen.get_or_insert(now);
-        self.until = Some(now + (now - first_seen).clamp(MIN_HOLD_OFF, MAX_HOLD_OFF));
+        let hold_off = (now - first_seen).clamp(MIN_HOLD_OFF, MAX_HOLD_OFF);
+        self.until = Some(now + hold_off);
     }
 
     /// Records a Cease, Connection Collision Resolution. For up to `stale_for`, the router's other session may be an

@@ -1,12 +1,14 @@
 //! Sends routes from the Adj-RIB-Out, and withdraws those whose lease has expired.
 
+use ipnetwork::IpNetwork;
+
 use super::Peer;
 use super::link::Link;
 use super::restart::Restart;
 use super::status::StatusWriter;
 use super::stop::Stopping;
 use crate::base::clock;
-use crate::base::keyed::Change;
+use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
 use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
@@ -42,12 +44,14 @@ impl Peer {
             }
 
             let Some(next) = adj.poll(now) else { break };
+            // `end_deferral` queues the marker again once the route set is complete.
             if defers_end_of_rib && matches!(next.update, Update::EndOfRib(_)) {
                 continue;
             }
+
             count += 1;
             if count <= MAX_LOGGED_ROUTES {
-                log(&self.settings, &next);
+                log_update(&self.settings, &next);
             } else if next.is_change() {
                 unlogged += 1;
             }
@@ -106,23 +110,7 @@ impl Peer {
             adj.set_routes(now, routes);
         }
 
-        for change in adj.unsendable().changes_since(&unsendable_before) {
-            let Change { key: prefix, old: None, new: Some(why) } = change else { continue };
-            // A restriction to other peers is intended.
-            if *why == Unsendable::OtherPeers {
-                continue;
-            }
-            let peer = self.settings.key();
-            let description = self.settings.description();
-            tracing::warn!(
-                %peer,
-                description,
-                %prefix,
-                reason = %why,
-                event = "route_not_advertised",
-                "route not advertised"
-            );
-        }
+        log_newly_unsendable(&self.settings, adj, &unsendable_before);
         report_routes(&self.context.report, &self.links);
     }
 
@@ -182,6 +170,7 @@ impl Peer {
         }
     }
 
+    /// Releases a connection whose close has ended, and starts the outgoing attempt that waited for it.
     pub(super) fn closed(&mut self, now: Instant, side: Side) {
         self.drop_link(side);
         if side == Side::Outgoing && self.dial_pending {
@@ -192,7 +181,7 @@ impl Peer {
 }
 
 /// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log(settings: &PeerSettings, next: &PendingUpdate) {
+fn log_update(settings: &PeerSettings, next: &PendingUpdate) {
     let peer = settings.key();
     let description = settings.description();
     match &next.update {
@@ -240,6 +229,27 @@ pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
         status.announced = announced;
         status.unsendable = unsendable;
     });
+}
+
+/// Warns about the routes that have become unsendable since `before`.
+fn log_newly_unsendable(settings: &PeerSettings, adj: &AdjOut, before: &Map<IpNetwork, Unsendable>) {
+    for change in adj.unsendable().changes_since(before) {
+        let Change { key: prefix, old: None, new: Some(why) } = change else { continue };
+        // A restriction to other peers is intended.
+        if *why == Unsendable::OtherPeers {
+            continue;
+        }
+        let peer = settings.key();
+        let description = settings.description();
+        tracing::warn!(
+            %peer,
+            description,
+            %prefix,
+            reason = %why,
+            event = "route_not_advertised",
+            "route not advertised"
+        );
+    }
 }
 
 fn log_truncation(settings: &PeerSettings, count: usize) {

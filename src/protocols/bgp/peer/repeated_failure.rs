@@ -18,6 +18,8 @@ impl RepeatedFailure {
         if to == StateName::Established {
             *self = Self::default();
         }
+
+        // The transitions that lead up to a failure are suppressed along with it.
         let Some(reason) = failure else { return self.count < LOGGED_REPEATS };
         if reason != self.reason {
             *self = Self { reason: reason.to_owned(), count: 0 };

@@ -103,7 +103,11 @@ impl Restart {
             let is_leased = change.new.is_some_and(|route| route.deadline != Deadline::Fixed(Until::Forever));
             if !is_leased {
                 self.refused.remove(&prefix);
-            } else if self.refused.insert(prefix) {
+                continue;
+            }
+
+            let is_new = self.refused.insert(prefix);
+            if is_new {
                 let peer = settings.key();
                 let description = settings.description();
                 let reason = "the route depends on a lease, which --bgpGracefulRestart would outlast";
@@ -141,7 +145,11 @@ impl Peer {
     /// Queues the deferred End-of-RIB once the route set is complete. A drained node does not wait for that, because
     /// its stale routes must go.
     pub(super) fn end_deferral(&mut self) {
-        let Some(restart) = self.restart.as_mut().filter(|restart| restart.defers_end_of_rib) else { return };
+        let Some(restart) = &mut self.restart else { return };
+        if !restart.defers_end_of_rib {
+            return;
+        }
+
         let is_loading = *restart.settings.loading.get() == Loading::Incomplete;
         if is_loading && !*self.context.draining.get() {
             return;
@@ -160,7 +168,8 @@ impl Peer {
     /// Whether the peer may retain routes if the connection closes. Without a session it may still hold those of the
     /// previous process, which a NOTIFICATION would remove.
     pub(super) fn may_retain_routes(&self) -> bool {
+        let Some(restart) = &self.restart else { return false };
         let is_up = self.fsm.state().name() == StateName::Established;
-        self.restart.as_ref().is_some_and(|restart| !(is_up && restart.is_unsupported))
+        !is_up || !restart.is_unsupported
     }
 }

@@ -131,7 +131,11 @@ impl Stopping {
 
     /// Whether there is no more time to wait for the withdrawals.
     fn is_late(&self, now: Instant) -> bool {
-        matches!(self.stage, Stage::Withdrawing { cease_by: by, .. } | Stage::Restarting { close_by: by } if now >= by)
+        match self.stage {
+            Stage::Withdrawing { cease_by, .. } => now >= cease_by,
+            Stage::Restarting { close_by } => now >= close_by,
+            Stage::Draining(_) | Stage::Ceased { .. } => false,
+        }
     }
 
     /// Enters the final stage and returns the Cease to send.
@@ -166,6 +170,7 @@ impl Stage {
 
 impl Peer {
     /// Handles the speaker-wide stop request. Without a session there are no routes to drain, so it stops immediately.
+    /// `is_requested` is false if the last handle was dropped instead.
     pub(super) fn on_stop_request(&mut self, is_requested: bool) {
         let now = clock::now();
         self.is_stop_requested = true;
@@ -248,7 +253,11 @@ impl Peer {
     /// Sends the Cease once the withdrawals are delivered or time out, or immediately if no session is established.
     /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
     pub(super) fn finish_shutdown(&mut self, now: Instant) {
-        let Some(stopping) = self.stopping.as_mut().filter(|stopping| stopping.is_pending()) else { return };
+        let Some(stopping) = &mut self.stopping else { return };
+        if !stopping.is_pending() {
+            return;
+        }
+
         let restarts = stopping.is_restarting();
         let is_settled = if restarts { Link::is_synchronized } else { Link::is_clear };
         let delivered = self.links.iter().all(is_settled) && !self.routes_changed;

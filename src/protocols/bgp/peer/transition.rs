@@ -43,6 +43,7 @@ impl Peer {
         let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
         let failure = failed.then_some(text.as_str());
         let should_log = self.repeated_failure.should_log(to, failure);
+        // A failure that repeats on every attempt drops to debug level. `tracing` needs one call site per level.
         if !should_log {
             tracing::debug!(
                 %peer,
@@ -80,6 +81,7 @@ impl Peer {
         self.report_state(now, from, to, text, failed);
     }
 
+    /// Publishes the peer's state, which is that of the connection closest to Established and so may differ from `to`.
     fn report_state(&self, now: Instant, from: StateName, to: StateName, text: String, failed: bool) {
         let negotiated = match self.fsm.state() {
             SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {

@@ -34,7 +34,7 @@ pub(super) struct Supervisor {
     flags: SpeakerConfig,
     /// What API objects declare.
     declared: Vec<DeclaredPeer>,
-    /// Both together.
+    /// The result of merging `flags` and `declared`.
     sessions: Sessions,
     /// Publishes the configuration of `sessions`.
     pub(super) config: publish::Sender<SpeakerConfig>,
@@ -130,13 +130,13 @@ impl Supervisor {
     ) -> Result<(), Error> {
         self.routes = routes;
         self.addresses = addresses;
-        let prepared: Vec<(PeerTask, Peer)> = self
-            .sessions
-            .config
-            .peers
-            .iter()
-            .map(|peer| self.prepare(&self.sessions, &self.with_password(peer), None))
-            .collect::<Result<_, _>>()?;
+
+        let mut prepared = Vec::new();
+        for settings in &self.sessions.config.peers {
+            let settings = self.with_password(settings);
+            prepared.push(self.prepare(&self.sessions, &settings, None)?);
+        }
+
         self.listener.accept().map_err(Error::Accept)?;
         for (member, peer) in prepared {
             self.spawn(member, peer);
@@ -199,6 +199,7 @@ impl Supervisor {
         Ok((member, peer))
     }
 
+    /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
     fn restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
         match options.own {
             None => self.graceful_restart.clone(),
@@ -226,7 +227,9 @@ impl Supervisor {
                 status.last_error = Some(why.to_owned());
             }
         });
-        member.task = Some(self.tasks.spawn(peer.run()).id());
+
+        let task = self.tasks.spawn(peer.run());
+        member.task = Some(task.id());
         self.members.insert(settings.key(), member);
     }
 
@@ -310,10 +313,12 @@ impl Supervisor {
         let before = self.config.get();
         let mut sessions = self.sessions.merged(flags.clone(), &self.declared, self.declared_restart.is_some());
         let after = sessions.config.clone();
+
+        // New peers take the BFD service from `self`, so install it first and roll it back on error.
         let service = self.bfd_service_for(&after)?;
-        let bfd = std::mem::replace(&mut self.bfd, service);
-        if let Err(error) = self.prepare_new(&before, &mut sessions).await {
-            self.bfd = bfd;
+        let previous_bfd = std::mem::replace(&mut self.bfd, service);
+        if let Err(error) = self.start_new_peers(&before, &mut sessions).await {
+            self.bfd = previous_bfd;
             return Err(error);
         }
 
@@ -327,14 +332,14 @@ impl Supervisor {
         self.publish_passwords(&before, &after);
         self.flags = flags;
         self.sessions = sessions;
-        self.statuses.update(|statuses| self.list_peers(statuses));
+        self.statuses.update(|statuses| self.reconcile_statuses(statuses));
         self.report(self.sessions.problems.clone());
         self.config.send(after);
         Ok(())
     }
 
     /// Gives each peer with a task, a configuration or a rejected declaration a status, and no other.
-    fn list_peers(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
+    fn reconcile_statuses(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
         let Sessions { config, rejected, .. } = &self.sessions;
         let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
         statuses.retain(|key, _| self.members.contains_key(key) || is_configured(key) || rejected.contains_key(key));
@@ -360,7 +365,7 @@ impl Supervisor {
     }
 
     /// Performs the fallible steps of a change, then spawns the new peers.
-    async fn prepare_new(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
+    async fn start_new_peers(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
         let mut added = after.config.peers.clone();
         added.retain(|peer| !self.members.contains_key(&peer.key()));
         let result = self.start_added(before, after, &added).await;
