@@ -121,21 +121,21 @@ impl<'a> Attribute<'a> {
 
     /// Validates the flags and value. For the two multiprotocol attributes, only the flags are checked here.
     pub(super) fn check(&self, session: &Session) -> Result<(), AttributeError> {
-        let Some((_, flags, remedy)) = spec_of(self.code) else { return self.check_unknown() };
+        let Some((_, required_flags, handling)) = spec_of(self.code) else { return self.check_unknown() };
         let name = label(self.code);
         if let Some(reason) = self.discard_reason(session) {
             return Err(AttributeError::Discard(format!("{name} {reason}")));
         }
 
         // RFC 7606 §3(c). The Partial bit is not checked.
-        if self.flags & OPTIONAL_TRANSITIVE != flags {
+        if self.flags & OPTIONAL_TRANSITIVE != required_flags {
             return Err(AttributeError::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
         }
         if self.is_well_formed(session) {
             return Ok(());
         }
         let text = format!("{name} is malformed, {} octets: {}", self.value.len(), Hex(self.value));
-        Err(match remedy {
+        Err(match handling {
             ErrorHandling::Discard => AttributeError::Discard(text),
             ErrorHandling::Withdraw => AttributeError::Withdraw(text),
         })
@@ -163,16 +163,20 @@ impl<'a> Attribute<'a> {
         }
     }
 
+    /// Checks the length and content of the value (RFC 7606 §7).
     fn is_well_formed(&self, session: &Session) -> bool {
         let asn_len = if session.four_octet_as { 4 } else { 2 };
         let len = self.value.len();
         let list_of = |size| len != 0 && len.is_multiple_of(size);
         match self.code {
+            // IGP, EGP or INCOMPLETE.
             ORIGIN => matches!(self.value, [0..=2]),
+            // An external peer prepends its own AS, so its path is never empty.
             AS_PATH => path_is_well_formed(self.value, asn_len, AS_SEQUENCE) && (session.ibgp || len != 0),
             NEXT_HOP => <[u8; 4]>::try_from(self.value).is_ok_and(|hop| !multiprotocol::is_martian(hop.into())),
             MULTI_EXIT_DISC | LOCAL_PREF | ORIGINATOR_ID | ONLY_TO_CUSTOMER => len == 4,
             ATOMIC_AGGREGATE => len == 0,
+            // An AS number, which may not be 0 (RFC 7607 §2), followed by an IPv4 address.
             AGGREGATOR => len == asn_len + 4 && !begins_with_as_zero(self.value, asn_len),
             AS4_AGGREGATOR => len == 8 && !begins_with_as_zero(self.value, 4),
             // RFC 6793 §6: confederation segments do not make this one malformed, and it may not be empty.
@@ -191,13 +195,13 @@ impl<'a> Attribute<'a> {
 ///
 /// The segment types are AS_SET (1), AS_SEQUENCE (2) and the confederation types (3, 4). This speaker is never a
 /// confederation member.
-fn path_is_well_formed(value: &[u8], asn_len: usize, last_type: u8) -> bool {
+fn path_is_well_formed(value: &[u8], asn_len: usize, max_segment_type: u8) -> bool {
     let mut reader = Reader::new(value);
     while !reader.is_empty() {
         let Some([kind, count]) = reader.array() else { return false };
         let Some(asns) = reader.take(usize::from(count) * asn_len) else { return false };
 
-        let is_known = (AS_SET..=last_type).contains(&kind);
+        let is_known = (AS_SET..=max_segment_type).contains(&kind);
         let has_as_zero = asns.chunks_exact(asn_len).any(|asn| begins_with_as_zero(asn, asn_len));
         if !is_known || count == 0 || has_as_zero {
             return false;
@@ -222,6 +226,7 @@ fn tlvs_fit(value: &[u8]) -> bool {
 
 /// Octets that [`push`] appends for a value of this length.
 pub(super) const fn encoded_len(len: usize) -> usize {
+    // The header has the flags, the type code, and a length of one or two octets.
     if len > u8::MAX as usize { 4 + len } else { 3 + len }
 }
 

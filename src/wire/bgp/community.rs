@@ -100,20 +100,25 @@ impl fmt::Display for Community {
     }
 }
 
+/// Formats a route target or route origin as `PREFIX:GLOBAL:LOCAL`, and any other extended community in hexadecimal.
 fn fmt_extended(octets: [u8; 8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let [kind, role, a, b, c, d, e, g] = octets;
-    let named = [ROUTE_TARGET, ROUTE_ORIGIN].into_iter().find(|(_, known)| *known == role);
+    let [kind, subtype, value @ ..] = octets;
+    let named = [ROUTE_TARGET, ROUTE_ORIGIN].into_iter().find(|(_, known)| *known == subtype);
     match (kind, named) {
-        (TWO_OCTET_AS, Some((role, _))) => {
-            write!(f, "{role}:{}:{}", u16::from_be_bytes([a, b]), u32::from_be_bytes([c, d, e, g]))
+        (TWO_OCTET_AS, Some((prefix, _))) => {
+            let [high, low, local @ ..] = value;
+            write!(f, "{prefix}:{}:{}", u16::from_be_bytes([high, low]), u32::from_be_bytes(local))
         }
-        (IPV4_ADDRESS, Some((role, _))) => {
-            write!(f, "{role}:{}:{}", Ipv4Addr::new(a, b, c, d), u16::from_be_bytes([e, g]))
+        (IPV4_ADDRESS, Some((prefix, _))) => {
+            let [global @ .., high, low] = value;
+            write!(f, "{prefix}:{}:{}", Ipv4Addr::from(global), u16::from_be_bytes([high, low]))
         }
-        (FOUR_OCTET_AS, Some((role, _))) => {
-            let asn = u32::from_be_bytes([a, b, c, d]);
-            let mark = if u16::try_from(asn).is_ok() { "L" } else { "" };
-            write!(f, "{role}:{asn}{mark}:{}", u16::from_be_bytes([e, g]))
+        (FOUR_OCTET_AS, Some((prefix, _))) => {
+            let [global @ .., high, low] = value;
+            let asn = u32::from_be_bytes(global);
+            // Without the suffix, a small AS number would parse as the two-octet format.
+            let suffix = if u16::try_from(asn).is_ok() { "L" } else { "" };
+            write!(f, "{prefix}:{asn}{suffix}:{}", u16::from_be_bytes([high, low]))
         }
         _ => write!(f, "ext:{:016x}", u64::from_be_bytes(octets)),
     }
@@ -187,7 +192,9 @@ fn number<N: FromStr>(text: &str) -> Option<N> {
 }
 
 fn parse_standard(high: &str, low: &str) -> Option<Community> {
-    Some(Community::Standard(u32::from(number::<u16>(high)?) << 16 | u32::from(number::<u16>(low)?)))
+    let high: u16 = number(high)?;
+    let low: u16 = number(low)?;
+    Some(Community::Standard(u32::from(high) << 16 | u32::from(low)))
 }
 
 fn parse_large(asn: &str, first: &str, second: &str) -> Option<Community> {
@@ -204,30 +211,30 @@ fn parse_raw_extended(digits: &str) -> Option<Community> {
 }
 
 /// Parses an extended community. The Global Administrator's format determines the size of the Local Administrator.
-fn parse_extended(role: u8, admin: &str, text: &str) -> Option<Community> {
+fn parse_extended(subtype: u8, admin: &str, text: &str) -> Option<Community> {
     if let Ok(address) = admin.parse::<Ipv4Addr>() {
-        return with_long_administrator(IPV4_ADDRESS, role, address.octets(), text);
+        return with_long_administrator(IPV4_ADDRESS, subtype, address.octets(), text);
     }
 
     // The suffix selects the four-octet form for a small AS number too.
     if let Some(asn) = admin.strip_suffix('L') {
-        return with_long_administrator(FOUR_OCTET_AS, role, number::<u32>(asn)?.to_be_bytes(), text);
+        return with_long_administrator(FOUR_OCTET_AS, subtype, number::<u32>(asn)?.to_be_bytes(), text);
     }
     let asn = number::<u32>(admin)?;
     let Ok(short) = u16::try_from(asn) else {
-        return with_long_administrator(FOUR_OCTET_AS, role, asn.to_be_bytes(), text);
+        return with_long_administrator(FOUR_OCTET_AS, subtype, asn.to_be_bytes(), text);
     };
 
     let [g0, g1] = short.to_be_bytes();
     let [l0, l1, l2, l3] = number::<u32>(text)?.to_be_bytes();
-    Some(Community::Extended([TWO_OCTET_AS, role, g0, g1, l0, l1, l2, l3]))
+    Some(Community::Extended([TWO_OCTET_AS, subtype, g0, g1, l0, l1, l2, l3]))
 }
 
 /// An extended community with a Global Administrator of four octets, which leaves two for the Local Administrator.
-fn with_long_administrator(kind: u8, role: u8, global: [u8; 4], local: &str) -> Option<Community> {
+fn with_long_administrator(kind: u8, subtype: u8, global: [u8; 4], local: &str) -> Option<Community> {
     let [g0, g1, g2, g3] = global;
     let [l0, l1] = number::<u16>(local)?.to_be_bytes();
-    Some(Community::Extended([kind, role, g0, g1, g2, g3, l0, l1]))
+    Some(Community::Extended([kind, subtype, g0, g1, g2, g3, l0, l1]))
 }
 
 /// A sorted set of communities. The empty set does not allocate, and clones share their storage.
@@ -270,16 +277,19 @@ impl Communities {
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         const HEADER: usize = 4;
-        let mut lens = [0; 3];
+        let mut standard = 0;
+        let mut extended = 0;
+        let mut large = 0;
         for community in self.iter() {
-            let [standard, extended, large] = &mut lens;
-            let len = match community {
-                Community::Standard(_) => standard,
-                Community::Extended(_) => extended,
-                Community::Large { .. } => large,
-            };
-            *len += community.len();
+            match community {
+                Community::Standard(_) => standard += community.len(),
+                Community::Extended(_) => extended += community.len(),
+                Community::Large { .. } => large += community.len(),
+            }
         }
+
+        // Each kind has its own attribute, which is omitted if empty.
+        let lens: [usize; 3] = [standard, extended, large];
         lens.into_iter().filter(|len| *len != 0).map(|len| HEADER + len).sum()
     }
 }

@@ -26,11 +26,13 @@ pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, N
 
     let mut scan = Scan::new(announced, withdrawn);
     scan.attributes(attributes, session)?;
-    scan.finish(announced != 0, session)
+    let has_nlri = announced != 0;
+    scan.finish(has_nlri, session)
 }
 
 /// The state accumulated while parsing an UPDATE's attributes.
 struct Scan {
+    /// Which attributes have occurred, indexed by type code.
     seen: [bool; 256],
     /// An MP_REACH_NLRI for a supported family was seen.
     has_supported_reach: bool,
@@ -121,13 +123,14 @@ impl Scan {
         }
     }
 
+    /// Applies the rules that concern the whole message. `has_nlri` refers to the IPv4 NLRI field only.
     fn finish(mut self, has_nlri: bool, session: &Session) -> Result<ReceivedUpdate, Notification> {
         if let Some(code) = self.missing_attribute(has_nlri, session) {
             self.treat_as_withdraw(format!("{} is missing", attribute::label(code)));
         }
         // RFC 7606 §5.2: without reachable NLRI, the routes to treat as withdrawn cannot be identified.
-        let reaches = has_nlri || self.has_seen(attribute::MP_REACH_NLRI);
-        if !reaches && matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
+        let has_reachable_nlri = has_nlri || self.has_seen(attribute::MP_REACH_NLRI);
+        if !has_reachable_nlri && matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
             return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
         }
         Ok(ReceivedUpdate { announced: self.announced, withdrawn: self.withdrawn, outcome: self.outcome })
@@ -159,9 +162,9 @@ pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Sess
     match update {
         Update::Announce(route) => encode_announcement(route, prefixes, session),
         Update::Withdraw(IpNetwork::V4(_)) => body(&encode_prefixes(prefixes), &[], &[]),
-        Update::Withdraw(IpNetwork::V6(_)) => unreach(Family::Ipv6Unicast, prefixes),
+        Update::Withdraw(IpNetwork::V6(_)) => encode_mp_withdrawal(Family::Ipv6Unicast, prefixes),
         Update::EndOfRib(Family::Ipv4Unicast) => body(&[], &[], &[]),
-        Update::EndOfRib(Family::Ipv6Unicast) => unreach(Family::Ipv6Unicast, &[]),
+        Update::EndOfRib(Family::Ipv6Unicast) => encode_mp_withdrawal(Family::Ipv6Unicast, &[]),
     }
 }
 
@@ -206,6 +209,7 @@ fn push_last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route
         attribute::push(&mut as4_path, attribute::AS4_PATH, &four_octet_path(&route.as_path));
     }
 
+    // Communities get the room that the rest of the message leaves.
     let taken = header::HEADER_LEN + LENGTH_FIELDS_LEN + attributes.len() + as4_path.len() + nlri_len;
     let mut room = header::MAX_LEN.saturating_sub(taken);
     let [standard, extended, large] = community_values(&route.communities, session);
@@ -234,12 +238,11 @@ fn community_values(communities: &Communities, session: &Session) -> [Vec<u8>; 3
 
 /// Appends a list attribute with as many `size`-octet values as fit in the message. An empty attribute is omitted.
 fn push_list(out: &mut Vec<u8>, room: &mut usize, code: u8, values: &[u8], size: usize) {
-    let fits = |len: usize| attribute::encoded_len(len) <= *room;
-    let len = if fits(values.len()) {
-        values.len()
-    } else {
-        (1..).map(|n| n * size).take_while(|&len| fits(len)).last().unwrap_or(0)
-    };
+    let mut len = values.len();
+    while len > 0 && attribute::encoded_len(len) > *room {
+        len = len.saturating_sub(size);
+    }
+
     if let Some(values) = values.get(..len).filter(|values| !values.is_empty()) {
         attribute::push(out, code, values);
         *room = room.saturating_sub(attribute::encoded_len(len));
@@ -258,7 +261,7 @@ fn four_octet_path(path: &[u32]) -> Vec<u8> {
     attribute::encode_path(path, |asn| asn.to_be_bytes().to_vec())
 }
 
-fn unreach(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
+fn encode_mp_withdrawal(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
     let mut attributes = Vec::new();
     attribute::push(&mut attributes, attribute::MP_UNREACH_NLRI, &multiprotocol::encode_unreach(family, withdrawn));
     body(&[], &attributes, &[])

@@ -1,6 +1,7 @@
 //! DHCPv4 messages.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
 use std::time::Duration;
 
 use dhcproto::Encodable as _;
@@ -13,8 +14,11 @@ use super::message::{Grant, Reply, ReplyKind, Request, is_assignable, printable}
 
 /// Some relays and servers discard shorter messages (RFC 1542 §2.1).
 const MIN_LENGTH: usize = 300;
-/// The bit of the Option Overload option and the position of the `file` and `sname` fields (RFC 2132 §9.3).
-const OVERLOADED_FIELDS: [(u8, std::ops::Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
+/// The positions of the `sname` and `file` fields in a message (RFC 2131 §2).
+const SNAME_FIELD: Range<usize> = 44..108;
+const FILE_FIELD: Range<usize> = 108..236;
+/// Each bit of the Option Overload option, with the field that then holds further options (RFC 2132 §9.3).
+const OVERLOADED_FIELDS: [(u8, Range<usize>); 2] = [(1, FILE_FIELD), (2, SNAME_FIELD)];
 
 /// Fills in the fields according to RFC 2131, table 5.
 pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Request) -> EncodeResult<Vec<u8>> {
@@ -81,6 +85,7 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
 
     let address = IpAddr::V4(message.yiaddr());
     let server = value(&options, OptionCode::ServerIdentifier).unwrap_or_default();
+    // Requesting and renewing a lease needs the server identifier, which is an IPv4 address.
     let is_usable = is_assignable(address) && server.len() == 4;
     let kind = reply_kind(&options, is_usable.then_some(address))?;
     Some(Reply { server: server.to_vec(), kind })

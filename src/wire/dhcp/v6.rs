@@ -53,6 +53,8 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
     if !matches!(kind, MessageType::Decline | MessageType::Release) {
         // RFC 8415 §18.2.1 requires this request. Solicit intervals stay below the lowest valid SOL_MAX_RT.
         options.insert(DhcpOption::ORO(ORO { opts: vec![OptionCode::SolMaxRt] }));
+
+        // RFC 4704 §4.2: a name without the terminating zero-length label is partial, and the server completes it.
         let label = client.label().as_bytes();
         let fqdn = [&[SERVER_UPDATES_DNS, u8::try_from(label.len()).unwrap_or_default()], label].concat();
         options.insert(DhcpOption::Unknown(UnknownOption::new(OptionCode::ClientFqdn, fqdn)));
@@ -134,6 +136,7 @@ fn duid(client: &Client) -> Vec<u8> {
     [&DUID_LL[..], &client.mac.0].concat()
 }
 
+/// A DHCPv6 transaction ID has only 24 bits (RFC 8415 §8).
 const fn transaction_id(xid: u32) -> [u8; 3] {
     let [_, low @ ..] = xid.to_be_bytes();
     low
@@ -153,8 +156,12 @@ fn values(options: &[u8], wanted: OptionCode) -> impl Iterator<Item = &[u8]> {
         .filter_map(move |(code, value)| (OptionCode::from(code) == wanted).then_some(value))
 }
 
+/// The code and message of the Status Code option, unless it is absent or reports success.
 fn error_status(options: &[u8]) -> Option<(Status, String)> {
     let (code, text) = values(options, OptionCode::StatusCode).next()?.split_first_chunk()?;
     let status = Status::from(u16::from_be_bytes(*code));
-    (status != Status::Success).then(|| (status, printable(text)))
+    if status == Status::Success {
+        return None;
+    }
+    Some((status, printable(text)))
 }
