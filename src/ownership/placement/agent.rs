@@ -244,6 +244,7 @@ impl Agent {
 
     /// Applies the response to a [`Request`].
     pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
+        // A read or a conflict does not show that writes work, so an earlier failure stands.
         let failure = match &response {
             Response::Failed(RequestFailure::Conflict) | Response::Read(_) => self.member_failure.clone(),
             Response::Failed(failure) => Some(failure.clone()),
@@ -371,9 +372,14 @@ impl Agent {
     }
 
     fn next_evaluation(&self) -> Option<Instant> {
-        let expiry = self.roster.next_expiry(self.evaluated_at);
-        let of_addresses = [self.duties.deadline(), self.tracker.deadline(), self.decision.deadline];
-        of_addresses.into_iter().chain([expiry, self.recoveries.deadline()]).flatten().min()
+        let deadlines = [
+            self.roster.next_expiry(self.evaluated_at),
+            self.duties.deadline(),
+            self.tracker.deadline(),
+            self.decision.deadline,
+            self.recoveries.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Whether too little of the entitlement is left to bind an address with a lifetime.
@@ -386,6 +392,7 @@ impl Agent {
             || matches!(self.command_failure, Some(RequestFailure::Denied(_)))
     }
 
+    /// Derives the mode, the duties, this node's report and, on the coordinator, the next plan.
     fn evaluate(&mut self, at: Moment, inputs: &AgentInputs<'_>, profile: &Profile) {
         self.is_dirty = false;
         self.evaluated_at = at.now;
@@ -417,12 +424,9 @@ impl Agent {
         if !self.is_coordinator {
             self.command_failure = None;
             self.upgraded_since = None;
-        }
-        if was_coordinator
-            && !self.is_coordinator
-            && let Some(planner) = &mut self.planner
-        {
-            planner.forget();
+            if was_coordinator && let Some(planner) = &mut self.planner {
+                planner.forget();
+            }
         }
     }
 

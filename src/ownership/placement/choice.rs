@@ -165,8 +165,11 @@ impl<'a> Chooser<'a> {
             }
         }
 
+        // Health takes precedence over preferences and load.
         let lowest = eligible.iter().map(|(_, member)| self.penalty(member, unit)).min();
         eligible.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest);
+
+        // If the current node is among the healthiest, only a preference or the load justifies a move.
         if let Some(current) = current
             && eligible.iter().any(|(node, _)| *node == current)
         {
@@ -196,16 +199,19 @@ impl<'a> Chooser<'a> {
         }
 
         let order = stay.hints.preference(node).cmp(&stay.hints.preference(stay.node));
-        if stay.newcomers.is_some_and(|all| all.contains(node)) {
+        let is_preferred = order.is_lt();
+        let is_newcomer = stay.newcomers.is_some_and(|newcomers| newcomers.contains(node));
+        if is_newcomer {
+            // The load decides only between equally preferred nodes, and only if addresses are spread.
             if order.is_ne() || self.strategy == Strategy::Pack {
-                return order.is_lt();
+                return is_preferred;
             }
             choice.is_balanced = true;
             // A move must even out the load, so the owner keeps at least the average.
             let remaining = self.load(stay.node).saturating_sub(stay.size);
             return remaining >= self.average && self.load(node) < remaining;
         }
-        if !order.is_lt() || !stay.hints.fails_back() {
+        if !is_preferred || !stay.hints.fails_back() {
             return false;
         }
 
@@ -278,10 +284,11 @@ impl<'a> Chooser<'a> {
             return true;
         }
 
+        // Doubt favors the owner: the other node's suspicions count as faults, and the owner's shared faults do not.
         let suspected = other.report.profile.suspected.iter().copied();
-        let of_other = suspected.fold(self.penalty(other, unit), Penalty::with);
-        let of_owner = shared.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
-        of_other < of_owner
+        let other_penalty = suspected.fold(self.penalty(other, unit), Penalty::with);
+        let owner_penalty = shared.into_iter().fold(self.penalty(owner.member, unit), Penalty::without);
+        other_penalty < owner_penalty
     }
 
     fn obstacle(&self, node: &Node, member: &Member, demand: &Demand) -> Option<Obstacle> {

@@ -45,9 +45,9 @@ impl Grace {
 
     /// When the grace period ends for a member that has not changed since `silent_since`.
     pub(crate) fn end_for(&self, silent_since: Instant) -> Instant {
-        match self.renewals.front() {
-            Some(oldest) if self.renewals.len() == MAX_MISSED_RENEWALS && silent_since < *oldest => *oldest,
-            Some(_) | None => self.until,
-        }
+        let Some(&oldest) = self.renewals.front() else { return self.until };
+        let has_missed_all = self.renewals.len() == MAX_MISSED_RENEWALS && silent_since < oldest;
+        // `oldest` is in the past, so such a member's grace period is already over.
+        if has_missed_all { oldest } else { self.until }
     }
 }

@@ -35,7 +35,7 @@ impl Heartbeats {
         if let Some(node) = self.revoking.take()
             && has_succeeded
         {
-            self.own.record(Incident::EarlyTakeover, Some(&self.records.member(&node).to_string()));
+            self.record_takeover(Incident::EarlyTakeover, &node);
         }
     }
 
@@ -46,12 +46,21 @@ impl Heartbeats {
         if let Some(Command::Revoke { report, .. }) = command {
             self.revoking = agent.has_failed(&report.node).then(|| report.node.clone());
         }
-        if is_changed {
-            self.directory.set_interest(agent.directory());
-            let before = std::mem::replace(&mut self.replaced, agent.replaced().cloned().collect());
-            for node in self.replaced.difference(&before) {
-                self.own.record(Incident::OutageTakeover, Some(&self.records.member(node).to_string()));
-            }
+        if !is_changed {
+            return;
         }
+
+        self.directory.set_interest(agent.directory());
+        let replaced: BTreeSet<Node> = agent.replaced().cloned().collect();
+        for node in replaced.difference(&self.replaced) {
+            self.record_takeover(Incident::OutageTakeover, node);
+        }
+        self.replaced = replaced;
+    }
+
+    /// Records a takeover from `owner` under the name of its member Lease.
+    fn record_takeover(&self, incident: Incident, owner: &str) {
+        let lease = self.records.member(owner).to_string();
+        self.own.record(incident, Some(&lease));
     }
 }

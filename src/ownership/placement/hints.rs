@@ -57,6 +57,7 @@ impl Hints {
             && !self.names_nodes()
         {
             let weight: u32 = groups.iter().filter_map(|group| group.get(node)).sum();
+            // A higher weight gives an earlier position.
             return usize::MAX - usize::try_from(weight).unwrap_or(usize::MAX);
         }
 
@@ -96,9 +97,14 @@ impl Selector {
             }
             c == ',' && !in_set
         });
+
+        // One part beyond the limit is enough to detect a selector that is too long.
         let parts = parts.take(MAX_ITEMS + 1);
-        let all: Vec<Requirement> = parts.map(Requirement::parse).collect::<Option<_>>()?;
-        (all.len() <= MAX_ITEMS).then_some(Self(all))
+        let requirements: Vec<Requirement> = parts.map(Requirement::parse).collect::<Option<_>>()?;
+        if requirements.len() > MAX_ITEMS {
+            return None;
+        }
+        Some(Self(requirements))
     }
 
     /// Whether a node matches. A node with unknown labels matches only the empty selector.
@@ -132,7 +138,7 @@ impl Requirement {
     }
 
     fn new(key: &str, values: Option<&str>) -> Self {
-        let values = values.map(|all| all.split(',').map(|value| value.trim().into()).collect());
+        let values = values.map(|list| list.split(',').map(|value| value.trim().into()).collect());
         Self { key: key.trim().to_owned(), values, is_negated: false }
     }
 

@@ -97,8 +97,8 @@ pub(crate) struct Planner {
     config: LeaseConfig,
     node: Node,
     strategy: Strategy,
-    /// The configured step of the AS path fence. Zero turns it off.
-    fence: Option<u8>,
+    /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
+    configured_fence: Option<u8>,
     /// Whether addresses are probed for conflicts before their first use.
     probes: bool,
     /// Since when each owner has been missing, or idle with an unacknowledged change.
@@ -133,6 +133,7 @@ struct Round<'a> {
     inputs: PlannerInputs<'a>,
     /// The plan that it starts from.
     stored: Plan,
+    /// The revision of the plan that it makes.
     revision: u64,
     fence: Fence,
     /// The owners that are not known to be alive.
@@ -216,7 +217,7 @@ impl<'a> Round<'a> {
     }
 
     /// Whether `at` has passed. If not, schedules a round for it.
-    fn is_due(&mut self, at: Instant) -> bool {
+    fn poll_timer(&mut self, at: Instant) -> bool {
         if self.inputs.at.now >= at {
             return true;
         }
@@ -254,7 +255,7 @@ impl Planner {
             config,
             node: node.into(),
             strategy,
-            fence,
+            configured_fence: fence,
             probes,
             silent_since: BTreeMap::new(),
             uninformed_since: BTreeMap::new(),
@@ -294,7 +295,7 @@ impl Planner {
     }
 
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
-        let mut round = Round::new(current, inputs, Fence::new(self.fence, inputs.roster));
+        let mut round = Round::new(current, inputs, Fence::new(self.configured_fence, inputs.roster));
         if self.term != inputs.term {
             // Owners may have failed under another coordinator.
             self.unfenced.clear();
@@ -350,7 +351,7 @@ impl Planner {
     }
 
     /// Whether `at` has passed. If not, schedules an evaluation of `address` for it.
-    fn is_due(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
+    fn poll_timer(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
         if now < at {
             self.wake(address, at);
         }

@@ -185,6 +185,7 @@ impl ProgressTracker {
         dirty
     }
 
+    /// Derives the state of one address from scratch. Only its failure carries over.
     fn evaluate(&mut self, inputs: &ProgressInputs<'_>, address: IpAddr) {
         self.owned.remove(&address);
         self.awaited.put(address, None);
@@ -209,10 +210,13 @@ impl ProgressTracker {
         let has_duty = inputs.duties.contains_key(&address);
         let failure = failure.and_then(|failure| failure.remembered(inputs.now, has_duty, entry));
         self.timers.put(address, failure.as_ref().and_then(|failure| failure.deadline(inputs.now)));
-        self.failures.extend(failure.map(|failure| (address, failure)));
+        if let Some(failure) = failure {
+            self.failures.insert(address, failure);
+        }
     }
 
     fn report(&self, progress: &mut Progress) {
+        // A truncated list names the first address that it omits, and all higher ones count as pending.
         let mut pending = self.pending.iter().copied();
         progress.pending = pending.by_ref().take(MAX_PENDING).collect();
         progress.pending_from = pending.next();

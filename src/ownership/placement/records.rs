@@ -53,7 +53,7 @@ impl WatchScope {
             _ if report.state == MemberState::Revoked => false,
             Self::Broadcast => is_coordinator,
             Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
-            Self::Healthy => impairments.all(|one| *one == Impairment::NoProxy),
+            Self::Healthy => impairments.all(|impairment| *impairment == Impairment::NoProxy),
             Self::Proxied => impairments.next().is_none(),
         }
     }
@@ -274,6 +274,7 @@ impl Records {
         })
     }
 
+    /// Restores the labels by which all nodes watch the head or a shard.
     async fn relabel(&self, store: &mut dyn LeaseStore, name: ObjectName) -> Result<(), RequestFailure> {
         let Some(mut lease) = store.get(name, self.timeout).await.map_err(failure)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
@@ -311,7 +312,8 @@ impl Records {
         lease
     }
 
-    /// Sets the name, content and labels of `lease`.
+    /// Sets the name, content and labels of `lease`. `text` goes into the annotation `key`, and `is_in` selects the
+    /// scopes whose watches are to show the Lease.
     fn lease(
         &self,
         mut lease: Lease,
@@ -322,7 +324,8 @@ impl Records {
     ) -> Lease {
         let metadata = &mut lease.metadata;
         metadata.namespace = Some(self.namespace.clone());
-        metadata.name = Some(name.parts().1.to_owned());
+        let (_, name) = name.parts();
+        metadata.name = Some(name.to_owned());
         metadata.managed_fields = None;
         metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
 

@@ -27,16 +27,19 @@ pub(crate) enum Fault {
 impl Fault {
     /// The faults of a node.
     pub(crate) fn all(profile: &Profile) -> BTreeSet<Self> {
-        let is_fault = |one: &&Impairment| match one {
-            Impairment::NoProxy | Impairment::NotReady | Impairment::Disconnected => true,
-            Impairment::Excluded | Impairment::Failed | Impairment::Drained | Impairment::Leaving => false,
-        };
-        let impairments = profile.impairments.union(&profile.suspected).filter(is_fault);
-        let links = profile.links.iter().filter(|link| !link.has_carrier);
-        impairments
-            .map(|one| Self::Impaired(*one))
-            .chain(links.map(|link| Self::NoCarrier(link.names.clone())))
-            .collect()
+        let mut faults = BTreeSet::new();
+        for &impairment in profile.impairments.union(&profile.suspected) {
+            match impairment {
+                Impairment::NoProxy | Impairment::NotReady | Impairment::Disconnected => {
+                    faults.insert(Self::Impaired(impairment));
+                }
+                Impairment::Excluded | Impairment::Failed | Impairment::Drained | Impairment::Leaving => {}
+            }
+        }
+        for link in profile.links.iter().filter(|link| !link.has_carrier) {
+            faults.insert(Self::NoCarrier(link.names.clone()));
+        }
+        faults
     }
 
     const fn impairment(&self) -> Impairment {
@@ -95,12 +98,15 @@ impl Recoveries {
         for ended in self.current.difference(&faults) {
             self.until.insert(ended.impairment(), now + RECOVERY_TIME);
         }
+
+        // The end of a fault that has lasted since startup is no recovery, unless `join` found that all nodes share it.
         let initial = self.initial.get_or_insert_with(|| faults.clone());
         initial.retain(|fault| faults.contains(fault));
         if self.start == Start::AllDisconnected {
             initial.remove(&Fault::Impaired(Impairment::Disconnected));
         }
         self.current = &faults - initial;
+
         self.until.retain(|_, until| now < *until);
         self.until.keys().copied().collect()
     }

@@ -98,7 +98,7 @@ pub(crate) struct Profile {
 
 impl Profile {
     pub(crate) fn penalty(&self) -> Penalty {
-        self.impairments.iter().fold(Penalty::NONE, |penalty, one| penalty.with(*one))
+        self.impairments.iter().fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment))
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
@@ -107,7 +107,7 @@ impl Profile {
 
     /// Whether the node is connected and neither drained nor shutting down.
     pub(crate) fn is_available(&self) -> bool {
-        self.impairments.iter().all(|one| *one < Impairment::Disconnected)
+        self.impairments.iter().all(|impairment| *impairment < Impairment::Disconnected)
     }
 
     pub(crate) fn link(&self, name: &str) -> Option<&Attachment> {
@@ -135,6 +135,8 @@ pub(crate) enum Impairment {
 }
 
 /// Ranks nodes by their impairments; lower is better. A more severe impairment outweighs all lesser ones.
+///
+/// Each impairment is one bit, at its position in [`Impairment`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Penalty(u8);
 

@@ -14,6 +14,9 @@ use crate::ownership::election::candidates::GONE_AFTER;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
 
+/// Limits the lease duration that a member's report can claim.
+const MAX_DURATION: Duration = Duration::from_secs(u32::MAX as u64);
+
 /// A member Lease as read.
 #[derive(Clone, Debug)]
 pub(crate) struct ObservedLease {
@@ -50,7 +53,7 @@ pub(crate) struct Member {
 impl Member {
     pub(crate) fn expires_at(&self) -> Instant {
         match self.report.state {
-            MemberState::Active => self.changed + self.report.duration().min(Duration::from_secs(u32::MAX.into())),
+            MemberState::Active => self.changed + self.report.duration().min(MAX_DURATION),
             MemberState::Idle => self.changed + GONE_AFTER,
             MemberState::Revoked => self.changed,
         }
@@ -82,10 +85,12 @@ pub(crate) struct Roster {
 
 impl Roster {
     /// Applies a complete list. Members whose Lease is unchanged keep their timers.
-    pub(crate) fn replace(&mut self, at: Moment, all: Vec<ObservedLease>) {
+    pub(crate) fn replace(&mut self, at: Moment, leases: Vec<ObservedLease>) {
         let mut before = std::mem::take(&mut self.members);
-        for lease in all {
-            self.members.extend(before.remove_entry(lease.report.value.node.as_str()));
+        for lease in leases {
+            if let Some((node, member)) = before.remove_entry(lease.report.value.node.as_str()) {
+                self.members.insert(node, member);
+            }
             self.observe(at, lease, Source::List);
         }
     }
@@ -113,8 +118,10 @@ impl Roster {
         // A member that was not alive counts as new.
         let before = before.filter(|before| before.is_alive(now) && is_plausible);
         let is_changed = before.is_none_or(|before| before.report != report);
-        let steady = before.filter(|before| before.report.profile.impairments == report.profile.impairments);
-        let steady_since = steady.map_or(now, |before| before.steady_since);
+        let steady_since = match before {
+            Some(before) if before.report.profile.impairments == report.profile.impairments => before.steady_since,
+            Some(_) | None => now,
+        };
 
         let member = Member { report, version, changed: now, is_plausible, steady_since, failed_at, recovered_at };
         self.members.insert(member.report.node.as_str().into(), member);

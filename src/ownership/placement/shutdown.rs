@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{now, timeout_at};
 use crate::base::publish;
 
 /// The timeout of the steps that need no other node.
@@ -63,9 +63,7 @@ impl ShutdownHandle {
 
     async fn enter(&mut self, stage: ShutdownStage, timeout: Duration, is_done: fn(&ShutdownProgress) -> bool) {
         self.stage.send(stage);
-        tokio::select! {
-            _ = self.reply.wait_for(is_done) => {}
-            () = sleep_until(now() + timeout) => {}
-        }
+        // The shutdown continues even if placement does not reply in time or has exited.
+        let _ = timeout_at(now() + timeout, self.reply.wait_for(is_done)).await;
     }
 }

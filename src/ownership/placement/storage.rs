@@ -198,6 +198,7 @@ impl PlanStore {
             self.slots.insert(slot, lease);
         }
 
+        // This may be the shard that an incomplete head lacks.
         let was_incomplete = self.incomplete.is_some();
         if let Some((head, _)) = self.incomplete.take() {
             self.resolve(head);
@@ -225,6 +226,7 @@ impl PlanStore {
         };
         let layout = Layout { form: head.form(), shards, recent: head.recent() };
 
+        // Editing the previous entries keeps their storage shared, so that readers can compare the plans cheaply.
         let mut entries = self.plan.take().map(|plan| plan.entries).unwrap_or_default();
         for address in layout.differences(&self.layout).chain(self.layout.differences(&layout)) {
             entries.put(*address, layout.entry(*address).cloned());

@@ -146,6 +146,7 @@ pub(crate) fn candidates<'a>(
 fn is_on_link(profile: &Profile, contact: &Contact) -> bool {
     let ip = contact.address.ip();
     match profile.interface.as_str() {
+        // Without ARP, no successor has to probe the owner's host.
         "" => true,
         // Only a control plane with BGP uses `lo`. L2 advertisements then use the interface of each address's subnet.
         "lo" => profile.links.iter().any(|link| link.contains(ip)),
@@ -182,7 +183,7 @@ impl Succession {
                 }
             }
         }
-        let has_other_vacancies = vacancies != self.vacancies;
+        let have_vacancies_changed = vacancies != self.vacancies;
         self.vacancies = vacancies;
 
         for (node, replaced) in &mut self.replaced {
@@ -197,7 +198,7 @@ impl Succession {
             self.replaced.clear();
             self.takeover = Takeover::default();
         }
-        has_other_vacancies || is_over
+        have_vacancies_changed || is_over
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
@@ -214,6 +215,7 @@ impl Succession {
         self.takeover.update(view, inputs.addresses);
         self.count_addresses(&before);
 
+        // One holdover covers all interim addresses, from the first takeover until the last address is given up.
         if self.replaced.is_empty() {
             self.holdover = Holdover::default();
         } else if was_idle {

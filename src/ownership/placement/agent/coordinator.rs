@@ -68,8 +68,10 @@ impl Agent {
     /// Whether a member that may still run cannot read a sharded plan. Its liveness does not tell, because all members
     /// look dead after an API outage.
     fn has_older_member(&self, now: Instant) -> bool {
-        let mut older = self.roster.iter().filter(|(_, member)| !member.report.profile.reads_shards);
-        older.any(|(node, member)| {
+        self.roster.iter().any(|(node, member)| {
+            if member.report.profile.reads_shards {
+                return false;
+            }
             let is_named = self.store.base().is_some_and(|plan| plan.epochs.contains_key(node));
             let is_recent = member.is_plausible && now < member.changed + OLDER_MEMBER_MEMORY;
             member.report.state != MemberState::Revoked && (is_named || is_recent)
@@ -106,7 +108,7 @@ impl Agent {
             }
         }
 
-        let awaited = revoked.map(|member| (member.report.node.clone(), member.version.clone()));
+        let revoked_lease = revoked.map(|member| (member.report.node.clone(), member.version.clone()));
         let command = if let Some(member) = revoked {
             let report = Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
             Command::Revoke { version: member.version.clone(), report: Box::new(report) }
@@ -115,7 +117,7 @@ impl Agent {
             Command::Plan(Box::new(self.store.write(&self.decision.plan, revision, self.form)))
         };
         self.sent = Some(SentCommand { version, completed_at: None });
-        self.watch_check.sending(awaited);
+        self.watch_check.sending(revoked_lease);
         NextRequest::Send(command)
     }
 
@@ -124,7 +126,8 @@ impl Agent {
         let nodes = self.succession.failed().chain(&self.decision.revoke);
         let mut members = nodes.filter_map(|node| self.roster.get(node));
         // If this node's own renewals are late, a revocation would only make it announce everything again.
-        members.find(|member| member.report.instance != self.settings.instance || self.denials > 0)
+        let may_revoke_self = self.denials > 0;
+        members.find(|member| member.report.instance != self.settings.instance || may_revoke_self)
     }
 
     fn has_unstored_plan(&self) -> bool {

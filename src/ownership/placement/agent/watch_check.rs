@@ -14,6 +14,7 @@ const MAX_WATCH_LAG: Duration = Duration::from_millis(200);
 pub(crate) struct WatchCheck {
     /// The member, and the version that the revocation replaces.
     revoked: Option<(String, Version)>,
+    /// When the watch must have reported a newer version. `None` until the API has answered the revocation.
     due: Option<Instant>,
 }
 
@@ -34,9 +35,10 @@ impl WatchCheck {
 
     /// Whether the watch has missed the change. Returns `true` at most once per revocation.
     pub(crate) fn is_missed(&mut self, now: Instant, roster: &Roster) -> bool {
-        if self.due.take_if(|due| now >= *due).is_none() {
+        if self.due.is_none_or(|due| now < due) {
             return false;
         }
+        self.due = None;
         let Some((node, version)) = self.revoked.take() else { return false };
         roster.get(&node).is_some_and(|member| member.version == version)
     }

@@ -110,6 +110,8 @@ impl Planner {
         let inputs = round.inputs;
         let context = self.context(round);
         let cache = &mut self.cache;
+
+        // Evaluate every address for which the planner has any state.
         if context.has_substitutes || cache.context.as_ref() != Some(&context) {
             changes.addresses.extend(cache.ledger.entries().keys().chain(inputs.demands.keys()));
             changes.addresses.extend(self.ineligible_since.keys().chain(self.vacant_since.keys()));
@@ -117,9 +119,9 @@ impl Planner {
         }
         cache.context = Some(context);
 
-        let of_demands = cache.units.update(inputs.demands);
-        changes.addresses.extend(of_demands.addresses);
-        round.services.extend(of_demands.services);
+        let changed_demands = cache.units.update(inputs.demands);
+        changes.addresses.extend(changed_demands.addresses);
+        round.services.extend(changed_demands.services);
 
         for node in changed_nodes(&round.statuses, &cache.statuses) {
             changes.addresses.extend(cache.addresses_of(node));
@@ -127,6 +129,7 @@ impl Planner {
         cache.statuses.clone_from(&round.statuses);
 
         cache.add_members(inputs, changes);
+        // The grace period decides which faults count as shared when an owner is compared with other members.
         let grace_until = Some(inputs.grace.until());
         if changes.has_changed_members || grace_until != cache.grace_until {
             changes.addresses.extend(&cache.contested);
@@ -156,19 +159,21 @@ impl Cache {
         self.ledger.accounts().get(node).into_iter().flat_map(|account| &account.addresses).copied()
     }
 
+    /// Records the members, and adds the addresses that their changes affect.
     fn add_members(&mut self, inputs: PlannerInputs<'_>, changes: &mut Changes) {
         let mut earlier = std::mem::take(&mut self.members);
         for (node, member) in inputs.roster.iter() {
             let is_alive = member.is_alive(inputs.at.now);
             let labels = inputs.inventory.get(&**node).map(|node| &node.labels);
             let view = match earlier.remove(node) {
-                Some(view) if view.is_equivalent(member, is_alive, labels) && view.member.version == member.version => {
+                Some(mut view) if view.is_equivalent(member, is_alive, labels) => {
+                    if view.member.version != member.version {
+                        self.add_progress(node, &view.member.report.progress, &member.report.progress, changes);
+                        view.member = member.clone();
+                    }
                     view
                 }
-                Some(view) if view.is_equivalent(member, is_alive, labels) => {
-                    self.add_progress(node, &view.member.report.progress, &member.report.progress, changes);
-                    MemberView { member: member.clone(), ..view }
-                }
+                // The member is new, or has changed in more than its progress.
                 view => {
                     if let Some(view) = view {
                         changes.addresses.extend(&view.member.report.progress.failed);
@@ -179,6 +184,8 @@ impl Cache {
             };
             self.members.insert(node.clone(), view);
         }
+
+        // The remaining members have left.
         for (node, view) in earlier {
             self.add_member(&node, &view.member, changes);
         }
@@ -201,14 +208,18 @@ impl Cache {
         }
 
         let Some(account) = self.ledger.accounts().get(node) else { return };
+        // All addresses from `pending_from` on count as pending, so those between the two bounds have changed.
         match (old.pending_from, new.pending_from) {
             (Some(old), Some(new)) => changes.addresses.extend(account.addresses.range(old.min(new)..old.max(new))),
             (Some(first), None) | (None, Some(first)) => changes.addresses.extend(account.addresses.range(first..)),
             (None, None) => {}
         }
+
+        // The applied revision can also go back, which retracts acknowledgements.
         if old.applied != new.applied {
-            let unacknowledged = old.applied.min(new.applied) + 1;
-            changes.addresses.extend(account.awaited.between(unacknowledged, old.applied.max(new.applied)));
+            let first = old.applied.min(new.applied) + 1;
+            let last = old.applied.max(new.applied);
+            changes.addresses.extend(account.awaited.between(first, last));
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Maintains the prepend count of each address, so that a new owner has a shorter AS path than a stale route.
+//!
+//! An address normally has the full count. Each change of owner lowers it by one step, and it returns to the full count
+//! once routers have dropped the previous owners' routes. See "Ownership" in docs/design/placement.md.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -6,6 +9,9 @@ use std::time::Duration;
 use super::super::plan::{Entry, Phase};
 use super::super::roster::Roster;
 use super::{Planner, Round};
+
+/// Limits the stale route time that a member reports, so that adding the lease duration cannot overflow.
+const MAX_STALE_SECONDS: u32 = u32::MAX;
 
 /// Whether the entry has a route with fewer prepends than `full_prepend`.
 const fn is_shortened(entry: &Entry, full_prepend: u8) -> bool {
@@ -17,11 +23,18 @@ impl Planner {
     /// the first placement, when a node in another rack joins.
     pub(super) fn adjust_fence(&mut self, round: &Round<'_>, address: IpAddr, entry: Entry) -> Entry {
         let full_prepend = round.fence.full_prepend;
+
+        // An unfenced address has no stale route that a longer path could lose to. It stays in the set until the stored
+        // plan has its prepends, because this round's plan may never be stored.
         if entry.prepend > 0 {
             self.unfenced.remove(&address);
         }
-        let is_too_long = self.fence.is_some() && entry.prepend > full_prepend;
-        if is_too_long || self.unfenced.contains(&address) { Entry { prepend: full_prepend, ..entry } } else { entry }
+        let is_unfenced = self.unfenced.contains(&address);
+
+        // Only an explicit setting shortens existing routes. They keep their count if the automatic fence turns off.
+        let exceeds_configured = self.configured_fence.is_some() && entry.prepend > full_prepend;
+
+        if exceeds_configured || is_unfenced { Entry { prepend: full_prepend, ..entry } } else { entry }
     }
 
     /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
@@ -30,16 +43,19 @@ impl Planner {
         let now = round.inputs.at.now;
         let lifetime = self.stale_route_lifetime(round.inputs.roster);
         for &address in &round.visited {
+            // The timer is reset unless the address turns out to be vacant still.
             let vacant_since = self.vacant_since.remove(&address);
             let Some(mut entry) = round.orphans.remove(&address) else { continue };
             let is_fenced = round.fence.full_prepend > 0 || entry.prepend > 0;
-            if !is_fenced || self.cache.ledger.entries().contains_key(&address) {
+            let has_owner = self.cache.ledger.entries().contains_key(&address);
+            if !is_fenced || has_owner {
                 continue;
             }
 
             let since = vacant_since.unwrap_or(now);
             self.vacant_since.insert(address, since);
-            if self.is_due(now, address, since + lifetime) {
+            let has_route_expired = self.poll_timer(now, address, since + lifetime);
+            if has_route_expired {
                 continue;
             }
             if entry.destination().is_some() {
@@ -52,7 +68,7 @@ impl Planner {
     /// How long routers may keep the route of a failed owner.
     pub(super) fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
         let longest = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        let seconds = longest.unwrap_or_default().min(u32::MAX.into());
+        let seconds = longest.unwrap_or_default().min(MAX_STALE_SECONDS.into());
         self.config.duration + Duration::from_secs(seconds)
     }
 
@@ -65,24 +81,28 @@ impl Planner {
         }
 
         let entries = self.cache.ledger.entries().clone();
-        let has_new_owner = |address: &IpAddr| {
-            let Some(entry) = entries.get(address) else { return false };
-            if !is_shortened(entry, full_prepend) {
-                return false;
-            }
-            round.stored.entries.get(address).is_none_or(|before| before.owner != entry.owner)
-        };
         let until = match self.stale_until {
-            Some(until) if !round.visited.iter().any(has_new_owner) => until,
+            Some(until) if !self.has_new_short_route(round) => until,
             // Each new owner may leave another stale route.
             Some(_) | None => round.inputs.at.now + self.stale_route_lifetime(round.inputs.roster),
         };
         self.stale_until = Some(until);
 
-        if round.is_due(until) {
+        if round.poll_timer(until) {
             for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full_prepend)) {
                 self.cache.ledger.put(*address, Some(Entry { prepend: full_prepend, ..entry.clone() }));
             }
         }
+    }
+
+    /// Whether this round has given an address to a new owner, with less than the full prepend count.
+    fn has_new_short_route(&self, round: &Round<'_>) -> bool {
+        round.visited.iter().any(|address| {
+            let Some(entry) = self.cache.ledger.entries().get(address) else { return false };
+            if !is_shortened(entry, round.fence.full_prepend) {
+                return false;
+            }
+            round.stored.entries.get(address).is_none_or(|before| before.owner != entry.owner)
+        })
     }
 }

@@ -28,6 +28,7 @@ impl Planner {
         let owners: Vec<(Node, u64)> =
             accounts.map(|(node, account)| (node.clone(), account.awaited.last().unwrap_or_default())).collect();
 
+        // A timer continues only if the checks below find its cause again and put it back.
         let silent_before = std::mem::take(&mut self.silent_since);
         let uninformed_before = std::mem::take(&mut self.uninformed_since);
         for (node, awaited) in owners {
@@ -51,7 +52,7 @@ impl Planner {
             return false;
         }
         self.uninformed_since.insert(node.clone(), since);
-        !round.is_due(since + self.config.duration)
+        !round.poll_timer(since + self.config.duration)
     }
 
     /// Assesses an owner that has to acknowledge the revision `awaited`, and revokes its epoch if it has failed.
@@ -61,7 +62,7 @@ impl Planner {
             // Its Lease was deleted, but its last renewal still entitles it for up to a lease duration.
             self.silent_since.insert(node.clone(), silent_since);
             let gone_at = (silent_since + self.config.duration).max(grace.end_for(silent_since));
-            return if round.is_due(gone_at) { OwnerStatus::Gone } else { OwnerStatus::Suspect };
+            return if round.poll_timer(gone_at) { OwnerStatus::Gone } else { OwnerStatus::Suspect };
         };
         let report = &member.report;
 
@@ -69,24 +70,25 @@ impl Planner {
             // After an API outage, its successors need time to report that they serve its ARP addresses. That they have
             // renewed proves nothing, because the write may date from before their takeover.
             let may_be_replaced = self.probes && report.group.is_some();
-            let is_gone = !may_be_replaced || round.is_due(grace.end_for(member.changed));
+            let is_gone = !may_be_replaced || round.poll_timer(grace.end_for(member.changed));
             return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
         }
 
         if report.progress.is_absent && member.is_alive(now) {
             // It has returned from a failure. After an API outage, its successors need time to report.
             self.silent_since.insert(node.clone(), silent_since);
-            return if round.is_due(grace.end_for(silent_since)) { OwnerStatus::Alive } else { OwnerStatus::Suspect };
+            let is_grace_over = round.poll_timer(grace.end_for(silent_since));
+            return if is_grace_over { OwnerStatus::Alive } else { OwnerStatus::Suspect };
         }
 
         let has_failed = if report.state == MemberState::Idle && report.progress.applied < awaited {
             // An idle member renews rarely, so its failure shows first in a missing acknowledgement.
             self.silent_since.insert(node.clone(), silent_since);
-            round.is_due(silent_since + self.config.retry_period)
+            round.poll_timer(silent_since + self.config.retry_period)
         } else {
             now >= member.expires_at()
         };
-        if has_failed && round.is_due(grace.end_for(member.changed)) {
+        if has_failed && round.poll_timer(grace.end_for(member.changed)) {
             round.revoke.push(node.clone());
         }
         if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
@@ -99,8 +101,10 @@ impl Planner {
         let is_behind =
             |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
         let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
+
+        // A failed member never acknowledges the barrier, so only a revocation ends the wait for it.
         for (node, member) in &behind {
-            if inputs.at.now >= member.expires_at() && round.is_due(inputs.grace.end_for(member.changed)) {
+            if inputs.at.now >= member.expires_at() && round.poll_timer(inputs.grace.end_for(member.changed)) {
                 round.revoke.push((*node).clone());
             }
         }
@@ -110,9 +114,10 @@ impl Planner {
             self.await_missing_owner(inputs.at.now);
         }
         self.behind = behind.iter().map(|(node, _)| (*node).clone()).collect();
-        let awaits_missing = barrier > 0 && self.missing_until.is_some_and(|until| !round.is_due(until));
+        let awaits_missing = barrier > 0 && self.missing_until.is_some_and(|until| !round.poll_timer(until));
 
         let has_passed = behind.is_empty() && !awaits_missing;
+        // A barrier that this round has raised is stored first. A later round clears it.
         if has_passed && barrier < round.revision {
             round.barrier = 0;
         }

@@ -54,6 +54,8 @@ impl Planner {
         for address in self.take_uncompared(round, &newcomers) {
             self.visit(round, address);
         }
+
+        // A unit moves as a whole, so one visited address brings in all others of its unit.
         let units = self.cache.units.units(inputs.demands, &round.visited);
         for demand in units.iter().flatten() {
             self.visit(round, demand.address);
@@ -132,9 +134,12 @@ impl Planner {
         // Clients already use a substitute, so leaving the unit there avoids a second move.
         let substitute = unit.iter().find_map(|demand| self.substitute(round, demand));
         let current = substitute.or_else(|| entries().find_map(Entry::destination)).cloned();
+
+        // Only a unit that is still in its spread window is compared with the newcomers.
         let is_recent = addresses().all(|address| self.spread_until.get(address).is_some());
         let is_compared = is_recent && !choices.newcomers.is_empty();
-        let choice = choices.chooser.choose(unit, current.as_ref(), is_compared.then_some(&choices.newcomers));
+        let newcomers = is_compared.then_some(&choices.newcomers);
+        let choice = choices.chooser.choose(unit, current.as_ref(), newcomers);
 
         // Record which changes make a later round evaluate the unit again.
         let is_moving = choice.node.is_some() && choice.node != current;
@@ -207,7 +212,7 @@ impl Planner {
         });
         // The first successor takes every address that it can serve.
         let successors = owner.report.group.iter().flat_map(|group| &group.successors);
-        let rank = |node: &str| successors.clone().position(|one| one.node == node).unwrap_or(usize::MAX);
+        let rank = |node: &str| successors.clone().position(|successor| successor.node == node).unwrap_or(usize::MAX);
         substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
     }
 
@@ -215,6 +220,7 @@ impl Planner {
     fn release(&mut self, round: &Round<'_>, targets: &Targets<'_>) {
         let now = round.inputs.at.now;
         for &address in &round.visited {
+            // The timer is reset unless the address still has no eligible node.
             let ineligible_since = self.ineligible_since.remove(&address);
             if targets.nodes.contains_key(&address) {
                 continue;
@@ -226,7 +232,7 @@ impl Planner {
                 Some(Untargeted::Ineligible) => {
                     let since = ineligible_since.unwrap_or(now);
                     self.ineligible_since.insert(address, since);
-                    self.is_due(now, address, since + INELIGIBLE_GRACE)
+                    self.poll_timer(now, address, since + INELIGIBLE_GRACE)
                 }
                 // No Service requests it any more.
                 None => true,
@@ -242,11 +248,14 @@ impl Planner {
     /// could not release any address either.
     fn steer_all(&mut self, round: &mut Round<'_>, targets: BTreeMap<IpAddr, (Node, &Demand)>) {
         let mut sizes = self.cache.ledger.sizes().clone();
+        // Orphans keep their room, because they may return to the plan with a new owner or for their fence.
         for address in round.orphans.keys() {
             sizes.add(*address);
         }
+
         for (address, (node, demand)) in targets {
-            if !self.cache.ledger.entries().contains_key(&address) && !round.orphans.contains_key(&address) {
+            let is_counted = self.cache.ledger.entries().contains_key(&address) || round.orphans.contains_key(&address);
+            if !is_counted {
                 if !sizes.has_room(address, round.inputs.compatibility) {
                     let reason = format!("{address} waits for room in the placement plan; release other addresses");
                     round.unserved.insert(demand.service.clone(), reason);
@@ -263,6 +272,7 @@ impl Planner {
     fn steer(&mut self, round: &Round<'_>, address: IpAddr, node: Node, demand: &Demand) {
         let since = round.revision;
         let entry = match (self.cache.ledger.entries().get(&address), round.orphans.get(&address)) {
+            // The address is already headed for `node`, or its release has to complete first.
             (Some(entry), _) if entry.destination().is_none_or(|destination| *destination == node) => return,
             // The offer is withdrawn.
             (Some(entry), _) if entry.owner == node => round.reassign(entry, node, Phase::Starting { since }),
@@ -307,7 +317,10 @@ fn problem(node: &str, Member { report, .. }: &Member, address: IpAddr) -> Optio
         let reason = &report.progress.failure;
         return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
     }
-    let is_disconnected =
-        report.profile.interface.is_empty() && report.profile.impairments.contains(&Impairment::Disconnected);
-    is_disconnected.then(|| format!("no node that can serve {address} has a BGP session; check the peers"))
+
+    let is_bgp_only = report.profile.interface.is_empty();
+    if is_bgp_only && report.profile.impairments.contains(&Impairment::Disconnected) {
+        return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
+    }
+    None
 }

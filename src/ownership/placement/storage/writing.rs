@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use super::super::plan::{Entry, Plan, entry_size};
 use super::format::{Digest, Head, SHARDS, Shard, Sharding, shard_of};
 use super::{Layout, PlanStore};
+use crate::base::keyed::Map;
 use crate::ownership::election::record::Version;
 
 /// The number of Leases that can hold a shard: enough for the shards of the current plan and of two attempts to replace
@@ -78,6 +79,7 @@ impl PlanStore {
             return PlanWrite { head: Head::whole(plan.clone()), plan, shards: Vec::new(), version };
         }
 
+        // Move some differences into new shards. The head carries the rest.
         let mut differences = self.differences(&plan);
         let mut digests: [Option<Digest>; SHARDS] = std::array::from_fn(|index| self.layout.digest(index));
         let rewritten = self.shards_to_write(&differences, is_unchanged);
@@ -120,18 +122,21 @@ impl PlanStore {
         let mut others: Vec<_> = differences.iter().filter(|(index, _)| !chosen.contains(*index)).collect();
         others.sort_by_key(|(_, addresses)| Reverse(addresses.len()));
 
+        // The shards that relieve the head most are written until it fits its budget. If the plan is unchanged and the
+        // head is full, a batch of further shards is written to compact it.
         let size_of = |addresses: &BTreeSet<IpAddr>| addresses.iter().map(entry_size).sum::<usize>();
-        let mut size: usize = others.iter().map(|(_, addresses)| size_of(addresses)).sum();
-        let mut count: usize = others.iter().map(|(_, addresses)| addresses.len()).sum();
-        let may_shorten = is_unchanged && self.is_head_full;
+        let mut head_bytes: usize = others.iter().map(|(_, addresses)| size_of(addresses)).sum();
+        let mut head_entries: usize = others.iter().map(|(_, addresses)| addresses.len()).sum();
+        let may_compact = is_unchanged && self.is_head_full;
+        let compacted_entries = self.limits.recent / 2;
         for (index, addresses) in others {
-            let is_worthwhile = may_shorten && chosen.len() < COMPACTION_BATCH && count > self.limits.recent / 2;
-            if size <= self.limits.budget && !is_worthwhile {
+            let is_compacting = may_compact && chosen.len() < COMPACTION_BATCH && head_entries > compacted_entries;
+            if head_bytes <= self.limits.budget && !is_compacting {
                 break;
             }
             chosen.insert(*index);
-            size -= size_of(addresses);
-            count -= addresses.len();
+            head_bytes -= size_of(addresses);
+            head_entries -= addresses.len();
         }
         chosen
     }
@@ -170,9 +175,16 @@ fn shard_entries<'a>(
     stored.chain(differing).filter_map(|address| Some((*address, plan.entries.get(address)?))).collect()
 }
 
+/// The head that names `shards`, and lists the entries in which `plan` differs from them.
 fn sharded_head(plan: &Plan, differences: &Differences, shards: [Option<Digest>; SHARDS]) -> Head {
-    let addresses = || differences.values().flatten().copied();
-    let entries = addresses().filter_map(|address| Some((address, plan.entries.get(&address)?.clone()))).collect();
-    let removed = addresses().filter(|address| !plan.entries.contains_key(address)).collect();
+    let mut entries = Map::new();
+    let mut removed = BTreeSet::new();
+    for &address in differences.values().flatten() {
+        if let Some(entry) = plan.entries.get(&address) {
+            entries.insert(address, entry.clone());
+        } else {
+            removed.insert(address);
+        }
+    }
     Head { plan: Plan { entries, ..plan.clone() }, sharding: Some(Sharding { removed, shards }) }
 }

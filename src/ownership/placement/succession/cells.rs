@@ -157,23 +157,32 @@ fn divide<'a>(nodes: &[CellMember<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<C
     for (_, members) in cells.extract_if(.., |cell, members| members.len() < MIN_SIZE && Some(*cell) != largest) {
         unassigned.extend(members);
     }
+
     for member in unassigned {
         let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
         let cell = smallest.unwrap_or_else(|| allocate(used));
         cells.entry(cell).or_default().push(member);
     }
 
+    split_oversized(&mut cells, used);
+    cells
+}
+
+/// Splits the cells with more than [`MAX_SIZE`] members. The first part of each keeps its number.
+fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used: &mut BTreeSet<Cell>) {
     let oversized: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
     for (cell, mut members) in oversized {
-        let new_cells = (1..members.len().div_ceil(SPLIT_SIZE)).map(|_| allocate(used));
-        let parts: Vec<Cell> = std::iter::once(cell).chain(new_cells).collect();
+        let mut parts = vec![cell];
+        while parts.len() < members.len().div_ceil(SPLIT_SIZE) {
+            parts.push(allocate(used));
+        }
+
         // A rack fails as a whole, so its nodes are dealt out over the parts.
         members.sort_by_key(|member| (member.contact.rack(), member.node));
         for (member, part) in members.into_iter().zip(parts.iter().cycle()) {
             cells.entry(*part).or_default().push(member);
         }
     }
-    cells
 }
 
 /// The lowest number that no cell has.
