@@ -88,9 +88,9 @@ impl Liveness {
     /// Registers a user of the detector. `lease` names it in the status.
     pub(crate) fn client(&self, lease: String) -> Client {
         let mut id = 0;
-        self.interests.update_if(|all| {
-            id = all.last_key_value().map_or(0, |(last, _)| last + 1);
-            all.insert(id, Interest::default());
+        self.interests.update_if(|interests| {
+            id = interests.last_key_value().map_or(0, |(last, _)| last + 1);
+            interests.insert(id, Interest::default());
             // An empty interest is no reason to wake the detector.
             false
         });
@@ -113,8 +113,8 @@ impl Client {
         if self.liveness.interests.get().get(&self.id) == Some(&interest) {
             return;
         }
-        self.liveness.interests.update_if(|all| {
-            all.insert(self.id, interest);
+        self.liveness.interests.update_if(|interests| {
+            interests.insert(self.id, interest);
             true
         });
     }
@@ -209,6 +209,6 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         self.report(None);
-        self.liveness.interests.update_if(|all| all.remove(&self.id).is_some());
+        self.liveness.interests.update_if(|interests| interests.remove(&self.id).is_some());
     }
 }

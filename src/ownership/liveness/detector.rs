@@ -65,7 +65,7 @@ pub(crate) struct Detector {
     /// This process, or why it cannot receive heartbeats.
     own: Result<Contact, Unreachable>,
     /// Since when it has been unable to, after it once could.
-    lost_at: Option<Instant>,
+    address_lost_at: Option<Instant>,
     interest: Interest,
     addresses: BTreeMap<Key, Vec<SocketAddr>>,
     senders: BTreeMap<Key, Sender>,
@@ -77,9 +77,9 @@ pub(crate) struct Detector {
     probing: Probing,
     uplink: UplinkMonitor,
     /// The end of the recovery period that began when the path last stopped being dead.
-    recovered_at: Option<Instant>,
+    recovery_ends_at: Option<Instant>,
     /// Since when the path has been dead.
-    died_at: Option<Instant>,
+    path_died_at: Option<Instant>,
     /// Whether this process sent heartbeats when its path last died.
     was_owner: bool,
     /// The other processes that report the loss of their path.
@@ -92,7 +92,7 @@ impl Detector {
             key,
             interval,
             own: Err(Unreachable::Starting),
-            lost_at: None,
+            address_lost_at: None,
             interest: Interest::default(),
             addresses: BTreeMap::new(),
             senders: BTreeMap::new(),
@@ -101,8 +101,8 @@ impl Detector {
             was_remote_missing: false,
             probing: Probing::new(interval),
             uplink: UplinkMonitor::new(interval),
-            recovered_at: None,
-            died_at: None,
+            recovery_ends_at: None,
+            path_died_at: None,
             was_owner: false,
             reported_losses: BTreeSet::new(),
         }
@@ -111,11 +111,11 @@ impl Detector {
     pub(crate) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
         if own.is_ok() {
             // Without an address this node received nothing, which says nothing about the leaders.
-            if self.lost_at.take().is_some() {
+            if self.address_lost_at.take().is_some() {
                 self.discard_observations(now);
             }
         } else if self.own.is_ok() {
-            self.lost_at = Some(now);
+            self.address_lost_at = Some(now);
         }
         self.own = own;
         self.update_uplink(now);
@@ -239,7 +239,7 @@ impl Detector {
         }
 
         let own_deadlines =
-            [probe_at, self.unaddressed_at(), self.unhealthy_at(), self.recovered_at, self.uplink.deadline(now)];
+            [probe_at, self.unaddressed_at(), self.unhealthy_at(), self.recovery_ends_at, self.uplink.deadline(now)];
         let senders = self.senders.values().flat_map(Sender::deadlines);
         let watchers = self.watchers.values().flat_map(Watcher::deadlines);
         let deadline = senders.chain(watchers).chain(own_deadlines).flatten().filter(|at| now < *at).min();
@@ -309,36 +309,36 @@ impl Detector {
     /// Discards what was observed while this node's own path was dead.
     fn follow_path(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
-        if is_dead && self.died_at.is_none() {
-            self.died_at = Some(now);
+        if is_dead && self.path_died_at.is_none() {
+            self.path_died_at = Some(now);
             // An owner's heartbeats end while no other node is healthy, so that cannot be decided later.
             self.was_owner = !self.senders.is_empty();
         }
 
-        if !is_dead && self.died_at.is_some() {
-            self.died_at = None;
-            self.recovered_at = Some(self.discard_observations(now));
+        if !is_dead && self.path_died_at.is_some() {
+            self.path_died_at = None;
+            self.recovery_ends_at = Some(self.discard_observations(now));
         }
     }
 
     /// Restarts all suspicions, and returns from when a leader may count as silent again.
     fn discard_observations(&mut self, now: Instant) -> Instant {
-        let recovered_at = now + PATH_RECOVERY_TIME.max(self.interval * PROMISE_INTERVALS);
+        let recovery_ends_at = now + PATH_RECOVERY_TIME.max(self.interval * PROMISE_INTERVALS);
         self.probing.forget_misses();
         for watcher in self.watchers.values_mut() {
-            watcher.postpone(now, recovered_at);
+            watcher.postpone(now, recovery_ends_at);
         }
-        recovered_at
+        recovery_ends_at
     }
 
     /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.
     fn unhealthy_at(&self) -> Option<Instant> {
-        self.died_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
+        self.path_died_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
     fn unaddressed_at(&self) -> Option<Instant> {
-        self.lost_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
+        self.address_lost_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// Selects the hosts to probe, and returns when to do so.
@@ -347,6 +347,7 @@ impl Detector {
             return Schedule::Idle;
         }
 
+        // A suspected leader's host matters only in ARP mode, in which its kernel may still answer for the VIP.
         let suspected = self.interest.groups.iter().filter(|group| {
             let watcher = self.watchers.get(&group.leader.key);
             watcher.is_some_and(Watcher::is_suspected)
@@ -383,7 +384,7 @@ impl Detector {
             path: if is_unaddressed { Path::Unaddressed } else { self.probing.path() },
             is_path_lost,
             has_witness: self.probing.has_witness(),
-            is_recovering: is_follower && self.recovered_at.is_some_and(|at| now < at),
+            is_recovering: is_follower && self.recovery_ends_at.is_some_and(|at| now < at),
             is_isolated: self.uplink.is_isolated(now),
             is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
             silent: self.silent_leaders(now),

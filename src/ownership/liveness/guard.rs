@@ -13,6 +13,8 @@ const MAX_TARGETS: usize = 4;
 /// A fenced leader whose path is dead leaves the Lease to its successors for this many intervals. If none has taken it
 /// by then, they have failed too, and the leader falls back to the lease timer.
 const TAKEOVER_INTERVALS: u32 = 20;
+/// The successors and witnesses that an early takeover needs. Two nodes alone cannot tell whose link has failed.
+const MIN_OBSERVERS: usize = 2;
 
 /// A write that is or may be the stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -180,8 +182,9 @@ impl Guard {
                 is_new && self.is_in_other_rack(contact)
             });
             let in_other_rack = left.iter().position(|(_, contact)| self.is_in_other_rack(contact));
-            let index = in_new_rack.or(in_other_rack);
-            chosen.push(left.remove(index.unwrap_or(0)));
+            let index = in_new_rack.or(in_other_rack).unwrap_or(0);
+            let best = left.remove(index);
+            chosen.push(best);
         }
 
         chosen.sort_by_key(|(rank, _)| *rank);
@@ -206,13 +209,13 @@ impl Guard {
             return self.records.iter().find_map(|record| record.group.clone());
         }
 
+        // A named successor is eligible while it responds, whereas a new one must first have responded steadily.
         let eligible = self.responsive().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
         let chosen = self.choose(eligible, MAX_SUCCESSORS);
         let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
 
-        // Two nodes alone cannot tell whose link has failed.
         let observers = successors.len() + usize::from(self.evidence.has_witness);
-        if observers < 2 {
+        if observers < MIN_OBSERVERS {
             return None;
         }
         let leader = self.evidence.own.as_ref()?.for_group();
@@ -241,7 +244,8 @@ impl Guard {
         }
     }
 
-    /// The processes to send heartbeats to while the Lease is held.
+    /// The processes to send heartbeats to while the Lease is held: the named successors, those that could be named
+    /// next, and the best candidates even if they do not respond yet. One may be listed several times.
     pub(crate) fn targets(&self) -> Vec<Contact> {
         let count = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
         let responsive = self.choose(self.responsive(), MAX_SUCCESSORS);

@@ -137,6 +137,7 @@ impl Holdover {
         }
 
         let extended_at = self.extended_until.map(|until| until.saturating_sub(EXTENSION_TIME));
+        // Holdover begins with an extension or with a fence. Without either, the Lease alone grants the ownership.
         let since = extended_at.or(guard.fenced_at())?;
         // A fenced owner has lost the protection of its Lease, even if the entitlement has time left.
         let is_unleased = guard.is_fenced() || self.has_expired(now);
@@ -147,7 +148,10 @@ impl Holdover {
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let end = self.end()?;
         let extend_at = end.saturating_sub(EXTENSION_LEAD);
-        let unleased_at = self.extended_until.and(self.leased_until).map(|until| until.saturating_sub(WITHDRAW_LEAD));
+        let unleased_at = match (self.extended_until, self.leased_until) {
+            (Some(_), Some(leased_until)) => Some(leased_until.saturating_sub(WITHDRAW_LEAD)),
+            (None, _) | (_, None) => None,
+        };
         [extend_at, end].into_iter().chain(unleased_at).filter(|at| now < *at).min()
     }
 }

@@ -133,7 +133,7 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPat
         (_, None) => first_of_family(&own, prefers_v6).or(own.first().copied()),
     };
 
-    let family = address.map(|ip| ip.is_ipv6()).or(was_v6);
+    let is_v6 = address.map(|ip| ip.is_ipv6()).or(was_v6);
     let addresses = match address {
         Some(address) => Ok(vec![address]),
         None => Err(Unreachable::NoLanAddress { interface: name.to_owned() }),
@@ -143,7 +143,7 @@ fn lan_path(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPat
         rack: Rack::default(),
         addresses,
         link: link.map(|(index, _)| *index),
-        witnesses: BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == family).collect(),
+        witnesses: BEYOND_THE_GATEWAY.into_iter().filter(|ip| Some(ip.is_ipv6()) == is_v6).collect(),
     }
 }
 
@@ -197,18 +197,18 @@ fn bgp_path(links: &Links, peers: &Statuses, default_source: Identity, before: O
 
 /// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
 fn node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
-    let mut all = sources.to_vec();
-    all.retain(|ip| {
+    let mut candidates = sources.to_vec();
+    candidates.retain(|ip| {
         let host_prefix = IpNetwork::from(*ip);
         links.values().flat_map(Link::addresses).any(|network| network == host_prefix)
     });
     let loopback = links.values().filter(|link| link.name == "lo");
-    all.extend(loopback.flat_map(Link::own).filter(is_routable));
+    candidates.extend(loopback.flat_map(Link::own).filter(is_routable));
 
     // All nodes must choose the same family.
-    all.sort_by_key(IpAddr::is_ipv6);
+    candidates.sort_by_key(IpAddr::is_ipv6);
     let mut kept: Vec<IpAddr> = Vec::new();
-    for ip in all {
+    for ip in candidates {
         let of_family = kept.iter().filter(|other| other.is_ipv4() == ip.is_ipv4()).count();
         if of_family < MAX_NODE_ADDRESSES && !kept.contains(&ip) {
             kept.push(ip);
@@ -218,9 +218,9 @@ fn node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
 }
 
 /// Removes duplicates and the addresses of another family than the first, and limits their number.
-fn distinct_of_one_family(all: Vec<IpAddr>) -> Vec<IpAddr> {
+fn distinct_of_one_family(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let mut kept: Vec<IpAddr> = Vec::new();
-    for ip in all {
+    for ip in addresses {
         let is_same_family = kept.first().is_none_or(|first| first.is_ipv4() == ip.is_ipv4());
         if is_same_family && !kept.contains(&ip) && kept.len() < MAX_ADDRESSES {
             kept.push(ip);
@@ -245,9 +245,11 @@ fn witnesses(established: &[(&PeerKey, &PeerStatus)], before: Option<&DataPath>)
     }
 }
 
+/// Identifies this node's rack by the ASes of its routers and the subnets that it shares with other nodes.
 fn rack(links: &Links, peers: &Statuses, addresses: &[IpAddr]) -> Rack {
     let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
     let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
+
     let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
     let shared = networks.filter(|net| !is_point_to_point(*net));
     let subnets = shared.map(|net| (net.network(), net.prefix())).collect();

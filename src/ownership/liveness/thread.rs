@@ -66,8 +66,10 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
             probe: None,
             collects_from: now(),
         };
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-        let _ = ended.send(runtime.and_then(|runtime| runtime.block_on(thread.run())));
+        let outcome = runtime.and_then(|runtime| runtime.block_on(thread.run()));
+        let _ = ended.send(outcome);
     })?;
     result.await.map_err(io::Error::other)?
 }
@@ -86,11 +88,11 @@ struct Thread {
 impl Thread {
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
-        let mut retry_at = Some(now());
+        let mut bind_at = Some(now());
         loop {
-            if retry_at.is_some_and(|at| now() >= at) {
+            if bind_at.is_some_and(|at| now() >= at) {
                 let is_bound = self.bind();
-                retry_at = if is_bound { None } else { Some(now() + RETRY_INTERVAL) };
+                bind_at = if is_bound { None } else { Some(now() + RETRY_INTERVAL) };
             }
             self.receive();
             let deadline = self.poll();
@@ -101,14 +103,14 @@ impl Thread {
                     self.probe = None;
                     self.detector.handle_probe(&probed.map_err(io::Error::other)?);
                 }
-                Ok(()) = self.channels.path.changed() => retry_at = Some(now()),
-                more = self.channels.interests.changed() => {
-                    if more.is_err() {
+                Ok(()) = self.channels.path.changed() => bind_at = Some(now()),
+                changed = self.channels.interests.changed() => {
+                    if changed.is_err() {
                         return Ok(());
                     }
                     self.apply_interests();
                 }
-                () = timer.until(deadline.into_iter().chain(retry_at).min()) => {}
+                () = timer.until(deadline.into_iter().chain(bind_at).min()) => {}
             }
         }
     }
@@ -141,11 +143,14 @@ impl Thread {
     /// be set for the case that they are lost.
     fn collect_acknowledgements(&mut self, heartbeats: &[Request]) {
         // A single acknowledgement wakes the thread once either way.
-        if self.receive_acknowledgements(heartbeats) < 2 {
+        let missing = self.receive_acknowledgements(heartbeats);
+        if missing <= 1 {
             return;
         }
+
         std::thread::sleep(COLLECTION_TIME);
-        if self.receive_acknowledgements(heartbeats) > 0 {
+        let still_missing = self.receive_acknowledgements(heartbeats);
+        if still_missing > 0 {
             // On a slow path the pause only adds a wakeup.
             self.collects_from = now() + COLLECTION_BACKOFF;
         }
@@ -181,6 +186,7 @@ impl Thread {
         let wanted = path.addresses.as_deref().unwrap_or_default();
         let result = self.sockets.bind(wanted, self.settings.port);
 
+        // One socket is enough to receive heartbeats, even if others have failed.
         let mut bound = self.sockets.addresses();
         let own = match (bound.next(), &result) {
             (Some(first), _) => {
@@ -251,6 +257,7 @@ fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
         hosts.insert(*host, reach);
     }
 
+    // A next hop that is not one of the probed hosts is a gateway or a router.
     let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
     ProbeResult { started: probe.started, hosts, is_witnessed }
 }

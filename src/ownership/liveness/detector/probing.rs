@@ -71,7 +71,9 @@ pub(super) struct Probing {
     suspicion: Option<PathSuspicion>,
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
+    /// Whether a gateway or router answers, so that this node can test its path without its peers.
     has_witness: bool,
+    /// Whether one has ever answered.
     had_witness: bool,
     /// The number of consecutive probes that a peer answered and the witness did not.
     witness_misses: u8,
@@ -104,7 +106,10 @@ impl Probing {
 
     /// Records that a request sent at `sent` was answered. That ends a suspicion, unless the request predates it.
     pub(super) fn record_answer(&mut self, sent: Instant) {
-        self.suspicion = self.suspicion.filter(|suspicion| sent + STAMP_RESOLUTION <= suspicion.since);
+        // An echoed timestamp is rounded down.
+        if self.suspicion.is_some_and(|suspicion| sent + STAMP_RESOLUTION > suspicion.since) {
+            self.suspicion = None;
+        }
     }
 
     /// Starts a probe if one is due. `leaders` are the hosts of suspected leaders.
@@ -147,6 +152,7 @@ impl Probing {
         let is_suspicious = self.suspicion.is_some() || !self.misses.is_empty();
         let is_witness_failing = self.had_witness && (1..WITNESS_PROBES).contains(&self.witness_misses);
         if is_suspicious && self.quick_left > 0 {
+            // All quick probes then end in the three intervals between a suspicion and the end of the promise.
             self.interval * 4 / 5
         } else if is_suspicious || is_witness_failing {
             SLOW_INTERVAL
@@ -155,6 +161,7 @@ impl Probing {
         }
     }
 
+    /// Applies the result of a probe to the witness, the suspected leaders and this node's own path.
     pub(super) fn finish(&mut self, result: &ProbeResult) {
         self.started = Some(result.started);
         self.is_running = false;
@@ -173,6 +180,8 @@ impl Probing {
             self.record_answer(result.started);
             return;
         }
+
+        // Nobody has answered. A probe that started before the suspicion does not count towards it.
         match &mut self.suspicion {
             Some(suspicion) if suspicion.since <= result.started => {
                 suspicion.failures = suspicion.failures.saturating_add(1);

@@ -82,12 +82,16 @@ impl UplinkMonitor {
             self.lost_at = None;
         }
 
+        // A report keeps its timers for as long as its node publishes it.
         self.confirmed.clear();
         let mut known = std::mem::take(&mut self.reports);
         for peer in peers {
             match &peer.uplink {
                 Some(Uplink::Lost(id)) if !self.reports.contains_key(id) => {
-                    let report = known.remove(id).unwrap_or_else(|| self.begin_report(now, &peer.rack));
+                    let report = match known.remove(id) {
+                        Some(report) => report,
+                        None => self.begin_report(now, &peer.rack),
+                    };
                     self.reports.insert(*id, report);
                 }
                 Some(Uplink::Confirms(ids)) => self.confirmed.extend(ids),
@@ -147,6 +151,7 @@ impl UplinkMonitor {
         }
     }
 
+    /// The time between two rounds of queries.
     fn period(&self, now: Instant) -> Duration {
         let is_quick = self.quick_until.is_some_and(|until| now < until);
         let are_reports_old = self.reports.values().all(|report| now >= report.seen_at + OLD_REPORT_AGE);
@@ -183,10 +188,13 @@ impl UplinkMonitor {
         self.remote.keys().copied().take(MAX_QUERIED).collect()
     }
 
+    /// When to confirm `report`. `None` while this node's own queries do not support it.
     fn confirm_at(&self, now: Instant, report: &Report) -> Option<Instant> {
         if !self.is_cut_off(now, &report.rack) {
             return None;
         }
+
+        // If the third rack did not answer promptly, this node may have shared the fault.
         let is_prompt = now <= report.seen_at + self.interval * PROMISE_INTERVALS;
         let delay = if is_prompt { CONFIRM_DELAY } else { SHARED_FAULT_DELAY };
         Some(report.confirm_at.unwrap_or(now + delay))
