@@ -115,6 +115,7 @@ struct Absence {
     /// The processes that may have taken over.
     successors: Vec<Key>,
     retry_period: Duration,
+    /// Whether successors get [`OUTAGE_PERIODS`] to answer, because of an API outage or a restart.
     expects_late_answers: bool,
     /// When the owner stops waiting for successors that do not answer.
     answer_deadline: Option<Instant>,
