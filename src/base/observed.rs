@@ -103,6 +103,7 @@ impl CombinedStatus {
     /// Combines the current states of the enabled backends. Returns `None` if there are none.
     pub(crate) fn update(&mut self, parts: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
         let mut parts: Vec<BackendStatus> = parts.into_iter().collect();
+        // Earlier states are matched by position, which is lost when a backend is enabled or disabled.
         if parts.len() != self.parts.len() {
             self.parts = vec![BackendStatus::default(); parts.len()];
             self.combined = BackendStatus::default();
@@ -124,14 +125,15 @@ impl CombinedStatus {
         let parts = &self.parts;
         let combined = &mut self.combined;
 
-        let mut term = parts.iter().find_map(|part| part.advertised.get(&vip));
-        let mut is_contested = parts.iter().any(|part| part.contested.contains(&vip));
-        if let Agreement::All = self.agreement {
-            if parts.iter().any(|part| part.advertised.get(&vip) != term) {
-                term = None;
-            }
-            is_contested = parts.iter().all(|part| part.contested.contains(&vip));
-        }
+        let first_term = parts.iter().find_map(|part| part.advertised.get(&vip));
+        let term = match self.agreement {
+            Agreement::All if parts.iter().any(|part| part.advertised.get(&vip) != first_term) => None,
+            Agreement::All | Agreement::Any => first_term,
+        };
+        let is_contested = match self.agreement {
+            Agreement::All => parts.iter().all(|part| part.contested.contains(&vip)),
+            Agreement::Any => parts.iter().any(|part| part.contested.contains(&vip)),
+        };
         combined.advertised.put(vip, term.copied());
         combined.contested.put(vip, is_contested);
 
