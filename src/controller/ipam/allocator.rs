@@ -65,7 +65,8 @@ impl Allocator {
         let mut last_term = None;
         let mut ready_at = now();
         let mut has_led = false;
-        let mut listed_in = None;
+        // The watch may not show a predecessor's last writes, so the Services are listed once in each term.
+        let mut listed_in_term = None;
         let mut verdicts = Map::new();
         let mut pools = self.source.get_and_update();
         loop {
@@ -89,7 +90,7 @@ impl Allocator {
             if let Some(term) = term
                 && ledger.has_due()
             {
-                if listed_in != Some(term) {
+                if listed_in_term != Some(term) {
                     sleep_until(ready_at).await;
                     outcome = self.list_reservations(&mut route, &mut ledger).await;
                     ledger.update(now(), &desired);
@@ -99,13 +100,15 @@ impl Allocator {
                 if outcome.is_ok()
                     && let Some(pools) = &pools
                 {
-                    listed_in = Some(term);
+                    listed_in_term = Some(term);
                     outcome = self.assign(&mut route, term, pools, &mut ledger).await;
                 }
             }
 
-            let retry_at = outcome.err().map(|error| retry_time(&error, &mut logged));
-            let wake_at = retry_at.or_else(|| ledger.next_expiry());
+            let wake_at = match outcome {
+                Ok(()) => ledger.next_expiry(),
+                Err(error) => Some(retry_time(&error, &mut logged)),
+            };
             tokio::select! {
                 Ok(()) = self.writer.desired.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| entitled_term(facts, &nodes) != term) => {}
@@ -196,6 +199,7 @@ impl Allocator {
             }
             match written {
                 Ok(true) => {}
+                // The Service has changed since the allocation was made.
                 Ok(false) => outcome = Err(CallError::Answer(Rejection::Conflict)),
                 // A webhook that rejects one Service must not block the others.
                 Err(error @ (CallError::Answer(_) | CallError::Denied(_))) => outcome = Err(error),
@@ -258,13 +262,13 @@ impl Allocator {
         });
         let objects = listed.await?.into_iter().map(object);
         ledger.forget_writes();
-        for one in objects {
-            let Some(wanted) = self.read(&one).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
-            if let Some(record) = Record::of(&one) {
-                ledger.store(&one.uid, record.addresses);
+        for service in objects {
+            let Some(wanted) = self.read(&service).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
+            if let Some(record) = Record::of(&service) {
+                ledger.store(&service.uid, record.addresses);
             }
             let allocation = Allocation { addresses: wanted.addresses, interface: None };
-            ledger.reserve(now(), &one.uid, Reservation { allocation, is_written: true, made_for: None });
+            ledger.reserve(now(), &service.uid, Reservation { allocation, is_written: true, made_for: None });
         }
         Ok(())
     }
@@ -272,7 +276,7 @@ impl Allocator {
     fn read(&self, object: &ServiceObject) -> Option<ServiceRequest> {
         match self.source {
             PoolSource::ConfigMap(_) => read(object, &self.config),
-            PoolSource::Objects(_) => pooled::read(object, Labels::new(), &self.config).map(|one| one.request),
+            PoolSource::Objects(_) => pooled::read(object, Labels::new(), &self.config).map(|service| service.request),
         }
     }
 }

@@ -63,6 +63,7 @@ impl Applicant<'_> {
 
     /// Whether each family is IPv6, the primary one first.
     fn families(&self) -> &[bool] {
+        // A Service that lists none gets IPv4.
         if self.request.families.is_empty() { &[false] } else { &self.request.families }
     }
 }
@@ -184,6 +185,8 @@ fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Re
     candidates.retain(|pool| check_admission(pool, applicant).is_ok());
     // The sort is stable, so pools of equal priority stay in the order of their names.
     candidates.sort_by_key(|pool| rank(pool));
+
+    // Unscoped pools are tried only if no scoped pool has an acceptable address, even of a single family.
     let mut tiers = candidates.chunk_by(|one, other| one.scope.is_some() == other.scope.is_some());
     let allocated = tiers.find_map(|tier| allocate_from(tier, applicant, used));
     allocated.ok_or_else(|| exhaustion_error(&candidates, applicant, used))
@@ -215,8 +218,7 @@ fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupa
 
     for families in acceptable {
         for pool in pools {
-            let found = families.iter().map(|is_v6| pool.find(*is_v6, |one| used.is_available(applicant, one)));
-            if let Some(mut addresses) = found.collect::<Option<Vec<IpAddr>>>() {
+            if let Some(mut addresses) = find_for_each_family(pool, families, applicant, used) {
                 // IPv4 comes first.
                 addresses.sort_unstable();
                 return Some(addresses);
@@ -224,6 +226,21 @@ fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupa
         }
     }
     None
+}
+
+/// An available address for each of the `families`. `None` if the pool lacks any of them.
+fn find_for_each_family(
+    pool: &AddressPool,
+    families: &[bool],
+    applicant: Applicant<'_>,
+    used: &Occupancy<'_>,
+) -> Option<Vec<IpAddr>> {
+    let mut addresses = Vec::new();
+    for &is_v6 in families {
+        let address = pool.find(is_v6, |address| used.is_available(applicant, address))?;
+        addresses.push(address);
+    }
+    Some(addresses)
 }
 
 /// Why none of `pools` has addresses for a Service.

@@ -63,6 +63,17 @@ struct LeaseTask {
     keep: Option<oneshot::Sender<()>>,
 }
 
+impl LeaseTask {
+    /// Whether the task maintains its lease, and is not releasing it.
+    const fn is_active(&self) -> bool {
+        self.keep.is_some()
+    }
+
+    fn start_release(&mut self) {
+        self.keep = None;
+    }
+}
+
 impl DhcpLeaser {
     /// Runs one task per requested lease until shutdown.
     pub(crate) async fn run(mut self) {
@@ -70,6 +81,7 @@ impl DhcpLeaser {
         let mut terms = self.writer.watch_terms();
         let mut verdicts = Map::new();
         let mut clients = BTreeMap::new();
+        // Whether `tasks` may differ from the leases that `clients` request.
         let mut is_stale = true;
         loop {
             let desired = self.writer.desired.get_and_update();
@@ -78,7 +90,7 @@ impl DhcpLeaser {
 
             if !terms.current().contains_key(&self.nodes) {
                 // Another node takes over, so the leases are not released.
-                for (_, task) in tasks.extract_if(.., |_, task| task.keep.is_some()) {
+                for (_, task) in tasks.extract_if(.., |_, task| task.is_active()) {
                     task.handle.abort();
                 }
                 is_stale = true;
@@ -110,7 +122,8 @@ impl DhcpLeaser {
         }
 
         tasks.retain(|spec, task| {
-            if task.keep.is_some() && missing.remove(spec).is_some() {
+            if task.is_active() && missing.contains_key(spec) {
+                missing.remove(spec);
                 return true;
             }
             // The Service still needs a lease, so a new task replaces this one without a release.
@@ -118,7 +131,8 @@ impl DhcpLeaser {
                 task.handle.abort();
                 return false;
             }
-            task.keep = None;
+            // The task stays listed until it ends, so that a new request can still cancel the release.
+            task.start_release();
             !task.handle.is_finished()
         });
 

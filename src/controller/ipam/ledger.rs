@@ -73,6 +73,7 @@ impl Ledger {
     /// Follows the Services, and drops the entries that have expired or appeared in the watch.
     pub(super) fn update(&mut self, now: Instant, desired: &DesiredServices) {
         let before = std::mem::replace(&mut self.desired, desired.clone());
+        // Whether an address may have become free or shareable, so that a refused Service may get one.
         let mut has_new_room = false;
         for Change { old, new, .. } in desired.verdicts.changes_since(&before.verdicts) {
             if let Some(old) = old {
@@ -153,19 +154,27 @@ impl Ledger {
             self.stored.remove(uid);
         }
         let Some(verdict) = verdict else { return };
+
+        // A DHCP pool allocates the unspecified address, which the watch shows as a DHCP request.
         let wanted = &verdict.request;
         let is_shown = |address: &IpAddr| {
             wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
         };
-        if self.reservations.get(uid).is_some_and(|one| one.allocation.addresses.iter().all(is_shown)) {
+        let Some(reservation) = self.reservations.get(uid) else { return };
+        if reservation.allocation.addresses.iter().all(is_shown) {
             self.release(uid);
         }
     }
 
+    /// The requests of the Services that have reserved an address. `None` if one is unknown, because it was listed.
+    fn reserving_requests(&self, address: IpAddr) -> Option<Vec<Arc<ServiceRequest>>> {
+        let uids = self.reserved_by.get(&address).into_iter().flatten();
+        uids.map(|uid| self.reservations.get(uid)?.request()).collect()
+    }
+
     /// Returns whether the address may now suit a Service that it did not suit before.
     fn update_taken(&mut self, address: IpAddr) -> bool {
-        let reservations = self.reserved_by.get(&address).into_iter().flatten();
-        let requests: Option<Vec<_>> = reservations.map(|uid| self.reservations.get(uid)?.request()).collect();
+        let requests = self.reserving_requests(address);
         let is_exclusive =
             requests.is_none() || self.occupied.get(&address).is_some() || self.desired.reserved.contains_key(&address);
         if is_exclusive {
@@ -177,7 +186,8 @@ impl Ledger {
         let verdicts = self.users.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
         let mut users: Vec<_> = verdicts.map(|verdict| verdict.request.clone()).collect();
         users.extend(requests.unwrap_or_default());
-        let has_new_room = self.taken.remove(&address).is_some_and(|before| !are_same_users(&before, &users));
+        let former_users = self.taken.remove(&address);
+        let has_new_room = former_users.is_some_and(|before| !are_same_users(&before, &users));
         if !users.is_empty() {
             self.taken.insert(address, users);
         }
@@ -284,7 +294,10 @@ impl Ledger {
         let addresses = choose(model, applicant, &Occupancy { taken: &self.taken, sharing_key: &sharing_key })?;
 
         let is_stored = applicant.is_recorded(model) && addresses == verdict.request.ingress;
-        Ok((!is_stored).then_some(Allocation { addresses, interface: None }))
+        if is_stored {
+            return Ok(None);
+        }
+        Ok(Some(Allocation { addresses, interface: None }))
     }
 
     fn sharing_key(&self, request: &ServiceRequest) -> Option<&str> {
@@ -298,7 +311,10 @@ impl Ledger {
             |other: &ServiceRequest| self.names.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
         let allocation = pool.allocate(namespace, wanted, &verdict.addresses, &self.taken, is_in_namespace)?;
         let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&allocation.addresses);
-        Ok((!is_stored).then_some(allocation))
+        if is_stored {
+            return Ok(None);
+        }
+        Ok(Some(allocation))
     }
 }
 

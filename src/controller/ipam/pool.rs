@@ -114,6 +114,7 @@ impl Pool {
             return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
         }
 
+        // A Service that lists no family gets that of the pool's first range.
         let families = match &wanted.families[..] {
             [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
             families => families.to_vec(),
@@ -131,10 +132,11 @@ impl Pool {
             if self.may_share(namespace) {
                 chosen = chosen.or_else(|| find_shareable(is_compatible, taken, is_in_pool));
             }
+            chosen = chosen.or_else(|| pool.find(is_v6, |address| !taken.contains_key(&address)));
 
             let key = pool.name.to_string();
             let family = family_name(is_v6);
-            match chosen.or_else(|| pool.find(is_v6, |address| !taken.contains_key(&address))) {
+            match chosen {
                 Some(address) => addresses.push(address),
                 None if wanted.one_is_enough && families.len() > 1 => {}
                 None if !pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
@@ -218,8 +220,12 @@ impl Pool {
     /// The ranges in the value of a `cidr-` or `range-` key.
     fn parse(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
         let skips_ends = self.is_on("skip-end-ips-in-cidr", "true");
-        let read = |entry: &str| if entry.contains('/') { parse_cidr(entry, skips_ends) } else { parse_range(entry) };
-        entries(text).into_iter().map(|entry| read(&entry).ok_or(InvalidRange(entry))).collect()
+        let mut ranges = Vec::new();
+        for entry in entries(text) {
+            let range = if entry.contains('/') { parse_cidr(&entry, skips_ends) } else { parse_range(&entry) };
+            ranges.push(range.ok_or(InvalidRange(entry))?);
+        }
+        Ok(ranges)
     }
 }
 

@@ -59,15 +59,18 @@ impl Recording {
         match &self.pools {
             Pools::ConfigMap(_) => {
                 let record = Record::of(&current.object);
-                let is_unchanged = read(&current.object, &self.config).is_some_and(|one| self.is_for(&one, None));
-                if !is_unchanged || (self.verdict.request.origin != Origin::None && record.is_none()) {
+                let request = read(&current.object, &self.config);
+                let is_unchanged = request.is_some_and(|request| self.is_for(&request, None));
+                // Addresses without a record were not written by the allocator, and are never overwritten.
+                let has_foreign_addresses = self.verdict.request.origin != Origin::None && record.is_none();
+                if !is_unchanged || has_foreign_addresses {
                     return false;
                 }
                 set_annotations(service, &self.allocation, record.and_then(|record| record.pinned));
             }
             Pools::Objects(model) => {
-                let current = pooled::read(&current.object, current.labels, &self.config);
-                if !current.is_some_and(|one| self.is_for(&one.request, Some(&one.pool_request))) {
+                let Some(current) = pooled::read(&current.object, current.labels, &self.config) else { return false };
+                if !self.is_for(&current.request, Some(&current.pool_request)) {
                     return false;
                 }
                 self.set_status(service, model);
