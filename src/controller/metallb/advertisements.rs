@@ -7,6 +7,7 @@ use super::object::Object;
 use super::pools::has_block_of;
 use super::schema::{self, Invalid, invalid};
 use super::specs::{AliasSpec, BgpSpec, CommunitySpec, L2Spec, LabelSelector, any_of};
+use crate::base::peer::PeerName;
 use crate::controller::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
 use crate::ownership::placement::hints::{Labels, Selector};
 use crate::settings::shortened;
@@ -52,7 +53,7 @@ impl Selection {
     /// `None` if it covers every pool.
     fn pools(&self, all: &BTreeMap<PoolId, Labels>) -> Option<BTreeSet<PoolId>> {
         if self.pool_selectors.0.is_empty() {
-            return (!self.pools.is_empty()).then(|| self.pools.clone());
+            return if self.pools.is_empty() { None } else { Some(self.pools.clone()) };
         }
         let selected = all.iter().filter(|(_, labels)| self.pool_selectors.matches(labels));
         Some(selected.map(|(name, _)| name).chain(&self.pools).cloned().collect())
@@ -124,7 +125,7 @@ impl ParsedBgp {
             coverage: Coverage::default(),
             length_v4: aggregation_length("aggregationLength", spec.length_v4, HOST_V4)?,
             length_v6: aggregation_length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
-            peers: (!spec.peers.is_empty()).then(|| Arc::new(spec.peers.into_iter().map(Arc::from).collect())),
+            peers: selected_peers(spec.peers),
             communities: communities(&spec.communities, aliases)?,
             local_pref: (local_pref > 0).then_some(local_pref),
             prepend: spec.prepend,
@@ -173,17 +174,31 @@ impl ParsedBgp {
     /// A range of the pool that is too small for an aggregate.
     fn exceeded_range<'a>(&self, pool: &'a AddressPool) -> Option<&'a Range> {
         let BgpAdvertisement { length_v4, length_v6, .. } = self.advertisement;
-        pool.ranges.iter().find(|range| !has_block_of(range, if range.0.is_ipv4() { length_v4 } else { length_v6 }))
+        pool.ranges.iter().find(|range| {
+            let (first, _) = range;
+            let length = if first.is_ipv4() { length_v4 } else { length_v6 };
+            !has_block_of(range, length)
+        })
     }
 
+    /// Resolves the selectors, and leaves out the pools that are too small for an aggregate.
     pub(super) fn resolve(&self, candidates: &Candidates<'_>, pools: &[AddressPool]) -> BgpAdvertisement {
         let mut coverage = self.selection.resolve(candidates);
         for pool in pools.iter().filter(|pool| self.exceeded_range(pool).is_some()) {
+            // `None` covers every pool, so it has to become a list before one can be left out.
             let covered = coverage.pools.get_or_insert_with(|| candidates.pools.keys().cloned().collect());
             covered.remove(&pool.name);
         }
         BgpAdvertisement { coverage, ..self.advertisement.clone() }
     }
+}
+
+/// `None` stands for all peers, which an empty list selects.
+fn selected_peers(names: Vec<String>) -> Option<Arc<BTreeSet<PeerName>>> {
+    if names.is_empty() {
+        return None;
+    }
+    Some(Arc::new(names.into_iter().map(Arc::from).collect()))
 }
 
 fn aggregation_length(field: &str, given: Option<i64>, host: u8) -> Result<u8, Invalid> {

@@ -26,6 +26,8 @@ const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 const DEFAULT_HOLD_TIME: u64 = 90;
 /// RFC 4271 §4.4. It is also the shortest hold time in seconds.
 const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
+/// The shortest delay between connection attempts, in seconds.
+const MIN_CONNECT_TIME: u64 = 1;
 /// The longest timer, in seconds.
 const MAX_TIMER: u64 = 65_535;
 
@@ -57,11 +59,14 @@ impl ParsedPeer {
         let mut settings = session(&spec, local_as, profiles)?;
         settings.description = Some(object.name().to_owned());
         settings.password = password(&spec, store)?;
+
         let router_id = address::<Ipv4Addr>("routerID", &spec.router_id, "an IPv4 address")?;
         if router_id.is_some_and(|id| id.is_unspecified()) {
             return Err(invalid!("routerID 0.0.0.0 is invalid; expected another IPv4 address"));
         }
         let (hold_time, keepalive) = timers(&spec, warnings)?;
+        let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
+
         let peer = DeclaredPeer {
             name: object.name().into(),
             settings,
@@ -69,8 +74,7 @@ impl ParsedPeer {
             router_id,
             hold_time,
             keepalive,
-            connect_retry: parse_seconds("connectTime", &spec.connect_time)?
-                .map(|pause| Duration::from_secs(pause.max(1))),
+            connect_retry: connect_seconds.map(|seconds| Duration::from_secs(seconds.max(MIN_CONNECT_TIME))),
             vrf: interface("vrf", &spec.vrf)?,
             graceful_restart: spec.graceful_restart,
         };
@@ -85,6 +89,8 @@ fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettin
         (None, Some(name)) => PeerHost::Interface(name),
         (Some(_), Some(_)) | (None, None) => return Err(invalid!("set exactly one of peerAddress and interface")),
     };
+
+    // A peerASN of 0 means that the field is not set.
     let asn = match (spec.peer_asn, spec.dynamic_asn.as_str()) {
         (1.., "") => Some(spec.peer_asn),
         (0, "internal") => Some(local_as),
@@ -96,21 +102,26 @@ fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettin
         return Err(invalid!("ebgpMultiHop applies only to an eBGP peer; remove it"));
     }
 
-    let mut settings = PeerSettings::new(host, if spec.port == 0 { BGP_PORT } else { spec.port }, asn);
+    let port = if spec.port == 0 { BGP_PORT } else { spec.port };
+    let mut settings = PeerSettings::new(host, port, asn);
     if let Some(address) = settings.host.address()
         && !spec.is_dual_stack
     {
         settings.families = [if address.is_ipv4() { Family::Ipv4Unicast } else { Family::Ipv6Unicast }].into();
     }
     if let Some(source) = address::<IpAddr>("sourceAddress", &spec.source, "an IP address")? {
-        if settings.host.address().is_some_and(|address| address.is_ipv4()) != source.is_ipv4() {
+        // An unnumbered peer is reached over IPv6.
+        let is_peer_v4 = settings.host.address().is_some_and(|address| address.is_ipv4());
+        if is_peer_v4 != source.is_ipv4() {
             return Err(invalid!("sourceAddress {source} is not of the peer's address family"));
         }
         settings.source = LocalEnd::Address(source);
     }
     if !spec.bfd_profile.is_empty() {
-        let missing = || invalid!("bfdProfile {} is missing or invalid; create it", shortened(&spec.bfd_profile));
-        settings.bfd = Some(*profiles.get(&spec.bfd_profile).ok_or_else(missing)?);
+        let Some(profile) = profiles.get(&spec.bfd_profile) else {
+            return Err(invalid!("bfdProfile {} is missing or invalid; create it", shortened(&spec.bfd_profile)));
+        };
+        settings.bfd = Some(*profile);
     }
 
     // MetalLB's native backend reaches a distant peer without ebgpMultiHop. It has neither BFD nor unnumbered peers.
@@ -201,7 +212,11 @@ pub(super) fn bfd(object: &Object, warnings: &mut Vec<String>) -> Result<BfdSett
         (spec.is_passive, "passiveMode is not supported; the node sends BFD packets without waiting for the peer"),
         (spec.minimum_ttl.is_some(), "minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away"),
     ];
-    warnings.extend(unsupported.iter().filter(|(is_set, _)| *is_set).map(|(_, text)| (*text).to_owned()));
+    for (is_set, text) in unsupported {
+        if is_set {
+            warnings.push(text.to_owned());
+        }
+    }
 
     let mut settings = BfdSettings::default();
     let intervals = [

@@ -78,6 +78,7 @@ impl Report {
         }
     }
 
+    /// Derives the ServiceL2Status and the ServiceBGPStatus of one Service from this node's claims.
     fn evaluate(&mut self, service: &ObjectName) {
         let mut is_answering = false;
         let mut interfaces = BTreeSet::new();
@@ -94,8 +95,9 @@ impl Report {
                 }
                 Via::Routes(routes) => {
                     for route in routes.iter() {
-                        let selected = route.peers.as_deref().unwrap_or(&self.peers).intersection(&self.peers);
-                        peers.extend(selected.map(ToString::to_string));
+                        // A route without a selection goes to all peers. A selection may name peers of other nodes.
+                        let selected = route.peers.as_deref().unwrap_or(&self.peers);
+                        peers.extend(selected.intersection(&self.peers).map(ToString::to_string));
                     }
                 }
                 Via::Flags | Via::Lan => {}
@@ -142,6 +144,7 @@ impl Report {
         }
     }
 
+    /// Sets the desired status of an object. `None` means that the object should not exist.
     fn want(&mut self, key: Key, status: Option<Value>) {
         if self.wanted.get(&key) == status.as_ref() {
             return;
@@ -171,6 +174,7 @@ impl Report {
         while let Some(key) = self.outdated.pop_first() {
             let old = self.written.get(&key);
             let status = self.wanted.get(&key);
+            // The list returns all pools, including those whose status this node does not write.
             let is_foreign = key.0 == Kind::Pool && status.is_none();
             if !is_foreign && old.map(|old| &old.status) != status {
                 return Some(Write { old: old.cloned(), status: status.cloned(), key });

@@ -71,6 +71,7 @@ impl StatusWriter {
             let is_holder = terms.current().contains_key(&holder);
             report.set_pools(if is_holder { &usage } else { &no_pools });
 
+            // One step per iteration, so that each write is based on the latest inputs.
             let result = if list_at <= now() {
                 list_at = now() + LIST_INTERVAL;
                 client.list(&mut report).await
@@ -91,8 +92,10 @@ impl StatusWriter {
             let Err(error) = result else { continue };
             tracing::debug!(reason = %error, event = "metallb_status_failed", "failed to update a status object");
             match error {
+                // A rejection concerns one object, whose write is repeated after the next list.
                 CallError::Answer(_) => continue,
                 CallError::Failed(_) => list_at = now() + RETRY_INTERVAL,
+                // Without the permission, all writes pause until the next regular list.
                 CallError::Denied(_) => {}
             }
             sleep_until(list_at).await;
@@ -226,7 +229,10 @@ impl Client {
             let patch = patch.clone();
             async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
         });
-        patched.await?.map(written).ok_or_else(|| CallError::Answer(Rejection::NotFound(name.clone())))
+        match patched.await? {
+            Some(object) => Ok(written(object)),
+            None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
+        }
     }
 }
 

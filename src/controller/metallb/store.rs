@@ -54,6 +54,7 @@ impl Store {
 
         applied.is_changed = !applied.deleted.is_empty();
         for mut object in objects {
+            // Translation reads none of these, so they must not count as a change.
             object.status = Value::Null;
             object.metadata.resource_version = None;
             object.metadata.annotations = None;
@@ -76,6 +77,7 @@ impl Store {
     pub(super) fn expire(&mut self, now: Instant) -> bool {
         let mut is_changed = false;
         for Collection { live, orphans, orphans_until } in self.kinds.values_mut() {
+            // Orphans do not expire until a restore has begun, which the first live object of their kind shows.
             if orphans.is_empty() || live.is_empty() {
                 *orphans_until = None;
                 continue;

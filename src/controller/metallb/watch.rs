@@ -69,6 +69,7 @@ struct Watch {
     route: Route,
     store: Store,
     translator: Translator,
+    /// The kinds whose first list is outstanding. Nothing is published until there are none.
     unlisted: BTreeSet<Kind>,
     /// The problems of the last translation.
     reported: BTreeSet<Problem>,
@@ -76,8 +77,8 @@ struct Watch {
 
 impl Watch {
     async fn run(mut self) {
-        let mut updates =
-            stream::select_all(self.unlisted.iter().map(|kind| self.watch_kind(*kind))).ready_chunks(MAX_BATCH);
+        let watches = stream::select_all(self.unlisted.iter().map(|kind| self.watch_kind(*kind)));
+        let mut updates = watches.ready_chunks(MAX_BATCH);
         let mut inventory = self.inputs.nodes.inventory(&self.inputs.api);
         let mut local = self.inputs.nodes.local(&self.inputs.api);
         let mut peer_problems = self.inputs.peer_problems.clone();
@@ -140,6 +141,7 @@ impl Watch {
                 }
                 // A forbidden kind may have objects, without which addresses would be withdrawn.
                 Err(ListError::Denied(CallError::Denied(_))) if is_configuration => continue,
+                // A missing CRD has no objects, and Secrets and Namespaces are optional. The kind counts as listed.
                 Err(ListError::Denied(_)) => {}
                 Err(ListError::Transient(_)) => continue,
             }
