@@ -95,7 +95,9 @@ impl PlacementSetup {
         // Advertisements elect a node only for ARP and NDP, whatever the control plane uses.
         let announce_mode =
             if config.metallb_namespace.is_some() { AnnounceMode::Arp } else { AnnounceMode::of(config) };
-        let bgp = (config.bgp.is_on && announce_mode != AnnounceMode::Arp).then_some(&config.bgp);
+        let uses_bgp = config.bgp.is_on && announce_mode != AnnounceMode::Arp;
+        let bgp = if uses_bgp { Some(&config.bgp) } else { None };
+        // Without ARP, the profile has no default interface.
         let interface = match &services.interface {
             _ if !announce_mode.uses_arp() => "",
             Interface::Named(name) => name,
@@ -104,6 +106,7 @@ impl PlacementSetup {
 
         let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
 
+        // An unset step would be detected automatically. If detection is off, a step of 0 disables the fence.
         let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
             None if !config.detects_path_fence => Some(0),
             step => step,
@@ -155,7 +158,9 @@ impl PlacementSetup {
         condition: Receiver<Condition>,
         elections_handle: &ElectionsHandle,
     ) -> ShutdownHandle {
-        let (proxy_tx, proxy) = publish::channel(if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy });
+        // Without a health check, kube-proxy counts as healthy.
+        let initial_proxy = if self.proxy.is_some() { Proxy::Unknown } else { Proxy::Healthy };
+        let (proxy_tx, proxy) = publish::channel(initial_proxy);
         if let Some(address) = self.proxy {
             tasks.spawn("kube-proxy health check", proxy::monitor(address, proxy_tx));
         }
@@ -291,6 +296,7 @@ impl Driver {
                 Ok(()) = peers.changed(), if uses_plan => false,
                 Ok(()) = self.elections.changed(), if uses_plan => false,
 
+                // These affect the profile or the agent's other inputs, which are read again only on request.
                 Ok(()) = inventory.changed() => true,
                 Ok(()) = links.changed() => true,
                 Ok(()) = self.condition.changed() => true,
@@ -443,7 +449,9 @@ impl Driver {
             || self.placer.agent.membership().stored_state() == Some(MemberState::Active);
         let idle_timeout = if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER };
         self.idle_timeout.set(idle_timeout);
-        self.observes.set(!matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_))));
+
+        let has_narrow_scope = matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_)));
+        self.observes.set(!has_narrow_scope);
 
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
             self.watch = scope.map(|scope| {

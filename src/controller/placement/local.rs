@@ -44,6 +44,7 @@ impl LocalStates {
                 changed.extend(new.changed_keys(old).map(IpNetwork::ip));
             }
         } else {
+            // A session has come or gone, so the lists cannot be compared in pairs.
             let all = self.unsendable.iter().chain(&earlier.unsendable);
             changed.extend(all.flat_map(|routes| routes.keys()).map(IpNetwork::ip));
         }

@@ -101,11 +101,13 @@ fn log_denial(agent: &Agent, reason: &str) {
 
 /// Why placement does not work on this node, for the status.
 pub(super) fn problem(agent: &Agent) -> Option<String> {
+    // Without a strategy no address is placed, so a failure is no problem of placement.
     agent.settings().strategy?;
+    if agent.membership().is_taken() {
+        let text = "another process with this node's name holds its member Lease; set a unique --nodeName";
+        return Some(text.to_owned());
+    }
     match agent.failure() {
-        _ if agent.membership().is_taken() => {
-            Some("another process with this node's name holds its member Lease; set a unique --nodeName".to_owned())
-        }
         Some(RequestFailure::Denied(reason) | RequestFailure::Unavailable(reason)) => {
             Some(format!("Service placement: {reason}"))
         }

@@ -134,6 +134,7 @@ impl RenderPass<'_> {
         dirty.add_changes(&self.tables, &output.tables);
         // Of the inventory only the labels count, so the failure of a Node renders just its addresses.
         if self.context != output.context || labels(self.inventory).ne(labels(&output.inventory)) {
+            // Compared with empty tables, every key has changed.
             dirty.add_changes(&self.tables, &InputTables::default());
         }
 
@@ -211,11 +212,12 @@ impl Renderer<'_> {
         let Some(profile) = self.profile else { return Vec::new() };
         // Draining and lost sessions withdraw the routes anyway, and say nothing about the other nodes.
         let relevant = profile.impairments.iter().filter(|impairment| **impairment <= Impairment::NotReady);
-        let own = relevant.fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
+        let own_penalty = relevant.fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
 
         let mut healthier = Vec::new();
         for (node, member) in self.agent.roster().alive(self.now) {
-            if **node != *self.agent.settings().node && member.report.profile.penalty() < own {
+            let is_other_node = **node != *self.agent.settings().node;
+            if is_other_node && member.report.profile.penalty() < own_penalty {
                 healthier.push((node.clone(), member.report.profile.clone()));
             }
         }

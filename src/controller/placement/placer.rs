@@ -97,7 +97,8 @@ impl Placer {
         for change in reconciled.demands.changes_since(&earlier.demands) {
             affects_profile |= self.interfaces.replace(change.old, change.new);
             let placed = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
-            if self.placed.put(*change.key, placed.cloned()) {
+            let is_changed = self.placed.put(*change.key, placed.cloned());
+            if is_changed {
                 self.agent.invalidate();
             }
             self.agent.invalidate_address(*change.key);
@@ -196,9 +197,14 @@ impl Placer {
 
     /// Whether every address that has a successor has moved.
     pub(crate) fn is_handed_over(&self, now: Instant) -> bool {
+        if !self.has_valid_membership(now) {
+            return true;
+        }
+
+        // A duty may remain only if the plan has found no successor, and no handover is about to end it.
         let node = self.agent.settings().node.as_str();
         let is_stranded = self.agent.plan().is_some_and(|plan| plan.stranded.contains(node));
-        !self.has_valid_membership(now) || self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
+        self.agent.duties().values().all(|duty| is_stranded && duty.limit.is_none())
     }
 
     fn has_valid_membership(&self, now: Instant) -> bool {

@@ -81,6 +81,7 @@ pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) 
         vips,
         kubernetes_addr: None,
     });
+    // A kube-proxy that has never responded gets no grace period.
     let mut history = CheckHistory::Down;
     loop {
         let check = run_check(&mut prober).await;

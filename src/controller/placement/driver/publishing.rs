@@ -22,8 +22,9 @@ impl Driver {
         let Channels { desired, placements, .. } = &self.setup.channels;
         let output = self.placer.output();
         let problem = log::problem(&self.placer.agent);
-        // The writers read the placements whenever the verdicts change.
-        if placements.set(Placements { problem, ..output.placements.clone() }) {
+        let have_placements_changed = placements.set(Placements { problem, ..output.placements.clone() });
+        // The writers read the placements whenever the verdicts change. Unlike `set`, `send` always notifies them.
+        if have_placements_changed {
             desired.send(output.desired.clone());
         } else {
             desired.set(output.desired.clone());

@@ -11,7 +11,9 @@ pub(super) enum Slot<S, R> {
 impl<S: Send + 'static, R: 'static> Slot<S, R> {
     /// Starts a request. The agent never issues one while another is in flight.
     pub(super) fn start(&mut self, request: impl FnOnce(S) -> BoxFuture<'static, (S, R)>) {
-        *self = match std::mem::replace(self, Self::Busy(Box::pin(std::future::pending()))) {
+        // The request takes ownership of the session, so the slot needs another value meanwhile.
+        let placeholder = Self::Busy(Box::pin(std::future::pending()));
+        *self = match std::mem::replace(self, placeholder) {
             Self::Idle(session) => Self::Busy(request(session)),
             busy @ Self::Busy(_) => busy,
         };
