@@ -49,7 +49,10 @@ impl Admission {
 
     /// The subnets that have reserved addresses. Point-to-point subnets have none (RFC 3021, RFC 6164).
     fn lans(&self) -> impl Iterator<Item = &IpNetwork> {
-        self.subnets.iter().filter(|subnet| subnet.prefix() < if subnet.is_ipv4() { 31 } else { 127 })
+        self.subnets.iter().filter(|subnet| {
+            let point_to_point_prefix = if subnet.is_ipv4() { 31 } else { 127 };
+            subnet.prefix() < point_to_point_prefix
+        })
     }
 
     /// The broadcast addresses of this host's subnets.
@@ -94,16 +97,21 @@ impl Admission {
     /// Whether `service` lets the Services in `namespace` share its addresses.
     fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
         let allowed = self.consents.get(service).map_or("", String::as_str);
-        service.parts().0 == namespace || listed(allowed).any(|one| one == namespace || one == "*")
+        let (own_namespace, _) = service.parts();
+        own_namespace == namespace || listed(allowed).any(|entry| entry == namespace || entry == "*")
     }
 
     /// A warning for each address that a Service keeps although strict mode would no longer admit it.
     pub(super) fn warnings(&self, name: &ObjectName, wanted: &ServiceRequest, accepted: &[IpAddr]) -> Vec<String> {
-        let warning = |address: &IpAddr| {
-            let violation = self.pool.violation(name.parts().0, wanted, *address)?;
-            Some(format!("{address} {violation} but stays assigned; add it to the pool or choose a different address"))
-        };
-        accepted.iter().filter_map(warning).collect()
+        let (namespace, _) = name.parts();
+        let remedy = "add it to the pool or choose a different address";
+        let mut warnings = Vec::new();
+        for &address in accepted {
+            if let Some(violation) = self.pool.violation(namespace, wanted, address) {
+                warnings.push(format!("{address} {violation} but stays assigned; {remedy}"));
+            }
+        }
+        warnings
     }
 
     /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
@@ -123,6 +131,8 @@ impl Admission {
         if self.broadcasts().any(|broadcast| broadcast == address) {
             return Some("is the broadcast address of a node's subnet".to_owned());
         }
+
+        // The remaining rules apply only to new addresses: a Service keeps one that is already in its status.
         if wanted.ingress.contains(&address) {
             return None;
         }

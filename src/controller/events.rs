@@ -96,6 +96,7 @@ fn unserved_reason(verdict: &ServiceVerdict, terms: &Terms, node: &str, placemen
     if verdict.is_general && has_grant {
         return Some(reason.clone());
     }
+    // The coordinator alone reports on placed Services.
     if is_placed {
         return None;
     }

@@ -31,18 +31,20 @@ pub(super) async fn guard(
     loop {
         ports.update(&desired.get_and_update(), &announcer.get_and_update().bound);
         let wanted = ports.allowed().clone();
+        // Replies to egress connections do not arrive on a Service's port, so the filter has to accept them too.
         let lacks_egress = reconciled.get().needs.egress.is_empty();
-        let has_egress = !wanted.is_empty() && !lacks_egress;
+        let needs_replies = !wanted.is_empty() && !lacks_egress;
 
         let mut needs_retry = false;
-        if wanted != applied || has_egress != accepts_replies {
+        if wanted != applied || needs_replies != accepts_replies {
             let ports: BTreeSet<Allowed> = wanted.iter().copied().collect();
             let result;
-            (firewall, result) = Firewall::change(firewall, move |table| table.filter_ports(&ports, has_egress)).await;
+            (firewall, result) =
+                Firewall::change(firewall, move |table| table.filter_ports(&ports, needs_replies)).await;
             match result {
                 Ok(()) => {
                     applied = wanted;
-                    accepts_replies = has_egress;
+                    accepts_replies = needs_replies;
                     is_reported = false;
                 }
                 Err(error) => {
@@ -61,7 +63,7 @@ pub(super) async fn guard(
         }
         tokio::select! {
             more = desired.changed() => if more.is_err() { return },
-            Ok(_) = reconciled.wait_for(|all| all.needs.egress.is_empty() != lacks_egress) => {}
+            Ok(_) = reconciled.wait_for(|current| current.needs.egress.is_empty() != lacks_egress) => {}
             more = announcer.changed() => if more.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if needs_retry => {}
         }

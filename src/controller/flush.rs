@@ -9,7 +9,7 @@ use super::egress::DESTINATION_PORTS;
 pub(super) const FLUSH: &str = "kube-vip.io/flush-conntrack";
 pub(super) const SOURCE_PORTS: &str = "kube-vip.io/egress-source-ports";
 
-/// The destination ports of the connections to delete.
+/// The destination ports of the connections to delete. An empty list selects all protocols and ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Flush {
     /// For connections from the address.
@@ -23,8 +23,11 @@ impl Flush {
     pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Self>) -> Option<Self> {
         match annotations.switch(FLUSH) {
             Some(true) => {
-                let ports = annotations.ports(DESTINATION_PORTS).zip(annotations.ports(SOURCE_PORTS));
-                ports.map(|(outbound, inbound)| Self { outbound, inbound }).or(previous)
+                // Both lists are read first, so that the errors of both are reported.
+                let outbound = annotations.ports(DESTINATION_PORTS);
+                let inbound = annotations.ports(SOURCE_PORTS);
+                let (Some(outbound), Some(inbound)) = (outbound, inbound) else { return previous };
+                Some(Self { outbound, inbound })
             }
             Some(false) => None,
             None => previous,

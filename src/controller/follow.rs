@@ -78,28 +78,29 @@ pub(crate) async fn run_reconciler(
     let mut timer = Timer::new()?;
     let mut release_timer = Timer::new()?;
     let mut metrics = Metrics::new(prometheus::default_registry()).map_err(io::Error::other)?;
-    let mut last = now();
+    let mut published_at = now();
     let mut due = Some(now());
     let mut release_at = None;
+
     services.admission.awaits_pool = pools.is_some();
     let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::constant(Pool::default())));
     services.set_attachments(attachments(&links.get_and_update()));
 
     loop {
         tokio::select! {
-            Some(one) = queue.recv() => {
-                if let Update::Services(seen) = &one {
+            Some(update) = queue.recv() => {
+                if let Update::Services(seen) = &update {
                     metrics.count_event(seen);
                     // Even an event without an effect has to leave the list of those that await reconciliation.
-                    due = due.or(Some(last + BATCH_INTERVAL));
+                    due = due.or(Some(published_at + BATCH_INTERVAL));
                 }
-                if release_at.is_none() && one.is_list() {
+                if release_at.is_none() && update.is_list() {
                     release_at = Some(now() + RELEASE_DELAY);
                 }
-                apply(&mut services, one);
+                apply(&mut services, update);
                 if services.is_dirty() {
                     // Later updates do not postpone a reconciliation that is already scheduled.
-                    due = due.or(Some(last + BATCH_INTERVAL));
+                    due = due.or(Some(published_at + BATCH_INTERVAL));
                 }
             }
             Ok(()) = host.changed() => due = Some(now()),
@@ -117,14 +118,15 @@ pub(crate) async fn run_reconciler(
             }
             () = timer.until(due) => {
                 due = None;
-                if services.update_pod_cache() {
+                let needs_relist = services.update_pod_cache();
+                if needs_relist {
                     relist.send(());
                 }
                 names.set(services.names.all());
                 let result = services.reconcile(&host.get_and_update());
                 metrics.reconciled(&reconciled.get().desired, &result.desired);
                 if reconciled.set(result) {
-                    last = now();
+                    published_at = now();
                 }
                 // A task whose inputs are always ready keeps its worker, and with it the task that it woke last.
                 tokio::task::yield_now().await;
@@ -296,7 +298,7 @@ fn apply(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(seen) => match *seen {
             WatchUpdate::All { items, .. } => {
-                services.replace_labelled(items.into_iter().map(|one| (one.object, one.labels)));
+                services.replace_labelled(items.into_iter().map(|service| (service.object, service.labels)));
             }
             WatchUpdate::New(one) | WatchUpdate::Changed(one) => services.apply_labelled(&one.object, one.labels),
             WatchUpdate::Gone(one) => services.remove(&one.object.full_name()),
@@ -348,7 +350,8 @@ pub(crate) async fn watch_pool(name: PoolName, api: Endpoints, pool: publish::Se
         // Notify even if nothing changed: reconciliation waits for the first result.
         match update {
             Ok(seen) => {
-                let current = Pool::new(seen.only().and_then(|map| map.data).unwrap_or_default());
+                let data = seen.only().and_then(|map| map.data).unwrap_or_default();
+                let current = Pool::new(data);
                 let known = pool.get().warnings();
                 for warning in current.warnings().iter().filter(|warning| !known.contains(warning)) {
                     tracing::warn!(event = "service_warning", "{warning}");

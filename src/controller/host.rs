@@ -58,24 +58,24 @@ impl HostWatch {
             host.set(state.clone());
 
             let wake_at = conflicts.in_grace.next().map_or(poll_at, |at| at.min(poll_at));
-            let more = tokio::select! {
-                more = self.links.changed() => {
+            let result = tokio::select! {
+                result = self.links.changed() => {
                     self.read_links(&mut state);
                     poll_at = now();
-                    more
+                    result
                 }
-                more = self.nodes.changed() => {
+                result = self.nodes.changed() => {
                     self.read_nodes(&mut state);
-                    more
+                    result
                 }
-                more = self.announcer.changed() => more,
-                more = self.placements.changed() => more,
-                more = self.vips.changed() => more,
-                more = self.peers.changed() => more,
-                more = self.api.changed() => more,
+                result = self.announcer.changed() => result,
+                result = self.placements.changed() => result,
+                result = self.vips.changed() => result,
+                result = self.peers.changed() => result,
+                result = self.api.changed() => result,
                 () = sleep_until(wake_at) => Ok(()),
             };
-            if more.is_err() {
+            if result.is_err() {
                 return;
             }
         }
@@ -94,6 +94,7 @@ impl HostWatch {
         state.nodes = Option::as_ref(&nodes).map(|nodes| nodes.values().flatten().copied().collect());
     }
 
+    /// The addresses of the API servers, the routers and the control plane. Of several reasons, the last applies.
     fn reserved(&mut self, peers: &BTreeSet<PeerHost>, gateways: &BTreeSet<IpAddr>) -> Map<IpAddr, ReservedBy> {
         let mut reserved = Map::new();
         // A namespaced endpoint watch does not include the API servers.
@@ -127,6 +128,7 @@ impl Conflicts {
 
         for address in changed {
             let message = self.message(address);
+            // Only a new conflict waits for the grace period. Its end, or a new message for it, applies at once.
             if message.is_none() || self.lasting.contains_key(&address) {
                 self.in_grace.remove(&address);
                 self.lasting.put(address, message);
@@ -139,6 +141,7 @@ impl Conflicts {
         }
     }
 
+    /// Describes the conflict at an address, if there is one. This node's own observation takes precedence.
     fn message(&self, address: IpAddr) -> Option<String> {
         match self.local.get(&Vip::new(address)) {
             Some(failure) if failure.is_everywhere => Some(format!("failed to {failure}")),

@@ -36,9 +36,10 @@ pub(super) struct Metrics {
 impl Metrics {
     /// Registers the metrics. The names are constants, so an error is a bug.
     pub(super) fn new(registry: &Registry) -> Result<Self> {
-        let counter = |name: &str, help: &str, labels: &[&str]| {
+        let counter = |name: &str, help: &str, labels: &[&str]| -> Result<CounterVec> {
             let counter = CounterVec::new(Opts::new(name, help), labels)?;
-            registry.register(Box::new(counter.clone())).map(|()| counter)
+            registry.register(Box::new(counter.clone()))?;
+            Ok(counter)
         };
         let help = "Number of Service watch events received, by type.";
         let events = counter("kube_vip_manager_all_services_events", help, &["type"])?;
@@ -89,6 +90,7 @@ impl Metrics {
                         self.update_series(Some(old), new);
                     }
                 }
+                // Created, deleted or recreated. Adding first keeps the histogram of a recreated Service's namespace.
                 _ => {
                     if let Some(new) = new {
                         self.add(new);
@@ -118,6 +120,7 @@ impl Metrics {
         }
     }
 
+    /// A new Service has no series until [`Self::reconciled`] finds room for it.
     fn add(&mut self, verdict: &ServiceVerdict) {
         let (namespace, _) = verdict.name.parts();
         *self.namespaces.entry(namespace.to_owned()).or_default() += 1;

@@ -46,7 +46,9 @@ enum LookupState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Adoption {
     None,
+    /// It has one. The next round of lookups starts the time limit.
     Started,
+    /// The status takes precedence until this time.
     Until(Instant),
 }
 
@@ -91,6 +93,7 @@ impl Names {
     fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
         let mut texts = Vec::new();
         let mut warnings = Vec::new();
+        // The addresses in the status that came from names. Each can stay with one name.
         let mut unused = object.ingress();
         unused.retain(|address| !is_listed(object, *address));
         let families = family_names(object);
@@ -103,17 +106,18 @@ impl Names {
 
             let refused = Answer::beyond_limit();
             let answer = self.answers.get(&name).unwrap_or(&refused);
-            let count = texts.len();
+            let mut has_address = false;
             for is_v6 in families.iter().map(|family| *family == "IPv6") {
                 if let Some(chosen) = answer.choose(is_v6, &unused, adoption) {
                     unused.retain(|address| *address != chosen);
                     texts.push(chosen.to_string());
+                    has_address = true;
                 }
             }
 
             let problem = match &answer.state {
                 LookupState::Failed(reason) => format!("cannot be resolved: {reason}"),
-                LookupState::Resolved if texts.len() == count => {
+                LookupState::Resolved if !has_address => {
                     format!("has no usable {} address", families.join(" or "))
                 }
                 LookupState::Resolved | LookupState::Pending => continue,
@@ -133,6 +137,7 @@ impl Names {
         }
     }
 
+    /// Forgets the answers for names that no Service has any more.
     fn prune(&mut self) {
         let used: BTreeSet<String> = self.services.values().flat_map(|(object, _)| names(object)).collect();
         self.answers.retain(|name, _| used.contains(name));

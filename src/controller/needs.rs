@@ -80,6 +80,7 @@ impl NeedsTable {
         }
         self.is_changed = false;
 
+        // VLANs rank by their oldest Service. Those beyond the limit stay in the iterator, and become the excess.
         let oldest: BTreeSet<&Age> = self.vlan_users.values().filter_map(BTreeSet::first).collect();
         let mut vlans = oldest.into_iter().filter_map(|age| self.vlan_of.get(age)).cloned();
         let merged = Needs {
@@ -100,9 +101,11 @@ impl NeedsTable {
     /// A warning if the VLAN of a Service is beyond the limit.
     pub(super) fn vlan_warning(&self, needs: &ServiceNeeds) -> Option<String> {
         let (vlan, _) = needs.vlan.as_ref()?;
+        if !self.excess.contains(vlan) {
+            return None;
+        }
         let remedy = "create the interface on the nodes";
-        let is_excess = self.excess.contains(vlan);
-        is_excess.then(|| format!("{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; {remedy}", vlan.name()))
+        Some(format!("{VLAN}: {} would exceed the limit of {MAX_VLANS} VLANs; {remedy}", vlan.name()))
     }
 }
 
@@ -207,16 +210,16 @@ impl Requests {
             families.extend(&wanted.families);
         }
 
-        let mut is_shared = false;
+        let mut has_several_holders = false;
         for is_v6 in families.into_iter().filter(|is_v6| request.covers(*is_v6)) {
             let target = target(egress_address(addresses, is_v6));
-            is_shared |= target.holder == Holder::Several;
+            has_several_holders |= target.holder == Holder::Several;
 
             let mut pods = pods.clone();
             pods.retain(|pod, _| pod.is_ipv6() == is_v6);
             needs.egress.push(Assignment { target, request: request.clone(), pods });
         }
-        if is_shared {
+        if has_several_holders {
             let remedy = "set --servicesElection or --perServiceElectionOnDemand";
             warnings.push(format!("{} needs a single announcing node; {remedy}", egress::EGRESS));
         }

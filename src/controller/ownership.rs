@@ -94,21 +94,28 @@ impl Ownership {
 
         let mut locations = BTreeMap::new();
         for (address, holder) in targets {
-            let named = match holder {
-                Holder::Elected(node) => node.as_deref(),
-                Holder::Sole(node) => Some(node.as_str()),
-                Holder::Several => None,
-            };
-            // The plan takes precedence over the annotation, which follows it with a delay.
-            let owner = self.owners.planned.get(&address).map(|node| &**node).or(named);
-            let location = match owner {
-                _ if self.owners.is_announced_locally(Vip::new(address)) => Location::Here,
-                Some(node) if node != self.node => Location::On(node.to_owned()),
-                Some(_) | None => Location::Nowhere,
-            };
-            locations.insert(address, location);
+            locations.insert(address, self.location(address, holder));
         }
         locations
+    }
+
+    fn location(&self, address: IpAddr, holder: &Holder) -> Location {
+        if self.owners.is_announced_locally(Vip::new(address)) {
+            return Location::Here;
+        }
+
+        let named = match holder {
+            Holder::Elected(node) => node.as_deref(),
+            Holder::Sole(node) => Some(node.as_str()),
+            Holder::Several => None,
+        };
+        // The plan takes precedence over the annotation, which follows it with a delay.
+        let planned = self.owners.planned.get(&address).map(|node| &**node);
+        match planned.or(named) {
+            Some(node) if node != self.node => Location::On(node.to_owned()),
+            // There is no owner, or it is this node, which does not announce the address.
+            Some(_) | None => Location::Nowhere,
+        }
     }
 
     /// The addresses of the API servers and of the control plane.
@@ -121,9 +128,17 @@ impl Ownership {
     pub(super) async fn changed(&mut self, deadline: Option<Instant>) {
         loop {
             let follows_owners = !self.located.is_empty();
-            if self.refresh_reconciled() || (follows_owners && self.refresh_owners()) {
+            let have_needs_changed = self.refresh_reconciled();
+            if have_needs_changed {
                 return;
             }
+            if follows_owners {
+                let have_owners_changed = self.refresh_owners();
+                if have_owners_changed {
+                    return;
+                }
+            }
+
             tokio::select! {
                 Ok(()) = self.reconciled.changed() => {}
                 Ok(()) = self.placements.changed(), if follows_owners => {}

@@ -184,13 +184,17 @@ impl ServiceCache {
         let name = self.shared_name(object.full_name());
         // A headless Service has no ClusterIP.
         let cluster_ips = object.spec.cluster_ips.iter().filter_map(|text| text.parse().ok());
-        self.dirty.addresses.extend(self.cluster_ips.put(&name, cluster_ips.collect()));
+        let changed_cluster_ips = self.cluster_ips.put(&name, cluster_ips.collect());
+        self.dirty.addresses.extend(changed_cluster_ips);
+
         match Record::of(object) {
             Some(record) => self.records.insert(name.clone(), record),
             None => self.records.remove(&name),
         };
         let wanted = self.read(&name, object, labels);
-        self.dirty.addresses.extend(self.admission.apply(&name, object, wanted.is_some()));
+        let is_managed = wanted.is_some();
+        let changed_foreign = self.admission.apply(&name, object, is_managed);
+        self.dirty.addresses.extend(changed_foreign);
 
         // The order of these edits decides a conflict between Services that share an address.
         if let (Some(before), Some(wanted)) = (self.request(&name), &wanted)
@@ -216,8 +220,11 @@ impl ServiceCache {
             pooled.requests.remove(name);
         }
         self.names.remove(name);
-        self.dirty.addresses.extend(self.admission.remove(name));
-        self.dirty.addresses.extend(self.cluster_ips.put(name, Vec::new()));
+
+        let released_foreign = self.admission.remove(name);
+        self.dirty.addresses.extend(released_foreign);
+        let released_cluster_ips = self.cluster_ips.put(name, Vec::new());
+        self.dirty.addresses.extend(released_cluster_ips);
     }
 
     /// Whether addresses are allocated.
@@ -359,12 +366,14 @@ impl ServiceCache {
 
     /// The readiness of a Service in the IP families of these addresses.
     fn readiness(&self, service: &ObjectName, addresses: &[IpAddr]) -> Readiness {
-        let has = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
-        let mut readiness = self.endpoints.readiness(service, has);
+        let has_family = |is_v6: bool| addresses.iter().any(|address| address.is_ipv6() == is_v6);
+        let mut readiness = self.endpoints.readiness(service, has_family);
         if !readiness.has_endpoints() {
-            // A pod may need its egress address to become ready.
-            for (_, node) in self.egress_pods(service).iter().flatten().filter(|(pod, _)| has(pod.is_ipv6())) {
-                readiness.add_endpoint(Some(node), false, true);
+            // A pod may need its egress address to become ready, so it counts as serving although it is not ready.
+            for (pod, node) in self.egress_pods(service).unwrap_or_default() {
+                if has_family(pod.is_ipv6()) {
+                    readiness.add_endpoint(Some(node.as_str()), false, true);
+                }
             }
         }
         readiness

@@ -49,6 +49,8 @@ const UNSUPPORTED: [(&str, &str); 1] = [("kube-vip.io/forwardUPNP", "UPnP port f
 
 /// Maximum number of addresses per Service.
 pub(super) const MAX_ADDRESSES: usize = 16;
+/// Maximum number of reported errors about the BGP options.
+const MAX_OPTION_ERRORS: usize = 16;
 /// Maximum length of an error about the BGP options, in characters.
 const MAX_ERROR_CHARS: usize = 200;
 
@@ -172,6 +174,8 @@ pub fn read(object: &ServiceObject, config: &ServicesConfig) -> Option<ServiceRe
         // `kubectl replace` drops the allocation but not the status, which applies until the allocator restores it.
         addresses.extend(ingress.iter().filter(|address| has_family(&families, **address)));
     }
+
+    // The allocator adds a missing family itself, so only other Services need a warning.
     let one_is_enough = spec.ip_family_policy.as_deref() != Some("RequireDualStack");
     let is_pooled = config.pool.is_some() && (record.is_some() || origin == Origin::None);
     if !one_is_enough && !is_pooled {
@@ -274,6 +278,7 @@ fn requested_addresses(
         return (listed(text).take(MAX_ADDRESSES + 1).map(str::to_owned).collect(), Origin::Words);
     }
 
+    // A status that vipcast wrote is the result of a request, and not itself one.
     let requested_family = requested.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
     let foreign = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != requested_family);
     let foreign: Vec<String> = foreign.map(ToString::to_string).collect();
@@ -350,19 +355,19 @@ fn parse_addresses(texts: &[String], families: &[bool], refusals: &mut Vec<Strin
     let mut addresses = Vec::new();
     for text in texts.iter().take(MAX_ADDRESSES) {
         let shown = shortened(text);
-        match virtual_ip(text) {
-            Err(why) => refusals.push(format!("{shown} {why}")),
-            Ok(vip) => {
-                let address = vip.address();
-                if !has_family(families, address) {
-                    let family = family_name(address.is_ipv6());
-                    refusals.push(format!(
-                        "{shown} is an {family} address, but spec.ipFamilies does not include that family"
-                    ));
-                } else if !addresses.contains(&address) {
-                    addresses.push(address);
-                }
+        let address = match virtual_ip(text) {
+            Ok(vip) => vip.address(),
+            Err(reason) => {
+                refusals.push(format!("{shown} {reason}"));
+                continue;
             }
+        };
+
+        if !has_family(families, address) {
+            let family = family_name(address.is_ipv6());
+            refusals.push(format!("{shown} is an {family} address, but spec.ipFamilies does not include that family"));
+        } else if !addresses.contains(&address) {
+            addresses.push(address);
         }
     }
     if texts.len() > MAX_ADDRESSES {
@@ -408,7 +413,7 @@ fn parse_bgp_options(object: &ServiceObject, refusals: &mut Vec<String>) -> Opti
     match attributes(text) {
         Ok(attributes) => Some(attributes),
         Err(errors) => {
-            for error in errors.iter().take(MAX_ADDRESSES) {
+            for error in errors.iter().take(MAX_OPTION_ERRORS) {
                 // The errors quote input of any length.
                 let shown: String = error.chars().take(MAX_ERROR_CHARS).collect();
                 refusals.push(format!("{OPTIONS}: {shown}"));

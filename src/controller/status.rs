@@ -15,10 +15,10 @@ use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use serde_json::{Value, json};
 
 use self::queue::{Outcome, Write, WriteQueue};
-use super::Service;
 use super::objects::CLEANUP;
 use super::request::{ASSIGNED, VIP_HOST};
 use super::writer::{Reporting, ServiceWriter};
+use super::{Service, ServiceVerdict};
 use crate::base::clock::{Timer, now};
 use crate::base::time::LogThrottle;
 use crate::base::vip::ObjectName;
@@ -156,24 +156,15 @@ async fn update_service(client: Client, Write { verdict, host }: Write) -> kube:
     }
     if verdict.awaits_cleanup {
         // Remove the finalizer of the cloud provider that vipcast replaces.
-        service.metadata.finalizers.get_or_insert_default().retain(|one| one != CLEANUP);
+        service.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != CLEANUP);
         return api.replace(name, &PostParams::default(), &service).await.map(drop);
     }
 
-    // The annotation does not carry over to a new address.
-    let is_moved = verdict.addresses.iter().any(|address| !verdict.request.ingress.contains(address));
-    let annotations = service.metadata.annotations.get_or_insert_default();
-    let before = annotations.get(VIP_HOST).cloned();
-    let kept = if is_moved { None } else { before.clone() };
-    match host.or(kept) {
-        Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
-        None => annotations.remove(VIP_HOST),
-    };
-
+    let is_host_changed = set_vip_host(&mut service, &verdict, host);
     let mut annotated = Ok(());
-    if annotations.get(VIP_HOST) != before.as_ref() {
+    if is_host_changed {
         match api.replace(name, &PostParams::default(), &service).await {
-            // The status has a permission of its own.
+            // The status has a permission of its own, so it is still written before this error is returned.
             Err(kube::Error::Api(status)) if status.code == StatusCode::FORBIDDEN.as_u16() => {
                 annotated = Err(kube::Error::Api(status));
             }
@@ -187,6 +178,20 @@ async fn update_service(client: Client, Write { verdict, host }: Write) -> kube:
         api.replace_status(name, &PostParams::default(), &service).await?;
     }
     annotated
+}
+
+/// Updates the `vipHost` annotation, and returns whether it has changed. `host` is `None` if no sole owner is known.
+fn set_vip_host(service: &mut DynamicObject, verdict: &ServiceVerdict, host: Option<String>) -> bool {
+    // The annotation does not carry over to a new address.
+    let is_moved = verdict.addresses.iter().any(|address| !verdict.request.ingress.contains(address));
+    let annotations = service.metadata.annotations.get_or_insert_default();
+    let before = annotations.get(VIP_HOST).cloned();
+    let kept = if is_moved { None } else { before.clone() };
+    match host.or(kept) {
+        Some(host) => annotations.insert(VIP_HOST.to_owned(), host),
+        None => annotations.remove(VIP_HOST),
+    };
+    annotations.get(VIP_HOST) != before.as_ref()
 }
 
 /// Whether the status already has these addresses and the matching condition.

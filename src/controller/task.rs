@@ -260,8 +260,11 @@ impl Controller<'_> {
         let facts = inputs.facts.subscribe();
         let ownership =
             Ownership::new(&config.node_name, reconciled, &outputs.placements, facts, inputs.announcer.clone());
+
+        // Installations on one host differ in the Services that they select, so that identifies their VLAN interfaces.
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
-        let vlans = vlan::task::run(selection.hash_with(""), ownership.clone(), inputs.links.clone(), reporter.clone());
+        let instance = selection.hash_with("");
+        let vlans = vlan::task::run(instance, ownership.clone(), inputs.links.clone(), reporter.clone());
         tasks.spawn("VLANs", vlans);
         tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
 

@@ -57,6 +57,7 @@ impl UnannouncedCheck {
             sleep_until(now() + CHECK_DELAY).await;
             let reconciled = self.reconciled.get_and_update();
             let is_disconnected = self.placements.get_and_update().is_disconnected;
+            // Forget the expired Events, so that they are recorded again.
             while recorded.pop_due(now()).is_some() {}
 
             let mut notices = self.notices(&reconciled, is_disconnected).await;
@@ -71,6 +72,7 @@ impl UnannouncedCheck {
                 continue;
             }
 
+            // The wait can take an hour, and must not keep an outdated result in memory.
             drop(reconciled);
             tokio::select! {
                 Ok(()) = self.reconciled.changed() => {}
@@ -120,8 +122,15 @@ impl UnannouncedCheck {
 
 /// Whether all peers are nodes, and not only this one, which may run a router. An unnumbered peer has no address.
 fn are_other_nodes(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own: &str) -> bool {
-    let peer_nodes: Option<Vec<&String>> = peers.iter().map(|peer| node_with(nodes, (*peer)?)).collect();
-    peer_nodes.is_some_and(|all| all.iter().any(|node| *node != own))
+    let mut has_other_node = false;
+    for peer in peers {
+        let Some(address) = peer else { return false };
+        let Some(node) = node_with(nodes, *address) else { return false };
+        if node != own {
+            has_other_node = true;
+        }
+    }
+    has_other_node
 }
 
 /// The name of the node that has an address.
@@ -135,7 +144,7 @@ fn served_elsewhere<'a>(reconciled: &'a Reconciled, own: &str) -> Vec<(&'a Objec
     let mut remote = Vec::new();
     for demand in reconciled.demands.values().flat_map(|demands| demands.iter()) {
         let has_no_election =
-            reconciled.desired.verdicts.get(&demand.service).is_some_and(|one| one.nodes == Nodes::All);
+            reconciled.desired.verdicts.get(&demand.service).is_some_and(|verdict| verdict.nodes == Nodes::All);
         if let Some(nodes) = &demand.endpoints
             && has_no_election
             && !nodes.is_empty()

@@ -18,6 +18,7 @@ pub(crate) struct Usage {
     pub(crate) has_flush: bool,
     /// The name and the parent of each VLAN interface.
     pub(crate) vlans: Vec<(String, String)>,
+    /// The DNS names that Services request in place of addresses.
     pub(crate) names: Vec<String>,
     /// The errors in the annotations of these features.
     pub(crate) warnings: Vec<String>,
@@ -31,21 +32,27 @@ impl Usage {
         };
 
         let mut services = ServiceCache::new(config.clone());
-        services.replace(api.list(&ListParams::default()).await?.into_iter().map(object));
+        let list = api.list(&ListParams::default()).await?;
+        services.replace(list.into_iter().map(object));
+
+        // The cache evaluates no Service until the endpoints and the Nodes are listed. The features are requested by
+        // annotations, so empty lists suffice.
         services.replace_endpoints(std::iter::empty());
-        let all = services.reconcile(&HostState { nodes: Some(Set::new()), ..HostState::default() });
+        let host = HostState { nodes: Some(Set::new()), ..HostState::default() };
+        let reconciled = services.reconcile(&host);
 
         let mut warnings = Vec::new();
-        for verdict in all.desired.by_age() {
+        for verdict in reconciled.desired.by_age() {
             let relevant = verdict.refusals.iter().filter(|text| concerns_feature(text));
             warnings.extend(relevant.map(|text| format!("{}: {text}", verdict.name)));
         }
 
+        let needs = &reconciled.needs;
         Ok(Self {
-            has_egress: !all.needs.egress.is_empty(),
-            forwards: all.needs.egress.iter().any(|one| one.request.covers_all_nodes),
-            has_flush: !all.needs.flushes.is_empty(),
-            vlans: all.needs.vlans.iter().map(|(vlan, _)| (vlan.name().to_string(), vlan.parent.clone())).collect(),
+            has_egress: !needs.egress.is_empty(),
+            forwards: needs.egress.iter().any(|assignment| assignment.request.covers_all_nodes),
+            has_flush: !needs.flushes.is_empty(),
+            vlans: needs.vlans.iter().map(|(vlan, _)| (vlan.name().to_string(), vlan.parent.clone())).collect(),
             names: services.names.all(),
             warnings,
         })

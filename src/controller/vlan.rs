@@ -31,8 +31,13 @@ impl Vlan {
             return None;
         }
 
+        if let Some(vlan) = Self::parse(text) {
+            return Some(vlan);
+        }
+
         let expected = "PARENT.TAG such as eth0.100, with a tag from 1 to 4094 and at most 15 characters";
-        Self::parse(text).or_else(|| annotations.invalid(VLAN, text, expected)).or(previous)
+        annotations.invalid::<Self>(VLAN, text, expected);
+        previous
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -48,15 +48,12 @@ impl Cluster<'_> {
         let mut outcome = EgressOutcome::default();
         let nodes: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
         let hosts: BTreeSet<IpAddr> = nodes.iter().chain(&self.own).chain(&self.control_plane).copied().collect();
-
-        // A pod is routed to one owner, so the oldest Service that forwards it has it alone.
-        let forwarding = assignments.iter().rev().filter(|one| one.request.covers_all_nodes);
-        let claimed: BTreeMap<IpAddr, &ServiceRef> =
-            forwarding.flat_map(|one| one.pods.keys().map(|pod| (*pod, &one.target.service))).collect();
+        let claimed = forwarding_services(assignments);
 
         for assignment in assignments {
             let mut warnings = BTreeSet::new();
             let pods = self.usable_pods(assignment, &hosts, &claimed, &mut warnings);
+            // Replies must reach the node that translated the connection, which ECMP does not guarantee.
             let location = match locations.get(&assignment.target.address) {
                 Some(location) if assignment.target.holder != Holder::Several => location,
                 Some(_) | None => &Location::Nowhere,
@@ -65,17 +62,19 @@ impl Cluster<'_> {
             if !policy.local_pods.is_empty() {
                 warnings.extend(sharing_warning(assignment, assignments, location));
             }
+
             self.add_peers(&mut outcome.peers, &policy, &pods, location);
             outcome.states.push(self.state(assignment, &policy, location));
             if !(policy.local_pods.is_empty() && policy.remote_pods.is_empty()) {
                 outcome.plan.policies.push(policy);
             }
-            let service = || Some(assignment.target.service.clone());
-            outcome.problems.extend(warnings.into_iter().map(|text| Problem { service: service(), text }));
+            for text in warnings {
+                outcome.problems.push(Problem { service: Some(assignment.target.service.clone()), text });
+            }
         }
 
         let plan = &mut outcome.plan;
-        if assignments.iter().any(|one| one.request.covers_all_nodes) {
+        if assignments.iter().any(|assignment| assignment.request.covers_all_nodes) {
             plan.tunnel_port = Some(self.config.tunnel_port);
             plan.nodes = nodes;
         }
@@ -204,9 +203,12 @@ impl Cluster<'_> {
     /// of Nodes.
     fn hop(&self, node: &str) -> Option<Hop> {
         let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own.contains(address));
-        self.nodes.get(node)?.iter().find_map(|to| {
-            sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()).map(|from| Hop { from: *from, to: *to })
-        })
+        for &to in self.nodes.get(node)? {
+            if let Some(&from) = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()) {
+                return Some(Hop { from, to });
+            }
+        }
+        None
     }
 
     fn state(&self, Assignment { target, .. }: &Assignment, policy: &Policy, location: &Location) -> EgressState {
@@ -223,6 +225,7 @@ impl Cluster<'_> {
                 Route::Here => Treatment::Translated,
                 Route::Via(_) if is_owner_silent => Treatment::Blocked,
                 Route::Via(_) => Treatment::Forwarded,
+                // A node without pods needs no hop to the owner, so a missing one is no failure.
                 Route::Elsewhere if policy.is_guarded && policy.local_pods.is_empty() => Treatment::Forwarded,
                 Route::Elsewhere | Route::Nowhere if policy.is_guarded => Treatment::Dropped,
                 Route::Elsewhere | Route::Nowhere => Treatment::Untranslated,
@@ -230,6 +233,17 @@ impl Cluster<'_> {
             pods: policy.local_pods.len() + policy.remote_pods.len(),
         }
     }
+}
+
+/// The Service that forwards each pod. A pod is routed to one owner, so the oldest such Service has it alone.
+fn forwarding_services(oldest_first: &[Assignment]) -> BTreeMap<IpAddr, &ServiceRef> {
+    let mut services = BTreeMap::new();
+    for assignment in oldest_first.iter().filter(|assignment| assignment.request.covers_all_nodes) {
+        for pod in assignment.pods.keys() {
+            services.entry(*pod).or_insert(&assignment.target.service);
+        }
+    }
+    services
 }
 
 /// A warning if the pods of another Service hold a shared address on a node where this Service has none.

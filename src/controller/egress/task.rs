@@ -41,27 +41,28 @@ impl EgressTask {
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
         let mut applied = Plan::default();
         let mut errors = Vec::new();
-        let mut due = None;
+        let mut refresh_at = None;
         let mut monitor = Monitor::default();
         let mut logged = Vec::new();
         let mut reachability = Reachability::default();
-        let mut probe_due = None;
+        let mut probe_at = None;
         loop {
             let needs = self.ownership.needs().await;
             let EgressOutcome { plan, states, mut problems, peers } =
                 self.plan(&needs, reachability.silent_nodes(now()));
+
             if peers.is_empty() {
                 reachability = Reachability::default();
-                probe_due = None;
-            } else if plan != applied || probe_due.is_none_or(|at| now() >= at) {
+                probe_at = None;
+            } else if plan != applied || probe_at.is_none_or(|at| now() >= at) {
                 // This precedes a change of the table, which forgets the senders.
                 let results;
                 (results, kernel) = spawn_blocking(move || (kernel.probe(&peers), kernel)).await?;
                 reachability.record(now(), results);
-                probe_due = Some(now() + PROBE_INTERVAL);
+                probe_at = Some(now() + PROBE_INTERVAL);
             }
 
-            if plan != applied || due.is_some_and(|at| now() >= at) {
+            if plan != applied || refresh_at.is_some_and(|at| now() >= at) {
                 let has_tunnel = plan.tunnel_port.is_some();
                 let had_tunnel = applied.tunnel_port.is_some();
                 // Without a tunnel there is only the owned table, which no other program can change.
@@ -71,16 +72,9 @@ impl EgressTask {
                 self.reporter.flushed(result.flushed);
                 errors = result.errors;
 
-                let delay = if !errors.is_empty() {
-                    Some(RETRY_INTERVAL)
-                } else if has_tunnel && had_tunnel {
-                    Some(REFRESH_INTERVAL)
-                } else if has_tunnel {
-                    Some(SETTLE_DELAY)
-                } else {
-                    None
-                };
-                due = next_refresh(delay, due);
+                let delay =
+                    if errors.is_empty() { tunnel_refresh_delay(&applied, had_tunnel) } else { Some(RETRY_INTERVAL) };
+                refresh_at = next_refresh(delay, refresh_at);
             }
 
             problems.extend(errors.iter().flat_map(|error| failures(&needs, error)));
@@ -92,9 +86,10 @@ impl EgressTask {
             self.reporter.change(|effects| effects.egress = states);
 
             let is_used = !needs.egress.is_empty();
+            let wake_at = refresh_at.into_iter().chain(probe_at).min();
             tokio::select! {
-                () = self.ownership.changed(due.into_iter().chain(probe_due).min()) => {}
-                () = monitor.changed() => due = Some(now()),
+                () = self.ownership.changed(wake_at) => {}
+                () = monitor.changed() => refresh_at = Some(now()),
                 Ok(()) = self.nodes.changed(), if is_used => {}
                 Ok(()) = self.inventory.changed(), if is_used => {}
                 Ok(()) = self.links.changed(), if is_used => {}
@@ -105,7 +100,7 @@ impl EgressTask {
     /// Removes what earlier processes left, once it is known that no Service needs it.
     async fn clean_up(&mut self) -> io::Result<()> {
         let needs = self.ownership.needs().await;
-        if needs.egress.iter().all(|one| !one.request.covers_all_nodes)
+        if needs.egress.iter().all(|assignment| !assignment.request.covers_all_nodes)
             && let Err(error) = spawn_blocking(Egress::remove_leftovers).await?
         {
             // Without the capability or the kernel features there are no leftovers either.
@@ -121,7 +116,8 @@ impl EgressTask {
     }
 
     fn plan(&mut self, needs: &Needs, silent: BTreeSet<String>) -> EgressOutcome {
-        let locations = self.ownership.locate(needs.egress.iter().map(|one| &one.target));
+        // This also selects the addresses that `Ownership::changed` follows, so it is needed even without any.
+        let locations = self.ownership.locate(needs.egress.iter().map(|assignment| &assignment.target));
         if needs.egress.is_empty() {
             return EgressOutcome::default();
         }
@@ -144,6 +140,15 @@ impl EgressTask {
     }
 }
 
+/// The delay before a plan that was applied successfully is applied again. `None` if it has no tunnel.
+const fn tunnel_refresh_delay(applied: &Plan, had_tunnel: bool) -> Option<Duration> {
+    match applied.tunnel_port {
+        Some(_) if had_tunnel => Some(REFRESH_INTERVAL),
+        Some(_) => Some(SETTLE_DELAY),
+        None => None,
+    }
+}
+
 /// When the plan is applied again: after `delay`, or as `scheduled` if that is earlier and still outstanding.
 fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<Instant> {
     let next = delay.map(|delay| now() + delay);
@@ -153,7 +158,8 @@ fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<I
 
 /// All Services share the kernel state, so a failure concerns each of them.
 fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
-    let mut all: Vec<Problem> = needs.egress.iter().map(|one| Problem::failure(&one.target.service, error)).collect();
+    let mut all: Vec<Problem> =
+        needs.egress.iter().map(|assignment| Problem::failure(&assignment.target.service, error)).collect();
     all.dedup();
     if all.is_empty() {
         all.push(Problem { service: None, text: format!("failed to {error}") });

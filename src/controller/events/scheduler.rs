@@ -73,6 +73,7 @@ impl EventScheduler {
         for service in &changed {
             self.visit(round, service, Turn::Queued, &mut notices);
         }
+        // Paced notices have only been queued so far. The oldest Service records the next one.
         while self.paced_until.is_none_or(|until| until <= now)
             && let Some(Age { service, .. }) = self.waiting.pop_first()
         {
@@ -102,14 +103,16 @@ impl EventScheduler {
         }
 
         // The term of a placed address identifies its Event, so a new coordinator does not repeat it.
-        let saw_change = self.was_announcing && !view.placements.services.get(service).is_some_and(Option::is_some);
+        let has_placed_owner = view.placements.services.get(service).is_some_and(Option::is_some);
+        let observed_in = if self.was_announcing && !has_placed_owner { Some(minute) } else { None };
+
         let mut entries = Vec::new();
         for notice in notices_of(verdict, &view.terms, &view.node, &view.placements) {
             let id = notice.id();
             let known = before.iter().find(|entry| entry.id == id);
             let mut due = match known {
                 Some(entry) => entry.due,
-                None => first_due(&notice, now, saw_change.then_some(minute)),
+                None => first_due(&notice, now, observed_in),
             };
             if let Some(Due { at, occasion }) = due
                 && at <= now
@@ -132,6 +135,7 @@ impl EventScheduler {
     }
 
     /// Whether a due notice may be recorded now. Otherwise its Service joins the queue.
+    /// A paced notice uses up the `turn`, and delays the next one by [`MIN_INTERVAL`].
     fn admit(&mut self, now: Instant, verdict: &ServiceVerdict, notice: &Notice, turn: &mut Turn) -> bool {
         // Only a notice without a term may come from every node.
         if notice.occasion != 0 || notice.reason == REFUSED {
@@ -150,7 +154,9 @@ impl EventScheduler {
 /// Whether a Service may record one of the notices that are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
+    /// It has left the queue, and may record one.
     First,
+    /// It has to wait in the queue.
     Queued,
 }
 

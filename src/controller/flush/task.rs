@@ -1,4 +1,6 @@
-//! Flushes each address once when this node takes it over.
+//! Deletes the conntrack entries of an address once when this node takes it over.
+//!
+//! Otherwise long-lived UDP flows, such as those of SIP, would keep the path that they had under the previous owner.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,6 +21,7 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
     let mut flushed = held_by(ownership.node(), &needs);
     loop {
         let locations = ownership.locate(needs.flushes.iter().map(|(target, _)| target));
+        // An address that is announced nowhere has not moved to another node, so its return is no takeover either.
         flushed.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
 
         let mut due = needs.flushes.clone();
@@ -35,11 +38,15 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
                     flushed.extend(due.iter().map(|(target, _)| target.address));
                     reporter.flushed(count);
                 }
-                Err(error) => problems.extend(due.iter().map(|(target, _)| Problem::failure(&target.service, &error))),
+                Err(error) => {
+                    for (target, _) in &due {
+                        problems.push(Problem::failure(&target.service, &error));
+                    }
+                }
             }
         }
 
-        let retry_at = (!problems.is_empty()).then(|| now() + RETRY_INTERVAL);
+        let retry_at = if problems.is_empty() { None } else { Some(now() + RETRY_INTERVAL) };
         reporter.set_problems(Feature::Flush, problems);
         ownership.changed(retry_at).await;
         needs = ownership.needs().await;
@@ -58,6 +65,7 @@ fn is_stale(flushes: &[(Target, Flush)], flow: &Flow) -> bool {
 }
 
 impl Flush {
+    /// Whether `flow` comes from or goes to `address` on a selected port. An empty list selects all ports.
     fn selects(&self, address: IpAddr, flow: &Flow) -> bool {
         let port = (flow.protocol, flow.destination.port());
         let matches = |ports: &Ports| ports.is_empty() || ports.contains(&port);

@@ -47,13 +47,15 @@ impl Absence {
 impl ServiceCache {
     /// Why this node cannot serve an address of a Service, if it cannot.
     pub(super) fn absence(&self, readiness: &Readiness, wanted: &ServiceRequest, address: IpAddr) -> Option<Absence> {
+        // Without access to endpoints, policy Cluster is announced unchecked, and Local only where it last had one.
         let is_denied = self.endpoints.sync == EndpointSync::Denied;
         if is_denied && wanted.is_local && !readiness.has_endpoints() {
             let reason =
                 "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
             return Some(Absence::Everywhere(reason.to_owned()));
         }
-        if !is_denied && !readiness.has_endpoints() && (wanted.is_local || !wanted.without_endpoints) {
+        let needs_endpoints = wanted.is_local || !wanted.without_endpoints;
+        if !is_denied && needs_endpoints && !readiness.has_endpoints() {
             let family = family_name(address.is_ipv6());
             return Some(Absence::Everywhere(format!("no ready {family} endpoints")));
         }
@@ -80,10 +82,12 @@ impl ServiceCache {
         None
     }
 
-    /// Why a Service has no address.
+    /// Why a Service has no address. `is_valid` means that it has no refusals.
     pub(super) fn no_address_reason(&self, wanted: &ServiceRequest, is_valid: bool) -> Absence {
+        if is_valid && !wanted.by_dhcp.is_empty() {
+            return Absence::NoAddress("waiting for a DHCP lease");
+        }
         match wanted.origin {
-            _ if !wanted.by_dhcp.is_empty() && is_valid => Absence::NoAddress("waiting for a DHCP lease"),
             Origin::Over => Absence::NoAddress("the Service is being deleted or is ignored"),
             Origin::Words | Origin::Status => Absence::NoAddress("none of the requested addresses is usable"),
             Origin::None if self.has_pools() => Absence::NoAddress("waiting for an address from the pool"),

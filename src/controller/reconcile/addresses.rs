@@ -141,6 +141,7 @@ impl ServiceCache {
                 refusals: wanted.refusals.clone(),
             };
             for &address in &wanted.addresses {
+                // An address that is kept or shared has been counted against the limit already.
                 let is_unused = used.users(address).is_empty();
                 if let Some(refusal) = self.refusal(&service, address, &used) {
                     service.refusals.push(format!("{address} {refusal}; choose a different address"));
@@ -190,12 +191,14 @@ impl ServiceCache {
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
     fn kept_addresses<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
         let mut order = by_age.to_vec();
+        // Services without an edit come first. The sort is stable, so they stay in the order of their age.
         order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
 
         let mut holders = AddressUsages::new();
         for (name, wanted) in order {
             for address in wanted.addresses.iter().filter(|address| wanted.ingress.contains(address)) {
                 if holders.get(address).is_none_or(|usage| usage.refusal(wanted).is_none()) {
+                    // The nodes are not chosen yet, and are read only from admitted Services.
                     AddressUsage::add(&mut holders, *address, name, wanted, &Nodes::All);
                 }
             }

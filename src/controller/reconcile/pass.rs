@@ -112,6 +112,15 @@ impl ServiceCache {
 
     /// Extends `dirty` to everything that is connected to it by a shared address, and replaces the results for that.
     fn evaluate_dirty(&mut self, dirty: &mut Dirty) {
+        self.mark_connected(dirty);
+
+        let is_incomplete = self.results.reconciled.desired.is_incomplete;
+        let evaluations = if is_incomplete { Vec::new() } else { self.evaluate(&dirty.services) };
+        self.results.replace(dirty, evaluations);
+    }
+
+    /// Services that share an address are evaluated together, because their ages decide their conflicts.
+    fn mark_connected(&self, dirty: &mut Dirty) {
         for address in &dirty.addresses {
             dirty.services.extend(self.by_address.get(address).iter().cloned());
         }
@@ -128,9 +137,5 @@ impl ServiceCache {
                 }
             }
         }
-
-        let is_incomplete = self.results.reconciled.desired.is_incomplete;
-        let evaluations = if is_incomplete { Vec::new() } else { self.evaluate(&dirty.services) };
-        self.results.replace(dirty, evaluations);
     }
 }

@@ -26,7 +26,10 @@ impl ServiceCache {
             return Some(ReservedBy::ClusterIp);
         }
         let is_broadcast = self.admission.broadcasts().any(|broadcast| broadcast == address);
-        (is_broadcast || self.is_node_address(address)).then_some(ReservedBy::Node)
+        if is_broadcast || self.is_node_address(address) {
+            return Some(ReservedBy::Node);
+        }
+        None
     }
 
     /// Like [`Self::reserved_by`], but includes the addresses that only the pool has to avoid.
@@ -113,8 +116,12 @@ impl ServiceCache {
         }
 
         // An assigned address stays with its Service even if a kubelet reports it as a node address.
+        is_in_node_status && !self.is_assigned_to_service(address)
+    }
+
+    /// Whether a Service that has been assigned or announced requests an address, and has it in its status.
+    fn is_assigned_to_service(&self, address: IpAddr) -> bool {
         let mut assigned = self.requests_with(address).filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some());
-        is_in_node_status
-            && !assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
+        assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
     }
 }

@@ -103,6 +103,7 @@ impl Results {
         let name = verdict.name.clone();
         if let Some(former) = self.reconciled.desired.verdicts.get(&name).cloned() {
             self.leave_lease(&former, leases);
+            // Needs are stored by age, so those under the former one would stay behind.
             if former.age() != verdict.age() {
                 self.needs.put(&former.age(), ServiceNeeds::default());
             }
@@ -134,8 +135,10 @@ impl Results {
         }
     }
 
+    /// Publishes the eligible nodes of a lease, or removes the lease if there are none.
     fn update_lease(&mut self, lease: ObjectName) {
         let eligible = match self.leases.get(&lease).and_then(LeaseUsers::eligible) {
+            // An entry without a set of nodes admits all of them.
             Some(Eligible::All) => Some(None),
             Some(Eligible::Only(nodes)) => Some(Some(nodes)),
             None => {

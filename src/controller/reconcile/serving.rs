@@ -83,6 +83,7 @@ impl ServiceCache {
             ..Claim::new(Vip::new(address), nodes.clone())
         };
 
+        // BGP and L2 advertisements yield independent claims. Only L2 needs a single node, and with it a demand.
         if let Some(advertised) = advertised {
             if absence.is_none() {
                 serving.claims.extend(route_claim(advertised, &claim));

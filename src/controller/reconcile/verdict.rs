@@ -45,17 +45,19 @@ impl ServiceCache {
         if addresses.is_empty() {
             why_not = Some(self.no_address_reason(wanted, refusals.is_empty()));
         }
+
         let mut needs = ServiceNeeds::default();
-        refusals.extend(self.add_needs(&mut needs, name, wanted, &nodes, &addresses));
+        let warnings = self.add_needs(&mut needs, name, wanted, &nodes, &addresses);
+        refusals.extend(warnings);
 
         // Only a status that vipcast wrote is retracted: the other host may be its author.
         let may_write = self.config.writes_status && (!has_conflict || wanted.is_assigned);
         let is_outdated = may_write && self.is_status_wrong(wanted, &addresses);
         // Under a lease, the other host may also be the node that still serves the Service.
         let is_served_elsewhere = has_conflict && wanted.vip_host.as_ref().is_some_and(|node| *node != host.node);
+
         let interface = self.interface(subject, addresses.first().copied());
-        let is_bound =
-            interface == Interface::None || served.iter().all(|address| host.bound.contains(&Vip::new(*address)));
+        let is_bound = self.are_bound(&interface, &served);
         // Conflicts are detected while binding. Until then, the status must not make kube-proxy capture the traffic.
         let awaits_binding = !is_bound && served.iter().any(|address| !wanted.was_served_at(*address));
 
@@ -80,6 +82,11 @@ impl ServiceCache {
             served,
         };
         Evaluation { verdict, claims, demands, is_outdated, eligible, needs }
+    }
+
+    /// Whether this node has bound all `addresses`, or they need no binding.
+    fn are_bound(&self, interface: &Interface, addresses: &[IpAddr]) -> bool {
+        *interface == Interface::None || addresses.iter().all(|address| self.host.bound.contains(&Vip::new(*address)))
     }
 
     /// A warning for each address that a Service keeps although no pool object contains it.
@@ -124,7 +131,9 @@ impl ServiceCache {
             |address: &IpAddr| self.config.writes_status && self.host.answered_elsewhere.contains_key(address);
         match wanted.origin {
             Origin::None => true,
-            Origin::Words => self.records.get(name).is_some_and(|one| one.needs_update(wanted, accepted, is_occupied)),
+            Origin::Words => {
+                self.records.get(name).is_some_and(|record| record.needs_update(wanted, accepted, is_occupied))
+            }
             Origin::Status | Origin::Over => false,
         }
     }

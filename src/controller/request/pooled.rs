@@ -71,6 +71,7 @@ pub(in crate::controller) fn read(
     plain.annotations.remove(IGNORE);
     // Advertisements decide the attributes of routes.
     let has_options = plain.annotations.remove(OPTIONS).is_some();
+    // These are read below, by MetalLB's rules.
     plain.spec.load_balancer_ip = None;
     plain.status = ServiceStatus::default();
 
@@ -163,7 +164,9 @@ fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Resu
     families.sort_unstable();
     let mut expected = request.families.clone();
     expected.sort_unstable();
-    if families != expected && !(expected.is_empty() && families.len() == 1) {
+    // A Service that lists no family may request one address of either.
+    let is_single_of_any_family = expected.is_empty() && families.len() == 1;
+    if families != expected && !is_single_of_any_family {
         let names: Vec<&str> = expected.into_iter().map(family_name).collect();
         return Err(RequestError::Families { field, text: text.to_owned(), expected: names.join(" and ") });
     }

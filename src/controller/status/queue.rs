@@ -31,9 +31,11 @@ impl Write {
         let verdict = view.desired.verdicts.get(service)?;
         let is_leader = view.terms.get(&verdict.nodes).is_some_and(Option::is_some);
         let is_sole_owner = verdict.is_here && is_leader;
+        // The plan names the owner of a placed Service. Under a lease, the leader names itself.
         let host = match view.placements.services.get(service) {
             Some(owner) => owner.as_ref().map(|(node, _)| node.to_string()),
-            None => is_sole_owner.then(|| view.node.clone()),
+            None if is_sole_owner => Some(view.node.clone()),
+            None => None,
         };
         let is_host_outdated = host.is_some() && verdict.request.vip_host != host;
         let is_needed = verdict.is_status_wrong || is_host_outdated || verdict.awaits_cleanup;
@@ -42,10 +44,11 @@ impl Write {
 
     /// Whether this write would add nothing to an `earlier` one.
     fn repeats(&self, earlier: &Self) -> bool {
+        let adds_status = self.verdict.is_status_wrong && !earlier.verdict.is_status_wrong;
         self.verdict.request.uid == earlier.verdict.request.uid
             && self.verdict.addresses == earlier.verdict.addresses
             && self.host == earlier.host
-            && (earlier.verdict.is_status_wrong || !self.verdict.is_status_wrong)
+            && !adds_status
     }
 }
 

@@ -21,6 +21,7 @@ pub(in crate::controller) async fn run(
     mut links: publish::Receiver<Links>,
     mut reporter: Reporter,
 ) -> io::Result<()> {
+    // `None` differs from an empty set, so the first pass also removes what an earlier process has left.
     let mut applied = None;
     let mut retry_at = None;
     let mut monitor = Monitor::default();
@@ -32,7 +33,7 @@ pub(in crate::controller) async fn run(
         if applied.as_ref() != Some(&wanted) || retry_at.is_some_and(|at| now() >= at) {
             applied = Some(wanted.clone());
             let errors = tokio::task::spawn_blocking(move || vlan::synchronize(instance, &wanted)).await?;
-            retry_at = (!errors.is_empty()).then(|| now() + RETRY_INTERVAL);
+            retry_at = if errors.is_empty() { None } else { Some(now() + RETRY_INTERVAL) };
             let problems = errors.iter().map(|(name, error)| problem(&needs, name, error));
             reporter.set_problems(Feature::Vlan, problems.collect());
         }
@@ -40,6 +41,7 @@ pub(in crate::controller) async fn run(
 
         tokio::select! {
             () = ownership.changed(retry_at) => {}
+            // Another program may have changed an interface.
             () = monitor.changed() => retry_at = Some(now()),
             Ok(()) = links.changed(), if !needs.vlans.is_empty() => {}
         }

@@ -4,6 +4,8 @@ use crate::base::keyed::Map;
 use crate::base::vip::{Grant, Nodes};
 
 /// The groups that this node serves, with their lease terms. Unlike the grants, this does not change on each renewal.
+///
+/// The term is `None` for [`Nodes::All`], which has no election. A term therefore means that this node is the leader.
 pub(in crate::controller) type Terms = Map<Nodes, Option<u64>>;
 
 #[derive(Clone, Debug, Default)]
