@@ -152,7 +152,7 @@ fn parse_with_brackets_or_port(text: &str) -> Option<IpAddr> {
 }
 
 /// Quotes only the address-like part of an invalid VIP, which may be a peer with a password.
-fn quote_redacted(entry: &str) -> String {
+pub(in crate::settings) fn quote_redacted(entry: &str) -> String {
     let address = match entry.split_once('/') {
         Some((address, mask)) if is_ipv6_group(mask) => address,
         Some(_) | None => entry,

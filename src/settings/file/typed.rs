@@ -145,7 +145,10 @@ fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
 
     let vip = match check::virtual_ip(text(address)) {
         Ok(vip) => vip,
-        Err(reason) => return options.error(&file.place(address), format!("{:?} {reason}", text(address))),
+        Err(reason) => {
+            let shown = check::quote_redacted(text(address));
+            return options.error(&file.place(address), format!("{shown} {reason}"));
+        }
     };
     options.push(&ADDRESS, text(address), file.place(address));
 

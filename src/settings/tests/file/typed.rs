@@ -226,3 +226,9 @@ fn a_single_load_balancer_needs_no_list() {
     assert_eq!(single.len(), 1);
     assert_eq!(single, balancers("['8443;backends=10.0.0.1:6443']"));
 }
+
+#[test]
+fn a_peer_among_the_vips_does_not_reveal_its_password() {
+    let errors = error("/f.yaml", &SMALL.replace("10.88.0.40", "'10.0.0.1:65001:GGGG'")).concat();
+    assert!(errors.contains("\"10.0.0.1\" and more (not shown)") && !errors.contains("GGGG"), "{errors}");
+}
