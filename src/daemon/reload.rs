@@ -188,8 +188,8 @@ impl Reloader {
         let mut providers_closed = false;
         let mut retry_at = self.reload(Trigger::Start).await;
         loop {
-            let poll_at = self.file.is_some().then(|| now() + POLL_INTERVAL);
-            let wake_at = [poll_at, retry_at].into_iter().flatten().min();
+            // A retry waits for the next poll. An earlier read would make a half-written file look settled.
+            let wake_at = if self.file.is_some() { Some(now() + POLL_INTERVAL) } else { retry_at };
             let cause = tokio::select! {
                 () = self.reload_signal.next() => Trigger::Sighup,
                 changed = self.reported.changed(), if !providers_closed => {
