@@ -286,10 +286,10 @@ impl Cache {
 
     /// Lets subscribers go on without the other nodes instead of waiting for a permission.
     fn publish_without_other_nodes(&self) {
-        self.addresses.update(|known| {
+        self.inventory.update(|known| {
             known.get_or_insert_default();
         });
-        self.inventory.update(|known| {
+        self.addresses.update(|known| {
             known.get_or_insert_default();
         });
     }
