@@ -45,7 +45,7 @@ fn a_peer_that_does_not_read_is_reset_on_lease_expiry() {
     let announcement = Announcement { deadline: Deadline::Shared(GrantKey::All), ..Announcement::new(Until::Forever) };
     let prefixes = (0..4000_u32).map(|i| IpNetwork::from(IpAddr::V4(Ipv4Addr::from_bits(0x0a40_0000 + i))));
     let mut many: RouteSet = prefixes.map(|prefix| (prefix, announcement.clone())).collect();
-    let until = clock::now() + Duration::from_secs(1);
+    let until = clock::now() + Duration::from_secs(3);
     many.deadlines = [(GrantKey::All, Until::At(until))].into_iter().collect();
     running.routes.send(many);
     while rustix::io::ioctl_fionread(&script.stream).unwrap() == 0 {
