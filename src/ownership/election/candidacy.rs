@@ -118,6 +118,7 @@ impl Candidacy {
         tokio::try_join!(self.observe_on_demand(outputs), self.publish_health(writer, own)).map(drop)
     }
 
+    /// Watches the other candidates while `observes` is true.
     async fn observe_on_demand(&self, outputs: CandidateOutputs) -> io::Result<()> {
         let mut observes = self.observes.clone();
         loop {
@@ -127,6 +128,8 @@ impl Candidacy {
                 result = self.observe(&outputs) => return result,
                 true = paused => {}
             }
+
+            // Without the watch, what is known about the candidates would go stale.
             outputs.others.set(OtherCandidates::default());
             outputs.all.set(Vec::new());
             self.census.set(Census::Unknown);
@@ -207,11 +210,13 @@ impl Candidacy {
         Some(CandidateReport { record, contact, peering, priority: priority.unwrap_or_default() })
     }
 
+    /// Writes this node's candidate Lease periodically, and when its health, peering or heartbeat contact changes.
     async fn publish_health(&self, mut writer: Writer, mut own: publish::Receiver<Condition>) -> io::Result<()> {
         let mut due = Timer::new()?;
         let mut evidence = self.heartbeats.liveness.evidence.clone();
         let mut peering = self.peering.clone();
         loop {
+            // This only marks the value as seen. `Self::lease` reads it.
             peering.get_and_update();
             let condition = own.get_and_update();
             let contact = self.contact();

@@ -76,7 +76,7 @@ pub(crate) struct CandidateRecord {
     pub(crate) established_sessions: usize,
     /// The URL of its status page.
     pub(crate) page: Option<String>,
-    /// The write time on the candidate's wall clock. Never compared with the local clock.
+    /// The write time on the candidate's wall clock. Never used for expiry.
     pub(crate) renewed: Option<MicroTime>,
     /// The Lease's `metadata.resourceVersion`.
     pub(crate) version: Version,
@@ -136,10 +136,11 @@ impl Entry {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_older_release: bool,
-    /// Known only from a list, while no priorities are in use.
+    /// `is_only_listed`, if all priorities are equal. It then takes precedence over the number of sessions.
     is_demoted: bool,
     sessions: Reverse<usize>,
     priority: Reverse<u8>,
+    /// Whether no live update has been seen, so that the node may have failed long ago.
     is_only_listed: bool,
     healthy_since: Option<Instant>,
 }
@@ -231,6 +232,7 @@ impl CandidateTable {
             return Census::Unknown;
         }
 
+        // An entry that is known only from a list has no other sign of life than its timestamp.
         let is_recent = |time: MicroTime| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs();
         let mut census = Census::Current;
         for entry in self.entries.values() {

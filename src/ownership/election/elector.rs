@@ -12,7 +12,7 @@
 //!   announcing until the successor has advertised its routes.
 //! - A leader that has named successors in the record fences itself when their promises end, and they may then claim
 //!   the lease before it expires (`failover`).
-//! - A healthy leader does the same for a candidate with a higher priority that asks for fail-back.
+//! - A healthy leader offers the lease to a candidate with a higher priority that asks for fail-back.
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
@@ -114,6 +114,13 @@ struct InFlight {
     known_version: Version,
 }
 
+/// Another process that holds the lease under this node's name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Duplicate {
+    /// The instance ID in its record, if there is one.
+    instance: Option<String>,
+}
+
 /// The state machine of one candidate for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Elector {
@@ -159,8 +166,8 @@ pub(crate) struct Elector {
     last_attempt: u64,
     /// The holder that was last reported.
     last_holder: Option<String>,
-    /// The instance ID in the last [`Event::DuplicateIdentity`], while that process holds the lease.
-    last_duplicate: Option<Option<String>>,
+    /// The process in the last [`Event::DuplicateIdentity`], while it holds the lease.
+    last_duplicate: Option<Duplicate>,
     /// The duration in the last [`Event::DurationMismatch`].
     reported_duration: Option<i32>,
     actions: VecDeque<Action>,

@@ -20,6 +20,9 @@ pub use crate::ownership::session::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_
 /// The stale bound for a holder that records none: kube-vip's default hold time, doubled for BIRD.
 const FOREIGN_STALE_BOUND: Duration = Duration::from_secs(60);
 
+/// The prepend count of a leader that does not fence. No path is shorter.
+const NO_PREPEND: u8 = 0;
+
 /// A fencing event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Notice {
@@ -125,18 +128,19 @@ impl Fence {
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
         if was_unfenced && is_same_term && annotated.prepend.is_some() {
             // The holder has replaced its short path: see `engage`.
-            self.routes.remove(&0);
+            self.routes.remove(&NO_PREPEND);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + stale;
-        self.record_route(now, annotated.prepend.unwrap_or(0), lifetime);
+        self.record_route(now, annotated.prepend.unwrap_or(NO_PREPEND), lifetime);
         self.last = Some(annotated);
         self.last_term = record.term();
     }
 
     /// The annotations for a claim.
     pub(crate) fn claim(&self, now: Instant) -> FenceAnnotations {
-        self.annotations(now, self.is_on().then(|| self.claim_prepend(now)), self.clear_at(now))
+        let prepend = self.is_on().then(|| self.claim_prepend(now));
+        self.annotations(now, prepend, self.clear_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
@@ -172,7 +176,7 @@ impl Fence {
 
         // No path can beat a stale route without prepending.
         let clear_at = self.clear_at(now);
-        let is_exhausted = path == Some(0) && self.shortest(now) == Some(0);
+        let is_exhausted = path == Some(NO_PREPEND) && self.shortest(now) == Some(NO_PREPEND);
         if is_exhausted && let Some(at) = clear_at {
             notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
         }
@@ -204,13 +208,18 @@ impl Fence {
         if let Some(held) = &mut self.held {
             held.path = Some(full_margin);
         }
-        self.routes.remove(&0);
+        self.routes.remove(&NO_PREPEND);
     }
 
     /// Restores the full margin once all stale routes have expired.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
         let full_margin = self.full_margin();
-        let held = self.held.as_mut().filter(|held| held.clear_at.is_some_and(|at| now >= at))?;
+        let held = self.held.as_mut()?;
+        let clear_at = held.clear_at?;
+        if now < clear_at {
+            return None;
+        }
+
         held.path = Some(full_margin);
         held.clear_at = None;
         Some(Notice::Restored)
@@ -223,7 +232,7 @@ impl Fence {
 
     /// The prepend count while this node leads.
     pub(crate) fn prepend(&self) -> u8 {
-        self.held.and_then(|held| held.path).unwrap_or(0)
+        self.held.and_then(|held| held.path).unwrap_or(NO_PREPEND)
     }
 
     fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> FenceAnnotations {
@@ -265,6 +274,7 @@ impl Fence {
         self.step().full_prepend()
     }
 
+    /// Records that routers may have a route with the prepend count `path` for at least `lifetime`.
     fn record_route(&mut self, now: Instant, path: u8, lifetime: Duration) {
         self.routes.retain(|_, until| *until > now);
         let until = self.routes.entry(path).or_insert(now);

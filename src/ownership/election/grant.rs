@@ -41,7 +41,7 @@ impl AnnounceRule {
 
     /// What this node may do.
     pub(crate) fn grant(&mut self, now: Instant, leadership: &Leadership, health: NodeHealth, access: Access) -> Grant {
-        let bootstrap = self.bootstrap(now, health, access);
+        let bootstrap = self.update_bootstrap(now, health, access);
         match leadership {
             Leadership::Held { until, term, prepend, .. } => Grant::Advertise {
                 until: Until::At(*until),
@@ -61,7 +61,10 @@ impl AnnounceRule {
                     return Grant::Withdraw(Leftovers::Remove);
                 }
                 // No other holder is known, and this node may be about to resume or renew the lease.
-                bootstrap.map_or(Grant::Withdraw(Leftovers::Keep), |until| Grant::Bind { until })
+                match bootstrap {
+                    Some(until) => Grant::Bind { until },
+                    None => Grant::Withdraw(Leftovers::Keep),
+                }
             }
         }
     }
@@ -75,11 +78,17 @@ impl AnnounceRule {
         Some(Grant::Advertise { until: Until::At(until?), term: None, tenure: Tenure::Settled, preference })
     }
 
-    /// When the bootstrap rule expires. Once the lease is readable the last expiry is kept, which leaves time to
-    /// acquire it. The rule does not depend on BGP sessions.
-    fn bootstrap(&mut self, now: Instant, health: NodeHealth, access: Access) -> Option<Instant> {
+    /// Updates the [bootstrap rule](super::access), and returns its expiry if it applies.
+    fn update_bootstrap(&mut self, now: Instant, health: NodeHealth, access: Access) -> Option<Instant> {
+        // The rule only binds the VIPs, so it needs no BGP session.
         let serves = matches!(health, NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected);
-        self.serves_since = serves.then(|| self.serves_since.unwrap_or(now));
+        if serves {
+            self.serves_since.get_or_insert(now);
+        } else {
+            self.serves_since = None;
+        }
+
+        // Once the lease is readable the last expiry is kept, which leaves time to acquire it.
         if access != Access::Granted {
             self.bootstrap = self.serves_since.and_then(|since| access.bootstrap(since, self.renew_deadline));
         }

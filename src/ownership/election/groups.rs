@@ -123,9 +123,12 @@ impl ElectionsHandle {
     pub(crate) async fn hand_over(&mut self, placed: impl Future) {
         let services = async {
             placed.await;
-            OptionFuture::from(self.services.releaser.as_mut().map(Releaser::hand_over)).await
+            if let Some(releaser) = &mut self.services.releaser {
+                releaser.hand_over().await;
+            }
         };
-        tokio::join!(OptionFuture::from(self.control_plane.as_mut().map(Releaser::hand_over)), services);
+        let control_plane = OptionFuture::from(self.control_plane.as_mut().map(Releaser::hand_over));
+        tokio::join!(control_plane, services);
     }
 
     /// Leaves the leases for Services to expire instead of releasing them.

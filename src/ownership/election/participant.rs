@@ -120,8 +120,9 @@ impl Participant {
 
     /// Passes the node's state to the elector.
     pub(crate) fn observe(&mut self, at: Moment, observation: Observation<'_>) {
-        // The grace must be known before the elector learns of a successor.
-        let healthy = self.assess_candidates(at.now, &observation);
+        // The elector must know the grace period before it learns of a successor, or it could hand over at once.
+        self.update_recovery(at.now, &observation);
+        let healthy = self.usable_candidates(&observation);
 
         self.health = observation.condition.health;
         self.elector.set_worker(observation.is_worker);
@@ -139,12 +140,14 @@ impl Participant {
 
         self.compare_sessions(at.now, &observation, &healthy);
         self.compare_priorities(at.now, &observation, &healthy);
-        let contacts = healthy.iter().filter_map(|one| observation.rivals.get(&one.node)?.contact.clone()).collect();
+
+        let healthy_rivals = healthy.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
+        let contacts = healthy_rivals.filter_map(|rival| rival.contact.clone()).collect();
         self.elector.set_evidence(at, observation.evidence, contacts);
     }
 
-    /// Returns those of the healthy candidates that can serve, best first, and sets the elector's grace.
-    fn assess_candidates(&mut self, now: Instant, observation: &Observation<'_>) -> Vec<Candidate> {
+    /// Records which nodes are failing, and gives the elector a grace period if they share this node's fault.
+    fn update_recovery(&mut self, now: Instant, observation: &Observation<'_>) {
         let Observation { condition, rivals, others, .. } = observation;
         let own = HealthReport { health: condition.health, sessions: condition.established_sessions };
         let reports = rivals.values().map(|rival| {
@@ -155,10 +158,14 @@ impl Participant {
 
         let instances = others.healthy.iter().map(|candidate| candidate.instance.as_str());
         self.elector.set_grace(self.recovery.grace_until(instances));
+    }
 
+    /// Those of the healthy candidates that can serve, best first.
+    fn usable_candidates(&self, observation: &Observation<'_>) -> Vec<Candidate> {
+        let Observation { rivals, others, .. } = observation;
         let mut healthy = others.healthy.clone();
         healthy.retain(|candidate| !self.recovery.is_failing(&candidate.instance));
-        // A node in a rack without uplink is still healthy until the loss has been confirmed.
+        // A node in a rack without uplink is still healthy until the loss has been confirmed, so it goes last.
         healthy.sort_by_key(|candidate| {
             let contact = rivals.get(&candidate.node).and_then(|rival| rival.contact.as_ref());
             contact.is_some_and(Contact::has_lost_uplink)
@@ -168,9 +175,10 @@ impl Participant {
 
     fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
         let Some(rivalry) = &mut self.rivalry else { return };
-        let best = healthy.first().and_then(|one| observation.rivals.get(&one.node));
+        let best = healthy.first().and_then(|candidate| observation.rivals.get(&candidate.node));
         let best_sessions = best.map_or(0, |rival| rival.sessions);
-        self.elector.set_outranked(rivalry.update(now, observation.condition.established_sessions, best_sessions));
+        let handover_at = rivalry.update(now, observation.condition.established_sessions, best_sessions);
+        self.elector.set_outranked(handover_at);
     }
 
     fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {

@@ -58,12 +58,12 @@ impl PresenceTracker {
     }
 
     pub(crate) fn presence(&self, lease: &ObjectName) -> Presence {
-        let tally = self.tallies.leases.get(lease);
         let term = self.facts.grants.get(&Nodes::Holder(lease.clone())).and_then(|grant| grant.term());
-        Presence {
-            is_absent: tally.is_none_or(|tally| tally.present == 0),
-            advertised_in: term.filter(|term| tally.is_none_or(|tally| tally.is_complete(*term))),
-        }
+        let Some(tally) = self.tallies.leases.get(lease) else {
+            // The lease has no VIP to wait for, in either direction.
+            return Presence { is_absent: true, advertised_in: term };
+        };
+        Presence { is_absent: tally.present == 0, advertised_in: term.filter(|term| tally.is_complete(*term)) }
     }
 
     /// Whether a VIP without a claim is bound or advertised. It may have belonged to any lease, so none is withdrawn.
@@ -72,7 +72,7 @@ impl PresenceTracker {
     }
 }
 
-/// Entries that count nothing are removed.
+/// The address counts of all leases. An entry is removed when its counts reach zero.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tallies {
     leases: BTreeMap<ObjectName, Tally>,
@@ -84,7 +84,7 @@ struct Tallies {
 struct Tally {
     /// The addresses that are bound or advertised, and that only this lease claims.
     present: isize,
-    /// The claims by the term in which their address is bound and advertised, if it is.
+    /// The number of claims whose address is bound and advertised, by term. `None` counts the other claims.
     terms: BTreeMap<Option<u64>, isize>,
 }
 

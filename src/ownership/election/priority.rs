@@ -34,13 +34,16 @@ struct Challenger {
     delay: Duration,
     /// When it became a challenger, or last started or stopped answering.
     since: Instant,
+    /// Whether it acknowledges this node's heartbeats.
     answers: bool,
+    /// The last write of its candidate Lease that counts as a sign of life. `None` while it answers.
     written: Option<Instant>,
 }
 
 /// The candidates that outrank this node. Empty if all have the same priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ranking {
+    /// Their node names.
     ahead: Vec<String>,
     /// Most preferred first.
     challengers: Vec<Challenger>,
@@ -49,12 +52,13 @@ pub(crate) struct Ranking {
 impl Ranking {
     /// Takes this node's priority and number of sessions, and the healthy candidates, most preferred first.
     pub(crate) fn update(&mut self, now: Instant, priority: u8, sessions: usize, others: &[Contender<'_>]) {
-        let is_in_use = others.iter().any(|other| other.priority.value != priority);
+        let has_priorities = others.iter().any(|other| other.priority.value != priority);
         let mut ahead = Vec::new();
         let mut challengers = Vec::new();
         for other in others {
             // Sessions come first. Otherwise fail-back and the handover to a node with more sessions would alternate.
-            if !is_in_use || (other.sessions, other.priority.value) <= (sessions, priority) {
+            let outranks = (other.sessions, other.priority.value) > (sessions, priority);
+            if !has_priorities || !outranks {
                 continue;
             }
             ahead.push(other.candidate.node.clone());
@@ -77,10 +81,10 @@ impl Ranking {
         };
 
         // A write from before it fell silent does not show that it is alive.
-        let was_answering = known.is_some_and(|known| known.answers || known.written.is_none());
+        let needs_new_write = known.is_some_and(|known| known.answers || known.written.is_none());
         let written = if other.answers {
             None
-        } else if was_answering {
+        } else if needs_new_write {
             other.written.filter(|at| *at >= since)
         } else {
             other.written

@@ -24,6 +24,7 @@ pub(crate) struct HealthReport {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultHistory {
+    /// Whether it ever had a BGP session. Otherwise having none is no fault.
     had_sessions: bool,
     /// When the process was first seen to be healthy.
     healthy_at: Option<Instant>,
@@ -63,9 +64,11 @@ impl FaultHistory {
     }
 }
 
+/// Tracks when this node and the other candidates fail and recover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recovery {
     own: FaultHistory,
+    /// How long this node may take to recover after the first other one has. It depends on the kind of fault.
     grace: Duration,
     /// By instance ID, because a restarted process may have another configuration.
     others: BTreeMap<String, FaultHistory>,
@@ -80,6 +83,8 @@ impl Recovery {
     ) {
         self.own.update(now, own);
         self.grace = if own.health == NodeHealth::Unhealthy { CHECK_TIME } else { RECONNECT_TIME };
+
+        // Rebuilding the map forgets the processes that are no longer candidates.
         let mut known = std::mem::take(&mut self.others);
         for (instance, report) in others {
             let mut history = known.remove(instance).unwrap_or_default();
@@ -122,7 +127,10 @@ impl Recovery {
             match self.state_of(instance) {
                 // A process that has started meanwhile could not report the fault, so the others speak for it.
                 FaultState::NeverFailed if self.have_all_failed(failed_at) => {
-                    recoveries.extend(self.others.get(instance)?.healthy_at);
+                    let history = self.others.get(instance)?;
+                    if let Some(at) = history.healthy_at {
+                        recoveries.push(at);
+                    }
                 }
                 FaultState::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
                 FaultState::FailingSince(_) => {}

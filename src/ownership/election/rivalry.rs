@@ -15,6 +15,7 @@ pub(crate) struct Rivalry {
     peak: usize,
     /// Whether the best other candidate has been no better at some time since this node lost a session.
     is_shared: bool,
+    /// When to hand over. It is fixed when this node falls behind.
     due: Option<Instant>,
 }
 
@@ -31,9 +32,12 @@ impl Rivalry {
         }
 
         // A node that never had more sessions is not faulty, and keeps the lease.
-        let delay = if self.is_shared { SHARED_FAULT_DELAY } else { HANDOVER_DELAY };
-        let due = self.due.unwrap_or(now + delay);
-        self.due = (is_degraded && is_behind).then_some(due);
+        if !is_degraded || !is_behind {
+            self.due = None;
+        } else if self.due.is_none() {
+            let delay = if self.is_shared { SHARED_FAULT_DELAY } else { HANDOVER_DELAY };
+            self.due = Some(now + delay);
+        }
         self.due
     }
 }

@@ -24,13 +24,13 @@ const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Damping {
     holder: Option<String>,
-    /// When the holder last changed, oldest first.
+    /// The times of the last [`FLAP_THRESHOLD`] changes of holder, oldest first.
     moves: VecDeque<Instant>,
-    /// When the time to recover from a stall of the lease store ends.
+    /// The end of the grace period after a stall of the lease store.
     recovered_at: Option<Instant>,
     /// Whether the last write took [`STALL_THRESHOLD`] or longer.
     was_slow: bool,
-    /// When the time to recover from a fault that the other candidates had too ends.
+    /// The end of the grace period after a fault that the other candidates shared.
     pub(super) grace_until: Option<Instant>,
 }
 
@@ -39,7 +39,9 @@ impl Damping {
         let before = self.holder.replace(holder.to_owned());
         if before.is_some_and(|before| before != holder) {
             self.moves.push_back(now);
-            self.moves.drain(..self.moves.len().saturating_sub(FLAP_THRESHOLD));
+            if self.moves.len() > FLAP_THRESHOLD {
+                self.moves.pop_front();
+            }
         }
     }
 

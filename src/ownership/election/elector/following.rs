@@ -1,6 +1,6 @@
 //! Interprets records written by other candidates: their holder and their expiry.
 
-use super::{Elector, IMMEDIATE_RETRIES, Provenance, View};
+use super::{Duplicate, Elector, IMMEDIATE_RETRIES, Provenance, View};
 use crate::base::time::Instant;
 use crate::ownership::election::elector::types::Event;
 use crate::ownership::election::record::Record;
@@ -19,7 +19,8 @@ impl Elector {
         let provenance = self.classify(&record, is_rolled_back);
         let expires_at = now + self.lifetime_of(&record);
         let free_at = match (holder, provenance) {
-            (None, _) => self.previous_expiry(&record, is_rolled_back).map_or(now, |at| at.max(now)),
+            // A released lease is free at once. One that was recreated or restored may still have a leader.
+            (None, _) => self.previous_expiry(&record, is_rolled_back).unwrap_or(now).max(now),
             (Some(_), Provenance::Predecessor) => now,
             (Some(_), Provenance::Sibling) => self.writable_at(now, &record),
             (Some(_), Provenance::Regular | Provenance::RolledBack) => expires_at,
@@ -81,9 +82,10 @@ impl Elector {
     }
 
     fn report_duplicate(&mut self, instance: Option<String>) {
-        if self.last_duplicate.as_ref() != Some(&instance) {
-            self.report(Event::DuplicateIdentity { instance: instance.clone() });
-            self.last_duplicate = Some(instance);
+        let duplicate = Duplicate { instance };
+        if self.last_duplicate.as_ref() != Some(&duplicate) {
+            self.report(Event::DuplicateIdentity { instance: duplicate.instance.clone() });
+            self.last_duplicate = Some(duplicate);
         }
     }
 

@@ -31,7 +31,7 @@ pub const DWELL: Duration = Duration::from_secs(10);
 pub(super) struct Offers {
     /// The instances that have already received an offer.
     tried: BTreeSet<String>,
-    /// When those may be tried again.
+    /// When the candidates in `tried` may receive another offer.
     retry_at: Option<Instant>,
     /// The deadline for writing an offer during shutdown.
     give_up_at: Option<Instant>,
@@ -44,6 +44,7 @@ pub(super) struct Overlap {
     pub(super) until: Instant,
     /// The successor.
     pub(super) to: Candidate,
+    /// Whether the successor has confirmed that its routes are advertised.
     acknowledged: bool,
 }
 
@@ -177,6 +178,7 @@ impl Elector {
     /// When to make the next offer, if a handover is needed and a candidate exists.
     fn offer_at(&self, held: &Holding) -> Option<Instant> {
         let from = match (self.shutdown, self.health) {
+            // Shutdown and drain skip the delays that damp flapping.
             (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => held.taken_at,
             (Shutdown::Running, NodeHealth::Unhealthy | NodeHealth::Disconnected) => {
                 self.damping.unhealthy_handover_at(held)
@@ -219,6 +221,7 @@ impl Elector {
 
     /// Records that an offer was stored.
     pub(super) fn record_offer(&mut self, now: Instant, to: &Candidate) {
+        // If every candidate had been tried, this offer starts a new round.
         if self.next_successor().is_none() {
             self.offers.tried.clear();
         }
@@ -292,6 +295,7 @@ impl Elector {
         }
     }
 
+    /// Whether a successor is taking over, or may still accept an offer.
     fn awaits_successor(&self, now: Instant) -> bool {
         if self.overlap.is_some() {
             return true;

@@ -140,20 +140,16 @@ impl Elector {
         }
     }
 
-    fn draft_claim(&self, mut term: u64, wall: MicroTime) -> (Record, WriteKind) {
-        let mut known = None;
-        let mut origin = Origin::Vacant;
-        if let View::Theirs { record, provenance, .. } = &self.view {
-            known = Some(record);
-            match provenance {
-                Provenance::Regular | Provenance::RolledBack => {}
-                Provenance::Predecessor => origin = Origin::Resumed,
-                Provenance::Sibling => {
-                    origin = Origin::Joined;
-                    term = record.term().unwrap_or(term);
-                }
-            }
-        }
+    fn draft_claim(&self, next_term: u64, wall: MicroTime) -> (Record, WriteKind) {
+        let (known, origin, term) = match &self.view {
+            View::Theirs { record, provenance, .. } => match provenance {
+                Provenance::Regular | Provenance::RolledBack => (Some(record), Origin::Vacant, next_term),
+                Provenance::Predecessor => (Some(record), Origin::Resumed, next_term),
+                // Siblings hold the lease together, so joining starts no new term.
+                Provenance::Sibling => (Some(record), Origin::Joined, record.term().unwrap_or(next_term)),
+            },
+            View::Unknown | View::Absent { .. } | View::Ours(_) => (None, Origin::Vacant, next_term),
+        };
 
         let record = self.author.claim(known, term, wall, &origin);
         let is_last_resort = self.health == NodeHealth::Unhealthy;

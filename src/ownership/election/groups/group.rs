@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::presence::Presences;
 use super::publisher::Publisher;
 use super::{Error, Node, Tasks};
-use crate::base::clock::{now, sleep_until};
+use crate::base::clock::{now, timeout_at};
 use crate::base::keyed::Map;
 use crate::base::publish;
 use crate::base::time::Instant;
@@ -149,6 +149,7 @@ struct Supervisor {
     running: BTreeMap<ObjectName, RunningElection>,
     /// A lease that is required again gets a new election only after the old one has released it.
     being_released: BTreeSet<ObjectName>,
+    /// The releases of the leases in `being_released`. Each yields its lease's name.
     ending: FuturesUnordered<BoxFuture<'static, ObjectName>>,
 }
 
@@ -159,7 +160,8 @@ impl Supervisor {
         handed_over: publish::Sender<bool>,
         mut failures: mpsc::Receiver<io::Error>,
     ) -> Result<(), Error> {
-        // It is filled once the handover has been ordered. The elections still need their presence until it ends.
+        // Holds at most one future. The loop keeps running beside it, because the elections still need to learn whether
+        // their VIPs are advertised.
         let mut handover = FuturesUnordered::new();
         let mut is_handing_over = false;
         loop {
@@ -233,6 +235,7 @@ impl Supervisor {
         let mut tasks = JoinSet::new();
         let is_held = publish::Sender::new(false);
         if group.purpose == Purpose::Services && *name != group.main.lease() {
+            // A per-Service lease has its own eligible nodes and preferred holder, so it gets adapted inputs.
             let lease = ServiceLease {
                 lease: name.clone(),
                 node: node.name.clone(),
@@ -282,10 +285,7 @@ impl Supervisor {
 impl RunningElection {
     /// Ends an unused election, releasing the lease once its VIPs are unbound.
     async fn end(mut self) {
-        tokio::select! {
-            () = self.withdrawal.completed() => {}
-            () = sleep_until(now() + RELEASE_TIMEOUT) => {}
-        }
+        timeout_at(now() + RELEASE_TIMEOUT, self.withdrawal.completed()).await;
         self.release(now() + RELEASE_TIMEOUT).await;
     }
 

@@ -17,11 +17,13 @@ pub(super) fn watch(config: &LeaseConfig, store: Box<dyn LeaseStore>) -> BoxStre
     let scope = WatchScope { namespace: config.namespace.clone(), select: Selector::Named(config.name.clone()) };
     // A live holder renews within the lease duration, so a longer silence suggests a stalled watch.
     let ours = config.duration;
-    let (idle, idle_rx) = publish::channel(ours);
-    let inputs = store.watch(scope, config.renew_deadline, idle_rx).map(to_input);
+    let (idle_timeout, idle_timeout_rx) = publish::channel(ours);
+    let inputs = store.watch(scope, config.renew_deadline, idle_timeout_rx).map(to_input);
+
+    // The holder may be configured with a longer duration than this node.
     let inputs = inputs.inspect(move |input| {
         let theirs = input.record().and_then(|record| record.spec.duration()).unwrap_or_default();
-        idle.set(ours.max(theirs));
+        idle_timeout.set(ours.max(theirs));
     });
     inputs.boxed()
 }

@@ -29,9 +29,14 @@ impl KubernetesStore {
     /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
     /// the version of a Lease.
     fn check_version(&mut self, lease: &Lease) {
-        let Some(version) = lease.metadata.resource_version.as_ref().and_then(|text| text.parse().ok()) else { return };
+        let Some(version) = lease.metadata.resource_version.as_ref().and_then(|text| text.parse::<u64>().ok()) else {
+            return;
+        };
         let name = name_of(lease);
-        if self.last.as_ref().is_some_and(|(last_name, last_version)| *last_name == name && version < *last_version) {
+        if let Some((last_name, last_version)) = &self.last
+            && *last_name == name
+            && version < *last_version
+        {
             self.route.report_restore();
         }
         self.last = Some((name, version));
@@ -49,7 +54,11 @@ impl LeaseStore for KubernetesStore {
         Box::pin(async move {
             match self.route.call(timeout, |client| read(client, name.clone())).await {
                 Err(CallError::Answer(Rejection::NotFound(_))) => Ok(None),
-                result => result.inspect(|lease| self.check_version(lease)).map(Some),
+                Err(error) => Err(error),
+                Ok(lease) => {
+                    self.check_version(&lease);
+                    Ok(Some(lease))
+                }
             }
         })
     }

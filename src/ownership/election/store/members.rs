@@ -108,7 +108,8 @@ async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) ->
     let mut items = Vec::new();
     for key in member.names(timeout).await.map_err(failed)? {
         if key.starts_with(&prefix) {
-            items.extend(read(member.clone(), key, timeout).await?);
+            let lease = read(member.clone(), key, timeout).await?;
+            items.extend(lease);
         }
     }
     items.retain(|lease| is_selected(&scope.select, lease));
@@ -130,25 +131,32 @@ struct Watch {
 }
 
 impl Watch {
+    /// Waits for the next batch of events, in the form that [`stream::unfold`] expects.
     async fn next(mut self) -> Option<(Vec<WatchUpdate<Lease>>, Self)> {
         loop {
-            let mut events = Vec::new();
-            for (key, (_, value)) in self.learned.get_and_update().iter() {
-                if !key.starts_with(&self.prefix) || self.reported.get(key) == Some(&value.number) {
-                    continue;
-                }
-                self.reported.insert(key.clone(), value.number);
-                if let Ok(lease) = decode(value.clone())
-                    && is_selected(&self.scope.select, &lease)
-                {
-                    events.push(WatchUpdate::Changed(lease));
-                }
-            }
+            let events = self.take_changes();
             if !events.is_empty() {
                 return Some((events, self));
             }
             self.learned.changed().await.ok()?;
         }
+    }
+
+    /// The selected Leases that have changed since the last call.
+    fn take_changes(&mut self) -> Vec<WatchUpdate<Lease>> {
+        let mut events = Vec::new();
+        for (key, (_, value)) in self.learned.get_and_update().iter() {
+            if !key.starts_with(&self.prefix) || self.reported.get(key) == Some(&value.number) {
+                continue;
+            }
+            self.reported.insert(key.clone(), value.number);
+            if let Ok(lease) = decode(value.clone())
+                && is_selected(&self.scope.select, &lease)
+            {
+                events.push(WatchUpdate::Changed(lease));
+            }
+        }
+        events
     }
 }
 

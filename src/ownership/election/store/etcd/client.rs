@@ -106,14 +106,7 @@ impl Endpoint {
         let is_new_plaintext = open.is_none() && !self.is_tls();
         let client = match open {
             Some(client) => client,
-            None => {
-                let client = tokio::time::timeout(timeout, self.connect()).await;
-                let client =
-                    client.map_err(|_| CallError::Failed(format!("connection timed out after {timeout:?}")))?;
-                let client = client.map_err(|error| transport_error(&*error))?;
-                self.connection.send(Some(client.clone()));
-                client
-            }
+            None => self.reconnect(timeout).await?,
         };
 
         let error = match tokio::time::timeout(timeout, request(client)).await {
@@ -132,6 +125,17 @@ impl Endpoint {
             return Err(CallError::Failed(HTTP_ONLY.to_owned()));
         }
         Err(error)
+    }
+
+    /// Opens a new connection, and shares it with this endpoint's clones.
+    async fn reconnect(&self, timeout: Duration) -> Result<Client, CallError> {
+        let client = match tokio::time::timeout(timeout, self.connect()).await {
+            Ok(Ok(client)) => client,
+            Ok(Err(error)) => return Err(transport_error(&*error)),
+            Err(_) => return Err(CallError::Failed(format!("connection timed out after {timeout:?}"))),
+        };
+        self.connection.send(Some(client.clone()));
+        Ok(client)
     }
 
     fn is_tls(&self) -> bool {
@@ -176,7 +180,8 @@ impl Endpoint {
             let config = self.config.clone();
             let tls = tokio::task::spawn_blocking(move || load_tls(&config)).await?;
             let name = ServerName::try_from(self.host().to_owned())?;
-            Either::Left(tls.as_ref().unwrap_or(&self.initial_tls).connect(name, tcp).await?)
+            let connector = tls.as_ref().unwrap_or(&self.initial_tls);
+            Either::Left(connector.connect(name, tcp).await?)
         } else {
             Either::Right(tcp)
         };
@@ -245,6 +250,7 @@ impl Client {
     {
         let mut responses = self.stream(method, request).await?;
         let response = responses.message().await?;
+        // gRPC sends the call's status in the trailers.
         responses.trailers().await?;
         response.ok_or_else(|| Status::internal("empty response"))
     }
@@ -292,6 +298,7 @@ pub(super) fn call_error(status: Status) -> CallError {
     })
 }
 
+/// Reports the innermost cause of `error`, and the options to check for common misconfigurations.
 fn transport_error(error: &(dyn Error + 'static)) -> CallError {
     let chain = std::iter::successors(Some(error), |&error| error.source());
     let cause = chain.last().unwrap_or(error).to_string();
