@@ -112,9 +112,8 @@ impl CoverageTracker {
         }
 
         for nodes in changed {
-            if self.active.set(now, &nodes, facts.grant(&nodes))
-                && let Some(vips) = self.vips_by_grant.get(&nodes)
-            {
+            let has_toggled = self.active.set(now, &nodes, facts.grant(&nodes));
+            if has_toggled && let Some(vips) = self.vips_by_grant.get(&nodes) {
                 dirty.extend(vips);
             }
         }
@@ -152,6 +151,7 @@ impl CoverageTracker {
         }
     }
 
+    /// Recomputes the entries of `vip` in `served`, `unbound` and `errors`.
     fn evaluate(&mut self, vip: Vip) {
         self.served.remove(&vip);
         self.unbound.remove(&vip);
@@ -163,7 +163,8 @@ impl CoverageTracker {
             return;
         }
         let is_bound = self.announcer.bound.contains(&vip);
-        if claims.all(|claim| claim.interface != Interface::None) && !is_bound {
+        let needs_binding = claims.all(|claim| claim.interface != Interface::None);
+        if needs_binding && !is_bound {
             self.unbound.insert(vip);
         }
 
@@ -239,17 +240,20 @@ impl ActiveGrants {
 
     /// Returns whether the grant has become active or inactive.
     fn set(&mut self, now: Instant, nodes: &Nodes, grant: Grant) -> bool {
-        let before = self.ends.remove(nodes);
-        if let Some(Some(end)) = before {
+        let was_active = self.contains(nodes);
+        let old_end = self.ends.remove(nodes).flatten();
+        if let Some(end) = old_end {
             self.by_end.remove(&(end, nodes.clone()));
         }
 
         let is_active = matches!(grant, Grant::Advertise { .. }) && grant.is_active(now);
         if is_active {
             self.ends.insert(nodes.clone(), grant.end());
-            self.by_end.extend(grant.end().map(|end| (end, nodes.clone())));
+            if let Some(end) = grant.end() {
+                self.by_end.insert((end, nodes.clone()));
+            }
         }
-        is_active != before.is_some()
+        is_active != was_active
     }
 }
 

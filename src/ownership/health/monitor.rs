@@ -80,7 +80,7 @@ pub(crate) fn watch(
     };
     let for_control_plane = spawn_monitor(tasks, health.clone(), &inputs, scope);
 
-    let shown = if has_control_plane { &for_control_plane } else { &for_services }.clone();
+    let shown = if has_control_plane { for_control_plane.clone() } else { for_services.clone() };
     Conditions { for_control_plane, for_services, shown, health }
 }
 
@@ -93,6 +93,7 @@ fn watch_for_services(
     inputs: &Subscriptions,
     default_interface: &str,
 ) -> publish::Receiver<Condition> {
+    // The initial list stands in for the health check, so the node's health is unknown until it arrives.
     let pending = Failure { at: now(), text: "waiting for the initial list of Services".to_owned(), is_refused: false };
     let (sender, health) = publish::channel(Health { last_error: Some(pending), ..Health::UNKNOWN });
     tokio::spawn(async move {
@@ -102,7 +103,10 @@ fn watch_for_services(
 
     let path = match &services.interface {
         // Only L2 addresses are elected, and placement checks the interface of each.
-        _ if config.metallb_namespace.is_some() => PathTracker::new(None, false),
+        _ if config.metallb_namespace.is_some() => {
+            let needs_session = false;
+            PathTracker::new(None, needs_session)
+        }
         Interface::Named(name) => required_path(config, name),
         Interface::Usual | Interface::None => required_path(config, default_interface),
     };
@@ -233,7 +237,8 @@ impl Monitor {
         let health = self.health.get_and_update();
         let is_drained = *self.inputs.drained.get_and_update();
         let observation = Observation { health: &health, path: self.path.state(), outage, is_drained, coverage };
-        if !self.tracker.update(now, observation) {
+        let has_changed = self.tracker.update(now, observation);
+        if !has_changed {
             return;
         }
 

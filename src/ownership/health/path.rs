@@ -76,16 +76,11 @@ struct SessionLink {
 
 impl SessionLinks {
     fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
-        self.0.retain(|key, known| established.get(key) == Some(&known.local));
+        self.locate(established, links);
 
         let mut link_down = BTreeSet::new();
         let mut has_working_session = false;
-        for (key, local) in established {
-            if !self.is_unchanged(key, links)
-                && let Some(index) = link_of(local, links)
-            {
-                self.0.insert(key.clone(), SessionLink { local: *local, index });
-            }
+        for key in established.keys() {
             match self.0.get(key).and_then(|known| without_carrier(links, known.index)) {
                 Some(link) => {
                     link_down.insert(link);
@@ -105,6 +100,18 @@ impl SessionLinks {
         Sessions::LinkDown(format!("no carrier on {links}, used by the BGP sessions"))
     }
 
+    /// Finds the link of each established session, and forgets the sessions that have ended.
+    fn locate(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) {
+        self.0.retain(|key, known| established.get(key) == Some(&known.local));
+        for (key, local) in established {
+            if !self.is_unchanged(key, links)
+                && let Some(index) = link_of(local, links)
+            {
+                self.0.insert(key.clone(), SessionLink { local: *local, index });
+            }
+        }
+    }
+
     /// Whether the session's known link still has carrier and its address. That saves a search of all links, one of
     /// which has every Service address in IPVS mode.
     fn is_unchanged(&self, key: &PeerKey, links: &Links) -> bool {
@@ -118,6 +125,7 @@ fn link_of(local: &SocketAddr, links: &Links) -> Option<u32> {
     match local {
         SocketAddr::V6(local) if local.scope_id() != 0 => Some(local.scope_id()),
         _ => {
+            // If several links have the address, one with carrier is enough.
             let owners = links.iter().filter(|(_, link)| link.has(local.ip()));
             owners.max_by_key(|(_, link)| link.has_carrier).map(|(index, _)| *index)
         }

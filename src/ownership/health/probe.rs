@@ -75,36 +75,27 @@ impl StateLog {
     /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
     fn record(&mut self, now: Instant, before: HealthState, after: &Health, is_misconfigured: bool) {
         let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
-        let line = self.line(now, before, after.state, is_misconfigured, reason);
-        if let Some(subject) = &self.subject {
-            match line {
-                Some(Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
-                Some(Line::Failed | Line::Misconfigured) => {
-                    tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready")
-                }
-                None => {}
+        let Some(line) = self.line(now, before, after.state, is_misconfigured, reason) else { return };
+        match (&self.subject, line) {
+            (Some(subject), Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
+            (Some(subject), Line::Failed | Line::Misconfigured) => {
+                tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready");
             }
-            return;
-        }
-
-        match line {
-            Some(Line::Good) => {
-                tracing::info!(event = "healthy", "health check passed; node is healthy")
+            (None, Line::Good) => tracing::info!(event = "healthy", "health check passed; node is healthy"),
+            (None, Line::Failed) => {
+                tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy");
             }
-            Some(Line::Failed) => {
-                tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy")
-            }
-            Some(Line::Misconfigured) => {
+            (None, Line::Misconfigured) => {
                 tracing::error!(
                     reason,
                     event = "health_check_invalid",
                     "health check is misconfigured; node is unhealthy"
                 );
             }
-            None => {}
         }
     }
 
+    /// Updates the rate limits, and returns the line to log, if any.
     fn line(
         &mut self,
         now: Instant,
