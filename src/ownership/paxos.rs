@@ -155,7 +155,7 @@ enum Phase<V> {
     /// Phase 1: collects promises and the accepted values.
     Preparing(Vec<Accepted<V>>),
     /// Phase 2: counts the acceptors of this value.
-    Accepting(usize, Versioned<V>),
+    Accepting { count: usize, value: Versioned<V> },
 }
 
 impl<V: Clone + PartialEq> Proposer<V> {
@@ -175,16 +175,15 @@ impl<V: Clone + PartialEq> Proposer<V> {
             (_, Reply::Promised(higher)) => Some(Step::Preempted(higher)),
             (Phase::Reading(replies) | Phase::Preparing(replies), Reply::Current(accepted)) => {
                 replies.push(accepted);
-                (replies.len() == self.majority).then(|| self.decide())
+                if replies.len() == self.majority { Some(self.decide()) } else { None }
             }
-            (Phase::Accepting(count, value), Reply::Accepted) => {
+            (Phase::Accepting { count, value }, Reply::Accepted) => {
                 *count += 1;
                 (*count == self.majority).then(|| Step::Done(Some(value.clone())))
             }
             // The reply belongs to another request.
-            (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted) | (Phase::Accepting(..), Reply::Current(_)) => {
-                None
-            }
+            (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted)
+            | (Phase::Accepting { .. }, Reply::Current(_)) => None,
         }
     }
 
@@ -219,7 +218,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
     }
 
     fn accept(&mut self, value: Versioned<V>) -> Step<V> {
-        self.phase = Phase::Accepting(0, value.clone());
+        self.phase = Phase::Accepting { count: 0, value: value.clone() };
         Step::Send(Request::Accept(self.ballot, value))
     }
 }

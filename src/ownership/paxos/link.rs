@@ -75,13 +75,19 @@ impl Link {
         }
         self.record_result(result.as_ref().err());
 
-        if let Ok(MemberResponse::Greeting(_, time)) = &result
-            && let Err(skew) = compare_clocks(*time)
-            && self.skew_log.lock().is_ok_and(|mut log| log.should_log(now(), &skew.to_string()))
-        {
-            tracing::warn!(member = %self.member, reason = %skew, event = "clock_skew", "clock skew detected");
+        if let Ok(MemberResponse::Greeting(_, time)) = &result {
+            self.log_clock_skew(*time);
         }
         result
+    }
+
+    /// Warns if the member's wall clock, in Unix microseconds, is too far from the local one.
+    fn log_clock_skew(&self, theirs: u64) {
+        let Err(skew) = compare_clocks(theirs) else { return };
+        let should_log = self.skew_log.lock().is_ok_and(|mut log| log.should_log(now(), &skew.to_string()));
+        if should_log {
+            tracing::warn!(member = %self.member, reason = %skew, event = "clock_skew", "clock skew detected");
+        }
     }
 
     async fn exchange(&self, request: &MemberRequest) -> Result<MemberResponse> {
@@ -170,6 +176,7 @@ impl Link {
     async fn secure(&self, stream: TcpStream) -> Result<Connection> {
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(framed(stream)) };
+        // rustls requires a name, but members are verified by their key alone.
         let name = ServerName::try_from("vipcast").map_err(Error::other)?;
         Ok(framed(tls.connector.connect(name, stream).await?))
     }

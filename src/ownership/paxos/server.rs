@@ -24,6 +24,8 @@ use crate::settings::MemberConfig;
 const MAX_CONNECTIONS_PER_MEMBER: usize = 16;
 /// Idle time before the first TCP keepalive probe.
 const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+/// The time between further probes.
+const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -94,6 +96,7 @@ pub(super) async fn serve<H>(
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+        // The set keeps finished tasks until they are joined.
         while connections.try_join_next().is_some() {}
 
         let address = from.ip().to_canonical();
@@ -131,7 +134,7 @@ async fn serve_connection(
 ) -> Result<()> {
     stream.set_nodelay(true)?;
     // Detect peers that vanish without closing the connection.
-    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME).with_interval(TCP_KEEPALIVE_TIME / 6);
+    let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME).with_interval(TCP_KEEPALIVE_INTERVAL);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     let mut connection = match tls {
         Some(tls) => {

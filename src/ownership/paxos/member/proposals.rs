@@ -168,7 +168,8 @@ impl Member {
         let ballot = self.next_ballot();
         let (mut proposer, mut request) = Proposer::new(self.members(), ballot, operation.clone());
         loop {
-            // A process that was frozen may hold promises that restarted acceptors have forgotten.
+            // A process that was frozen may hold promises that restarted acceptors have forgotten. It sends nothing
+            // more, and leaves it to the caller's timeout to end the operation.
             if now() >= deadline {
                 return std::future::pending().await;
             }
