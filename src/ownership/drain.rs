@@ -109,10 +109,9 @@ impl DrainControl {
             match fs::remove_file(file) {
                 // A read-only file system refuses the removal even if there is no file.
                 Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem && !file.exists() => {}
-                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                    return Err(MarkerError::Remove(file.clone(), error));
-                }
-                Ok(()) | Err(_) => {}
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
+                Err(error) => return Err(MarkerError::Remove(file.clone(), error)),
+                Ok(()) => {}
             }
         }
         self.set(|drains| drains.manual = None);
@@ -124,6 +123,7 @@ impl DrainControl {
     }
 }
 
+/// Checks for the marker at startup, and warns if it exists or is unreadable. An unreadable one counts as absent.
 fn has_marker(file: &Path) -> bool {
     let exists = fs::exists(file);
     let path = file.display();
@@ -152,7 +152,10 @@ fn has_marker(file: &Path) -> bool {
 /// Creates the marker and syncs it and its directory, so that an acknowledged drain survives a power loss.
 fn create_marker(file: &Path) -> io::Result<()> {
     File::create(file)?.sync_all()?;
-    file.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    if let Some(directory) = file.parent() {
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// Records whether the Node is cordoned.
@@ -174,15 +177,16 @@ pub(crate) async fn run(
         drained.set(current.is_effective);
 
         // Without advertised routes no traffic has to move first.
-        let announces = speaker.status().get().values().any(|status| !status.announced.is_empty());
-        let since = if current.is_effective { None } else { current.since };
-        let due = since.map(|since| if announces { since + speaker.graceful_shutdown() } else { since });
+        let has_routes = speaker.status().get().values().any(|status| !status.announced.is_empty());
+        let pending_since = if current.is_effective { None } else { current.since };
+        let due = pending_since.map(|since| if has_routes { since + speaker.graceful_shutdown() } else { since });
+
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return Ok(()) },
             () = timer.until(due) => {
                 drains.update_if(|drains| {
                     // The drain may have been cancelled in the meantime.
-                    let is_due = drains.since == since && !drains.is_effective;
+                    let is_due = drains.since == pending_since && !drains.is_effective;
                     if is_due {
                         drains.is_effective = true;
                     }

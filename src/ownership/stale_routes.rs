@@ -7,10 +7,15 @@ use crate::base::publish::{Receiver, Sender};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::ROUTER_SLACK;
 
+/// The longest time that the Lease's `vipcast.io/stale` annotation can hold.
+const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
+
 /// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
 pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
-    let hold = hold_time.filter(|hold| !hold.is_zero());
-    hold.map_or(Duration::from_secs(u32::MAX.into()), |hold| hold * ROUTER_SLACK)
+    match hold_time {
+        Some(hold_time) if !hold_time.is_zero() => hold_time * ROUTER_SLACK,
+        Some(_) | None => FOREVER,
+    }
 }
 
 /// Publishes the longest bound of all sessions that have been established.

@@ -28,7 +28,10 @@ pub(super) async fn count(mut peers: publish::Receiver<BTreeMap<PeerKey, PeerSta
     loop {
         let deadlines: Vec<Instant> = peers.get_and_update().values().filter_map(silent_at).collect();
         let at = now();
-        silent.set(deadlines.iter().filter(|deadline| **deadline <= at).count());
+        let silent_sessions = deadlines.iter().filter(|deadline| **deadline <= at).count();
+        silent.set(silent_sessions);
+
+        // Wake when the next session would fall silent, or when a silent one may have recovered.
         let waits = deadlines.into_iter().map(|deadline| if deadline <= at { RECHECK_INTERVAL } else { deadline - at });
         let wait = waits.min();
         tokio::select! {
