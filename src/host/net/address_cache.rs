@@ -50,8 +50,12 @@ impl AddressCache {
         for _ in 0..MAX_NOTIFICATIONS {
             let result = (&*SockRef::from(&self.socket)).read(&mut buffer);
             match result {
-                Ok(length) => self.apply(buffer.get(..length)?).ok()?,
+                Ok(length) => {
+                    let datagram = buffer.get(..length)?;
+                    self.apply(datagram).ok()?;
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Some(self),
+                // Notifications may have been lost, as when the queue overflows.
                 Err(_) => return None,
             }
         }
@@ -67,9 +71,12 @@ impl AddressCache {
         let message = NetlinkBuffer::new_checked(datagram).map_err(|_| Outdated)?;
         let kind = message.message_type();
         let record = if matches!(kind, RTM_NEWADDR | RTM_DELADDR) {
-            Record::of_address(&AddressMessage::parse(message.payload()).map_err(|_| Outdated)?)
+            let address = AddressMessage::parse(message.payload()).map_err(|_| Outdated)?;
+            Record::of_address(&address)
         } else {
-            LocalRoute::read(&RouteMessage::parse(message.payload()).map_err(|_| Outdated)?).map(Record::of_route)
+            // The socket filter passes only addresses and routes.
+            let route = RouteMessage::parse(message.payload()).map_err(|_| Outdated)?;
+            LocalRoute::read(&route).map(Record::of_route)
         };
         match record {
             Some(record) if matches!(kind, RTM_NEWADDR | RTM_NEWROUTE) => self.table.add(record),

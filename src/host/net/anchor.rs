@@ -83,7 +83,9 @@ impl Anchor {
 
             requests.push(self.request(lifetime));
             let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
-            if let Some(Err(error)) = results.pop() {
+            let anchor_result = results.pop();
+            if let Some(Err(error)) = anchor_result {
+                // Without the anchor, the routes would never expire.
                 self.delete()?;
                 return Err(error);
             }

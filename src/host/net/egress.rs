@@ -164,8 +164,13 @@ impl Egress {
 
     fn apply_nat(&mut self, plan: &Plan) -> io::Result<()> {
         let mtu = self.forwarding.as_ref().map_or(tunnel::MIN_MTU, |forwarding| forwarding.tunnel.mtu());
+        if plan.is_empty() {
+            // Dropping the firewall removes its table.
+            self.table = None;
+            return Ok(());
+        }
+
         match &mut self.table {
-            _ if plan.is_empty() => self.table = None,
             Some(table) if table.plan == *plan && table.tunnel_mtu == mtu => {}
             Some(table) => {
                 table.firewall.translate_egress(plan, self.mask, mtu)?;

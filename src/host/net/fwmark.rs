@@ -71,6 +71,7 @@ impl MarkMask {
     }
 
     pub(super) fn egress(self, mark: EgressMark) -> Fwmark {
+        // Counts down from the highest number without the return-path flag.
         let highest = self.return_path_flag() - 1;
         self.spread(highest - mark as u32)
     }
@@ -94,12 +95,14 @@ impl MarkMask {
     /// The connection mark of a slot in releases without `--fwmarkMask`. `None` if a current mark could look the same.
     pub(super) const fn legacy_network(self, slot: u32) -> Option<Fwmark> {
         const LEGACY_FLAG: u32 = 0x40;
+        const LEGACY_MASK: u32 = 0x7e;
         if self.0 & LEGACY_FLAG != 0 {
             return None;
         }
-        Some(Fwmark { value: LEGACY_FLAG | slot << 1, mask: 0x7e })
+        Some(Fwmark { value: LEGACY_FLAG | slot << 1, mask: LEGACY_MASK })
     }
 
+    /// The bits that remain for a slot's number beside the return-path flag and the hairpin flag.
     const fn number_width(self) -> u32 {
         self.0.count_ones().saturating_sub(2)
     }

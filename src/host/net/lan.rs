@@ -209,10 +209,15 @@ pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
 fn arp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     let packet = Packet::decode(bytes)?;
     let (mac, address) = packet.sender;
-    let claim = match packet.operation {
-        _ if packet.target == (Mac::BROADCAST, address) => ClaimKind::AnnouncedByKubeVip,
-        Operation::Reply if packet.target.1 != address => ClaimKind::Answered,
-        Operation::Request | Operation::Reply => ClaimKind::Announced,
+    let (target_mac, target_address) = packet.target;
+    let is_gratuitous = target_address == address;
+
+    let claim = if is_gratuitous && target_mac == Mac::BROADCAST {
+        ClaimKind::AnnouncedByKubeVip
+    } else if !is_gratuitous && packet.operation == Operation::Reply {
+        ClaimKind::Answered
+    } else {
+        ClaimKind::Announced
     };
     Some(ObservedClaim { address: IpAddr::V4(address), mac, claim })
 }

@@ -79,7 +79,7 @@ const KUBE_ROUTER_IPVS: &str = "kube-dummy-if";
 struct Address {
     network: IpNetwork,
     rank: Rank,
-    /// Whether it looks like a virtual IP of another program: a host address that is never a source.
+    /// Whether it looks like another program's VIP: a deprecated host address, as kube-vip binds them.
     is_vip: bool,
 }
 
@@ -220,26 +220,27 @@ impl LinkWatch {
             let _ = timeout(resync_in, self.socket.follow(&self.links)).await;
 
             // Use a new socket for each resync, in case the old one is broken.
-            resync_in = match Socket::open().await {
-                Ok((socket, all)) => {
+            match Socket::open().await {
+                Ok((socket, links)) => {
                     self.socket = socket;
-                    self.links.set(all);
-                    RESYNC_INTERVAL
+                    self.links.set(links);
+                    resync_in = RESYNC_INTERVAL;
                 }
                 Err(error) => {
-                    let reason = error.to_string();
-                    if log_throttle.should_log(now(), &reason) {
-                        tracing::warn!(
-                            reason,
-                            event = "link_watch_failed",
-                            "failed to list network interfaces; retrying every second"
-                        );
-                    }
+                    log_list_failure(&mut log_throttle, &error);
                     sleep(RETRY_INTERVAL).await;
-                    Duration::ZERO
+                    // The retry is due, so the next iteration does not wait for notifications on the old socket.
+                    resync_in = Duration::ZERO;
                 }
-            };
+            }
         }
+    }
+}
+
+fn log_list_failure(log_throttle: &mut LogThrottle, error: &Error) {
+    let reason = error.to_string();
+    if log_throttle.should_log(now(), &reason) {
+        tracing::warn!(reason, event = "link_watch_failed", "failed to list network interfaces; retrying every second");
     }
 }
 
@@ -258,11 +259,8 @@ impl Socket {
     async fn follow(&mut self, links: &publish::Sender<Links>) {
         while let Some((message, _)) = futures::StreamExt::next(&mut self.messages).await {
             match message.payload {
-                // The renewal of a VIP must not cost a copy of all links.
-                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(new)) if read_address(&new).is_none() => {}
-                NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelAddress(old))
-                    if !is_tracked(&links.get(), &old) => {}
-                NetlinkPayload::InnerMessage(message) => {
+                // An update copies all links, which the renewal or removal of a VIP must not cause.
+                NetlinkPayload::InnerMessage(message) if is_relevant(links, &message) => {
                     links.update(|links| apply_notification(links, &message));
                 }
                 NetlinkPayload::Overrun(_) => return,
@@ -273,7 +271,7 @@ impl Socket {
 }
 
 async fn list() -> Result<Links, Error> {
-    let mut links: Links = dump::links(read).await?.into_iter().collect();
+    let mut links: Links = dump::links(parse_link).await?.into_iter().collect();
     let mut addresses = dump::addresses(AddressFamily::Unspec).await?;
     // The kernel lists the oldest IPv4 address first, and the newest IPv6 one.
     let (v4, v6): (Vec<_>, Vec<_>) = addresses.drain(..).partition(|m| m.header.family == AddressFamily::Inet);
@@ -287,7 +285,7 @@ async fn list() -> Result<Links, Error> {
 fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
     match message {
         RouteNetlinkMessage::NewLink(link) if is_link_message(link) => {
-            let Some((index, link)) = read(link) else { return };
+            let Some((index, link)) = parse_link(link) else { return };
             let addresses = links.remove(&index).map(|before| before.addresses).unwrap_or_default();
             links.insert(index, Link { addresses, ..link });
         }
@@ -296,7 +294,7 @@ fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
         }
         RouteNetlinkMessage::NewAddress(address) => {
             let Some(link) = links.get_mut(&address.header.index) else { return };
-            let Some(address) = read_address(address) else { return };
+            let Some(address) = parse_address(address) else { return };
             let addresses = Arc::make_mut(&mut link.addresses);
             match addresses.iter_mut().find(|own| own.network == address.network) {
                 Some(own) => *own = address,
@@ -312,16 +310,26 @@ fn apply_notification(links: &mut Links, message: &RouteNetlinkMessage) {
     }
 }
 
+/// Returns `false` for a notification about an address that is not tracked.
+fn is_relevant(links: &publish::Sender<Links>, message: &RouteNetlinkMessage) -> bool {
+    match message {
+        RouteNetlinkMessage::NewAddress(added) => parse_address(added).is_some(),
+        RouteNetlinkMessage::DelAddress(removed) => is_tracked(&links.get(), removed),
+        _ => true,
+    }
+}
+
 fn is_tracked(links: &Links, message: &AddressMessage) -> bool {
-    let link = links.get(&message.header.index);
-    link.zip(address_of(message)).is_some_and(|(link, address)| link.has(address))
+    let Some(link) = links.get(&message.header.index) else { return false };
+    address_of(message).is_some_and(|address| link.has(address))
 }
 
 fn is_link_message(message: &LinkMessage) -> bool {
     message.header.interface_family == AddressFamily::Unspec
 }
 
-fn read(message: &LinkMessage) -> Option<(u32, Link)> {
+/// Returns the index and the link, without addresses: those arrive in messages of their own.
+fn parse_link(message: &LinkMessage) -> Option<(u32, Link)> {
     let name = link_name(message)?;
     let has_carrier = message.header.flags.contains(LinkFlags::Up | LinkFlags::LowerUp);
     let mut link = Link { mac: mac_of(message), ..Link::new(name, has_carrier, &[]) };
@@ -363,7 +371,7 @@ fn network(message: &AddressMessage) -> Option<IpNetwork> {
 }
 
 /// Returns `None` for addresses that are not tracked.
-fn read_address(message: &AddressMessage) -> Option<Address> {
+fn parse_address(message: &AddressMessage) -> Option<Address> {
     if owner_of(message).is_some() || (is_host(message) && is_never_source(message)) {
         return None;
     }

@@ -42,7 +42,12 @@ impl AddressEntry {
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An
     /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one.
     pub(super) const fn is_up_to_date(&self, expires: bool) -> bool {
-        self.has_other_owner || (!expires && (self.is_this_process || !self.is_ours))
+        if self.has_other_owner {
+            return true;
+        }
+        // The address of a vipcast that has exited must get this process's mark.
+        let has_stale_mark = self.is_ours && !self.is_this_process;
+        !expires && !has_stale_mark
     }
 
     /// Whether it is a local route of this process.

@@ -26,6 +26,8 @@ use crate::base::time::{Instant, LogThrottle};
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
 /// nftables packs notifications into datagrams of at most 8 KiB, and a link takes less.
 const BUFFER_SIZE: usize = 16 << 10;
+/// The alignment of the messages in a datagram, from linux/netlink.h.
+const NLMSG_ALIGNTO: usize = 4;
 
 /// Watches the state of one [`Subject`]. The default watches nothing.
 #[derive(Debug, Default)]
@@ -82,6 +84,7 @@ impl Monitor {
         }
     }
 
+    /// Waits for a notification on any socket. A socket that fails is closed; without any, this never returns.
     async fn receive(&mut self) {
         while !self.listeners.is_empty() {
             let waits = self.listeners.iter().map(|listener| Box::pin(listener.receive()));
@@ -93,6 +96,7 @@ impl Monitor {
         std::future::pending().await
     }
 
+    /// Sets and returns the time of the next report. Warns if the rate limit postpones it.
     fn schedule(&mut self) -> Instant {
         let earliest = now() + SETTLE_DELAY;
         let report_at = self.limit.reserve(earliest);
@@ -104,7 +108,8 @@ impl Monitor {
                  ManageForeignRoutes=no"
             );
         }
-        *self.report_at.insert(report_at)
+        self.report_at = Some(report_at);
+        report_at
     }
 }
 
@@ -124,12 +129,16 @@ impl Listener {
     async fn receive(&self) -> io::Result<()> {
         loop {
             let mut ready = self.socket.readable().await?;
-            match ready.try_io(|_| self.read()) {
-                Ok(Ok(datagram)) if self.is_relevant(&datagram) => return Ok(()),
-                Ok(Err(error)) if is_overrun(&error) => return Ok(()),
-                Ok(Err(error)) => return Err(error),
-                Ok(Ok(_)) | Err(_) => tokio::task::yield_now().await,
+            // `try_io` fails only if the read would block.
+            if let Ok(result) = ready.try_io(|_| self.read()) {
+                match result {
+                    Ok(datagram) if self.is_relevant(&datagram) => return Ok(()),
+                    Ok(_) => {}
+                    Err(error) if is_overrun(&error) => return Ok(()),
+                    Err(error) => return Err(error),
+                }
             }
+            tokio::task::yield_now().await;
         }
     }
 
@@ -145,7 +154,8 @@ impl Listener {
             if (self.subscription.is_relevant)(message.message_type(), message.payload()) {
                 return true;
             }
-            datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
+            let padded_length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
+            datagram = datagram.get(padded_length..).unwrap_or_default();
         }
         false
     }

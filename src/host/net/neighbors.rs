@@ -67,14 +67,17 @@ impl NextHop {
         message
     }
 
-    /// The state and flags of the kernel's entry.
+    /// The state and flags of the kernel's entry, or the defaults if there is none.
     fn entry(self, socket: &mut Socket) -> io::Result<(NeighbourState, NeighbourFlags)> {
         let mut entry = None;
         let request = RouteNetlinkMessage::GetNeighbour(self.message());
-        match socket.request(request, 0, |payload| entry = NeighbourMessage::parse(payload).ok()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(entry.map(|entry| (entry.header.state, entry.header.flags)).unwrap_or_default()),
+        let result = socket.request(request, 0, |payload| entry = NeighbourMessage::parse(payload).ok());
+        if let Err(error) = result
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
         }
+        Ok(entry.map(|entry| (entry.header.state, entry.header.flags)).unwrap_or_default())
     }
 
     /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
@@ -85,6 +88,7 @@ impl NextHop {
         }
 
         match state {
+            // NTF_USE starts address resolution, as a packet for the neighbor would.
             NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
                 self.update(socket, NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
             }

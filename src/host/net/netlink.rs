@@ -17,6 +17,8 @@ use super::error::{Error, refused};
 const BUFFER_SIZE: usize = 1 << 16;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_DUMP_ATTEMPTS: usize = 10;
+/// The alignment of the messages in a datagram, from linux/netlink.h.
+const NLMSG_ALIGNTO: usize = 4;
 /// The sequence number of all requests. Notifications repeat it, which tells vipcast's changes from other programs'.
 pub(super) const SEQUENCE: u32 = u32::from_be_bytes(*b"vipc");
 
@@ -103,20 +105,27 @@ impl Reply {
             self.is_interrupted |= message.flags() & NLM_F_DUMP_INTR != 0;
             let payload = message.payload();
             match message.message_type() {
-                NLMSG_DONE => self.finish(DoneBuffer::new_checked(payload).map_err(io::Error::other)?.code())?,
+                NLMSG_DONE => {
+                    let code = DoneBuffer::new_checked(payload).map_err(io::Error::other)?.code();
+                    self.finish(code)?;
+                }
+                // An acknowledgement is an error message without a code.
                 NLMSG_ERROR => {
                     let code = ErrorBuffer::new_checked(payload).map_err(io::Error::other)?.code();
                     self.finish(code.map_or(0, i32::from))?;
                 }
                 _ => each(payload),
             }
-            datagram = datagram.get((message.length() as usize).next_multiple_of(4)..).unwrap_or_default();
+
+            let padded_length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
+            datagram = datagram.get(padded_length..).unwrap_or_default();
             if datagram.is_empty() {
                 return Ok(());
             }
         }
     }
 
+    /// Ends the reply. A negative `code` is a negated errno.
     fn finish(&mut self, code: i32) -> io::Result<()> {
         self.is_complete = true;
         if code < 0 { Err(io::Error::from_raw_os_error(code.saturating_neg())) } else { Ok(()) }
@@ -129,7 +138,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     object: impl ToString,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?.map_err(|error| refused(what, object, &error))
+    let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
+    result.map_err(|error| refused(what, object, &error))
 }
 
 /// Repeats a dump until it is consistent. Under constant churn the last attempt is used, because an error would let
@@ -138,7 +148,8 @@ fn retry_interrupted<T>(mut attempt: impl FnMut(&mut Vec<T>) -> io::Result<Reply
     let mut items = Vec::new();
     for _ in 0..MAX_DUMP_ATTEMPTS {
         items.clear();
-        if !attempt(&mut items)?.is_interrupted {
+        let reply = attempt(&mut items)?;
+        if !reply.is_interrupted {
             return Ok(items);
         }
     }

@@ -100,7 +100,20 @@ impl ReturnPath {
     /// does not affect the others.
     pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<Error> {
         let mut errors = Vec::new();
+        let slots = self.claim_slots(networks, &mut errors);
+        if let Err(error) = self.apply_routing(&slots, &mut errors) {
+            errors.push(error);
+        }
+        if let Err(error) = self.apply_marking(slots, vips) {
+            errors.push(Error::of("install the nftables rules", NFTABLES)(error));
+        }
+        errors
+    }
+
+    /// Releases the slots of former networks, and claims one for each new network. Returns the networks that have one.
+    fn claim_slots(&mut self, networks: &[Network], errors: &mut Vec<Error>) -> Vec<(Slot, Network)> {
         self.claims.retain(|index, _| networks.iter().any(|network| network.index == *index));
+
         let mut slots = Vec::new();
         for network in networks {
             let claim = match self.claims.remove(&network.index) {
@@ -115,14 +128,7 @@ impl ReturnPath {
                 Err(error) => errors.push(Error::routing(format!("reserve a packet mark for {}", network.name))(error)),
             }
         }
-
-        if let Err(error) = self.apply_routing(&slots, &mut errors) {
-            errors.push(error);
-        }
-        if let Err(error) = self.apply_marking(slots, vips) {
-            errors.push(Error::of("install the nftables rules", NFTABLES)(error));
-        }
-        errors
+        slots
     }
 
     /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the
@@ -136,8 +142,13 @@ impl ReturnPath {
     }
 
     fn apply_marking(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
+        if networks.is_empty() {
+            // Dropping the firewall removes its table.
+            self.marking = None;
+            return Ok(());
+        }
+
         match &mut self.marking {
-            _ if networks.is_empty() => self.marking = None,
             Some(known) if known.networks == networks && known.vips == *vips => {}
             Some(known) => {
                 known.firewall.mark_return_path(self.mask, &networks, vips)?;
@@ -158,6 +169,7 @@ impl ReturnPath {
 struct SyncPass<'a> {
     socket: Socket,
     errors: &'a mut Vec<Error>,
+    /// The slots that this process has claimed.
     own: BTreeSet<Slot>,
 }
 

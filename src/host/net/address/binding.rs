@@ -13,12 +13,14 @@ use crate::host::net::listed::{AddressEntry, AddressList, entry};
 use crate::host::net::mark::{host_prefix_length, mark};
 
 impl Addresses {
+    /// Finds the default routes and the node's own addresses, which decide where VIPs are placed.
     pub(super) async fn topology(&self, bindings: &[Binding], all: &AddressList) -> Topology {
         let uplinks = Uplinks::find(&self.handle).await;
         // A VIP left by an old kube-vip looks like a node address.
         let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
         let others = all.iter().filter(|(address, _)| !vips.contains(address));
-        Topology::new(uplinks, others.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry))))
+        let entries = others.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry)));
+        Topology::new(uplinks, entries)
     }
 
     /// Where this process last bound the address.
@@ -51,8 +53,9 @@ impl Addresses {
             let has_safe_form = entry.is_never_source || previous == Some(placement);
             entry.has_other_owner || (has_safe_form && !topology.is_misplaced(address, entry, placement))
         });
+        let is_up_to_date = usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
 
-        if !usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding))) {
+        if !is_up_to_date {
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable.is_some_and(|entry| entry.length == placement.length);
             if existing.is_some() && !can_update {
@@ -79,6 +82,7 @@ impl Addresses {
             warn_node_address_hidden(address);
         }
 
+        // An address that replaces this process's route has only changed its form.
         let was_route = listed.into_iter().flatten().any(AddressEntry::is_own_route);
         Ok(usable.is_none() && !was_route)
     }
@@ -91,7 +95,8 @@ impl Addresses {
         self.remove(address, stale).await
     }
 
-    /// Adds the address, or updates its mark and lifetime.
+    /// Adds the address, or updates its mark and lifetime. `is_bound` is set if this process has already bound it, in
+    /// which case it is removed if no lifetime fits before the deadline.
     async fn add(&self, binding: &Binding, placement: Placement, mut is_bound: bool) -> Result<(), Error> {
         let address = binding.address;
         let Placement { index, length, scope } = placement;

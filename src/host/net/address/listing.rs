@@ -71,7 +71,8 @@ impl Addresses {
         let mut listed = AddressList::new();
         let mut owners = OwnerCache::default();
         for record in self.records(addresses).await? {
-            listed.entry(record.address).or_default().push(self.classify(&record, &mut owners));
+            let entry = self.classify(&record, &mut owners);
+            listed.entry(record.address).or_default().push(entry);
         }
         Ok(listed)
     }
@@ -94,6 +95,7 @@ impl Addresses {
     }
 
     async fn records(&self, addresses: &BTreeSet<IpAddr>) -> Result<Vec<Record>, Error> {
+        // The cache is taken out, so that the lock is not held while it loads.
         let known = locked(&self.cache).take();
         let cache = match known.and_then(AddressCache::refresh) {
             Some(cache) => cache,
@@ -110,17 +112,21 @@ impl Addresses {
         record.is_host || (has_vip_length && (record.is_deprecated || record.owner.is_some()))
     }
 
+    /// Completes a record's entry with what depends on the configuration and on which processes are running.
     fn classify(&self, record: &Record, owners: &mut OwnerCache) -> AddressEntry {
         let is_this_process = record.owner.is_some_and(|owner| self.owner.is(owner));
         let has_other_owner = !is_this_process && record.owner.is_some_and(|owner| owners.is_alive(owner));
+
+        // Before Linux 5.18, only the metric names the process that relocated a VIP to `lo`.
+        let looks_relocated = record.entry.index == LOOPBACK && record.entry.is_never_source;
+        let is_left_on_loopback = looks_relocated && record.metric.is_some_and(|number| !owners.is_alive(number));
+
         AddressEntry {
             is_vip: self.is_vip(record),
             is_this_process,
             has_other_owner,
             is_ours: record.owner.is_some() && !has_other_owner,
-            is_left_on_loopback: record.entry.index == LOOPBACK
-                && record.entry.is_never_source
-                && record.metric.is_some_and(|number| !owners.is_alive(number)),
+            is_left_on_loopback,
             ..record.entry
         }
     }

@@ -94,9 +94,14 @@ impl Topology {
         self.node_address(vip, index)
     }
 
+    /// Chooses the scope of a VIP on interface `index`. Only an IPv4 /32 can have a narrower one than global.
     pub(super) fn place(&self, vip: IpAddr, index: u32, length: u8) -> Placement {
+        if vip.is_ipv6() || length < 32 {
+            return Placement { index, length, scope: AddressScope::Universe };
+        }
+
         let scope = match self.predecessor(vip, index) {
-            _ if vip.is_ipv6() || length < 32 => AddressScope::Universe,
+            // Within one scope, the kernel lists the older address first.
             Some(node) => node.scope,
             // With no node address ahead of it, only scope host keeps the VIP from being a source address.
             None => AddressScope::Host,

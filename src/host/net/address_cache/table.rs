@@ -109,6 +109,7 @@ impl AddressTable {
 
     /// Adds or updates a record.
     pub(super) fn add(&mut self, record: Record) -> Result<(), Outdated> {
+        // Records do not store the peer, so those of a point-to-point link cannot be told apart.
         if record.has_peer {
             return Err(Outdated);
         }
@@ -122,7 +123,9 @@ impl AddressTable {
             return Err(Outdated);
         }
 
-        self.insert(record, known.map_or(self.next_position, |known| known.entry.position));
+        // An update keeps its position, and a new address comes last.
+        let position = known.map_or(self.next_position, |known| known.entry.position);
+        self.insert(record, position);
         self.next_position += 1;
         Ok(())
     }
@@ -160,7 +163,8 @@ impl AddressTable {
     /// Removes and returns the known version of a record.
     fn take(&mut self, record: &Record) -> Option<Record> {
         let records = self.records.get_mut(&record.address)?;
-        let known = records.remove(records.iter().position(|known| known.is_same(record))?);
+        let index = records.iter().position(|known| known.is_same(record))?;
+        let known = records.remove(index);
         if !records.iter().any(Record::is_in_subnet) {
             self.subnets.remove(&record.address);
         }

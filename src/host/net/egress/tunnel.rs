@@ -80,9 +80,22 @@ impl Tunnel {
             StepError::of(what, REQUIRES)(error)
         })?;
 
-        // One family may be disabled, so a failed route does not hold up the others.
+        // One family may be disabled, so a failed route does not hold up the other routes or the rules.
+        let routes_result = self.synchronize_routes(&mut socket, index, routes);
+        let rules_result = policy_rules::synchronize(&mut socket, &rules);
+        routes_result.and(rules_result)
+    }
+
+    /// Replaces the routes through interface `index`. Continues after an error, and returns the first one.
+    fn synchronize_routes(
+        &mut self,
+        socket: &mut Socket,
+        index: u32,
+        routes: BTreeMap<RouteKey, Hop>,
+    ) -> Result<(), StepError> {
         let mut result = Ok(());
-        for key in std::mem::take(&mut self.routes).into_iter().filter(|key| !routes.contains_key(key)) {
+        let previous = std::mem::take(&mut self.routes);
+        for key in previous.into_iter().filter(|key| !routes.contains_key(key)) {
             let outcome = removed(socket.request(DelRoute(selector(key)), 0, |_| ()));
             // A route that could not be removed is tried again next time.
             if outcome.is_err() {
@@ -98,8 +111,7 @@ impl Tunnel {
             let what = format!("route {} through {NAME}", key.destination);
             result = result.and(outcome.map_err(StepError::of(what, REQUIRES)));
         }
-
-        result.and(policy_rules::synchronize(&mut socket, &rules))
+        result
     }
 
     /// Removes the interface, and with it the routes.
@@ -120,6 +132,7 @@ impl Tunnel {
         let mut rules = BTreeSet::new();
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
         for policy in &plan.policies {
+            // Local pods reach a remote owner by the default route in the address's table.
             let any =
                 if policy.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
             if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(any, 0)) {
@@ -127,6 +140,8 @@ impl Tunnel {
                 routes.insert(RouteKey { table, destination: default }, hop);
                 rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
             }
+
+            // The owner returns replies by a host route to each remote pod.
             for (pod, hop) in &policy.remote_pods {
                 routes.insert(RouteKey { table: REPLY_TABLE, destination: (*pod).into() }, *hop);
             }
@@ -146,16 +161,7 @@ impl Tunnel {
     fn set_up(&mut self, socket: &mut Socket, port: u16, mtu: u16) -> io::Result<u32> {
         if self.mtu.is_none() || find(socket, link_lookup(NAME)).is_err() {
             delete(socket)?;
-            let data = vec![
-                InfoVxlan::CollectMetadata(true),
-                InfoVxlan::Gpe,
-                InfoVxlan::Learning(false),
-                InfoVxlan::Port(port),
-            ];
-            let mut link = link_lookup(NAME);
-            let info = vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(data))];
-            link.attributes.push(LinkAttribute::LinkInfo(info));
-            socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())?;
+            create(socket, port)?;
         }
 
         self.mtu = Some(mtu);
@@ -180,6 +186,16 @@ impl Tunnel {
 
 fn open() -> Result<Socket, StepError> {
     Socket::open(NETLINK_ROUTE).map_err(StepError::routing("open a netlink socket"))
+}
+
+/// Creates the interface in metadata mode, in which each route names its remote node.
+fn create(socket: &mut Socket, port: u16) -> io::Result<()> {
+    let data =
+        vec![InfoVxlan::CollectMetadata(true), InfoVxlan::Gpe, InfoVxlan::Learning(false), InfoVxlan::Port(port)];
+    let mut link = link_lookup(NAME);
+    let info = vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(data))];
+    link.attributes.push(LinkAttribute::LinkInfo(info));
+    socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())
 }
 
 fn delete(socket: &mut Socket) -> io::Result<()> {

@@ -105,6 +105,7 @@ impl Firewall {
         batch.add_persistent_table();
         add_shared(&mut batch, plan);
 
+        // Runs just after the chain of `steer`, which marks the admitted packets.
         batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
         let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
         batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
@@ -152,11 +153,13 @@ impl Firewall {
 fn steer(batch: &mut Batch, mask: MarkMask, guarded: &[GuardedPolicy<'_>], has_tunnel: bool) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
 
+    // These rules come last, so that no packet from the tunnel reaches them.
     let mut outbound = Vec::new();
     for GuardedPolicy { number, policy, selector } in guarded {
         let family = Family::of(policy.address);
         match policy.route {
             Route::Here if policy.remote_pods.is_empty() => {}
+            // The owner admits the requests of remote pods, and sends their replies back.
             Route::Here => {
                 let set = format!("remote{number}");
                 add_addresses(batch, &set, family, policy.remote_pods.keys(), None);
@@ -169,11 +172,13 @@ fn steer(batch: &mut Batch, mask: MarkMask, guarded: &[GuardedPolicy<'_>], has_t
                     [is_reply_to(family, &set), is_translated, mark_and_accept(mask, EgressMark::ToPod)].concat(),
                 );
             }
+            // A pod's node admits the replies, and sends the requests to the owner.
             Route::Via(_) => {
                 let is_reply = is_reply_to(family, &format!("pods{number}"));
                 batch.add_rule(PREROUTING, [from_tunnel(), is_reply, mark_and_accept(mask, EgressMark::Admitted)]);
                 outbound.push([selector.clone(), mark_and_accept(mask, EgressMark::ToOwner)].concat());
             }
+            // Without a path to an owner, the packets would leave with the node's address.
             Route::Elsewhere | Route::Nowhere => outbound.push([selector.clone(), verdict(libc::NF_DROP)].concat()),
         }
     }
@@ -269,6 +274,8 @@ fn shared_set(name: &str, family: Family) -> String {
 }
 
 /// Adds a policy's sets, and returns the matches for its connections. They apply after DNAT.
+///
+/// `number` is the suffix of the set names. With a `lifetime`, the pods expire from their set.
 fn add_selector<'a>(
     batch: &mut Batch,
     plan: &Plan,

@@ -42,6 +42,9 @@ const TCP_CHECKSUM_OFFSET: u32 = 16;
 const TCP_FLAGS_OFFSET: u32 = 13;
 const TCP_SYN: u8 = 2;
 const TCP_OPTION_MSS: u8 = 2;
+/// The value follows the option's kind and length.
+const MSS_VALUE_OFFSET: u32 = 2;
+const MSS_VALUE_LENGTH: u32 = 2;
 const PORT_LENGTH: u32 = 2;
 
 /// Every statement starts at this register. Longer values continue in the following registers.
@@ -253,8 +256,8 @@ fn nat(kind: i32, family: Family, operand: u16) -> Expressions {
 pub(super) fn clamp_mss(mss: u16) -> Vec<Expressions> {
     let attributes = vec![
         DefaultNla::new(NFTA_EXTHDR_TYPE, vec![TCP_OPTION_MSS]),
-        be32(NFTA_EXTHDR_OFFSET, 2),
-        be32(NFTA_EXTHDR_LEN, 2),
+        be32(NFTA_EXTHDR_OFFSET, MSS_VALUE_OFFSET),
+        be32(NFTA_EXTHDR_LEN, MSS_VALUE_LENGTH),
         be32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT),
         be32(NFTA_EXTHDR_SREG, REGISTER.into()),
     ];
