@@ -148,6 +148,7 @@ impl LinkAnnouncer {
         let start = now();
         let was_failing = self.announcements.is_failing();
         let Ok(lan) = &mut self.lan else { return false };
+        // Sending may have failed because IPv6 was not available yet.
         if was_failing {
             lan.reopen_ndp();
         } else {
@@ -209,7 +210,9 @@ impl LinkAnnouncer {
             let burst = self.burst.get_or_insert(Burst { count: 0, reported_at: now });
             burst.count += 1;
         }
-        sent.ends_problem || (sent.is_first && !turn.is_service)
+        // Services are reported in batches, but a control-plane VIP at once.
+        let is_new_control_plane_vip = sent.is_first && !turn.is_service;
+        sent.ends_problem || is_new_control_plane_vip
     }
 
     /// Logs a burst of first announcements when it ends. Returns whether its progress should be reported now.
@@ -249,6 +252,7 @@ impl LinkAnnouncer {
         self.settings.links.get().values().any(|link| link.mac == Some(mac))
     }
 
+    /// Schedules a defense and records the conflict. Returns whether the VIP is newly contested.
     fn handle_claim(&mut self, observed: &ObservedClaim) -> bool {
         let ObservedClaim { address, mac, claim } = *observed;
         tracing::debug!(vip = %address, %mac, ?claim, event = "address_seen", "another host claimed the VIP");
@@ -263,7 +267,11 @@ impl LinkAnnouncer {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let send_at = self.announcements.next_turn().map(|due| self.resume_at.map_or(due, |resume| resume.max(due)));
+        // An announcement that is due still waits for the packet budget.
+        let send_at = match (self.announcements.next_turn(), self.resume_at) {
+            (Some(due), Some(resume_at)) => Some(resume_at.max(due)),
+            (due, _) => due,
+        };
         [send_at, self.retry_at, self.announcements.next_timeout()].into_iter().flatten().min()
     }
 

@@ -102,18 +102,22 @@ impl ArpBackend {
     }
 
     fn remove_idle_interfaces(&mut self) {
-        let kept = self.keeps_default.then_some(&self.default_interface);
-        self.announcers.retain(|name, announcer| Some(name) == kept || !announcer.is_idle());
+        self.announcers.retain(|name, announcer| {
+            let is_permanent = self.keeps_default && *name == self.default_interface;
+            is_permanent || !announcer.is_idle()
+        });
     }
 }
 
 impl Backend for ArpBackend {
     fn apply(&mut self, directives: &Directives) {
         let facts = self.facts.get();
+        // The VIPs that have no announcer are retried along with the changes.
         let mut changed = std::mem::take(&mut self.unannounced);
         changed.extend(directives.vips.changed_keys(&self.applied.vips));
         for vip in changed {
-            self.update(vip, directives.announcement(&vip), !facts.control_plane.has(&vip));
+            let is_service = !facts.control_plane.has(&vip);
+            self.update(vip, directives.announcement(&vip), is_service);
         }
         self.applied = directives.clone();
 

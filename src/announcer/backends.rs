@@ -60,9 +60,17 @@ pub(crate) fn all(
 ) -> Result<Backends<impl Backend>, net::Error> {
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
-    let has_objects = config.metallb_namespace.is_some();
+
+    // MetalLB's objects can advertise an address by BGP or ARP even if the flags enable neither.
+    let reads_metallb = config.metallb_namespace.is_some();
     let (bgp, routes) = BgpBackend::new(speaker.status());
-    let bgp = if config.bgp.is_on { Some(bgp) } else { has_objects.then(|| bgp.for_routed_claims_only()) };
+    let bgp = if config.bgp.is_on {
+        Some(bgp)
+    } else if reads_metallb {
+        Some(bgp.for_routed_claims_only())
+    } else {
+        None
+    };
 
     let pacer = addresses.pacer().clone();
     pacer.set_rate(config.arp_burst_rate);
@@ -73,7 +81,7 @@ pub(crate) fn all(
     if config.arp.is_some() {
         arp = Some(ArpBackend::open(addresses.interface(), settings.clone(), facts.clone())?);
     }
-    let lan = has_objects.then(|| LanBackend::new(addresses.interface(), settings, facts.clone()));
+    let lan = reads_metallb.then(|| LanBackend::new(addresses.interface(), settings, facts.clone()));
 
     let table = table(tasks, config, addresses, facts)?;
     let enabled_by_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));

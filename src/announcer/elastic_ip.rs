@@ -225,15 +225,9 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
         let mut desired = DesiredAssignments::new();
         for vip in directives.vips.keys().chain(&known) {
-            desired.insert(
-                *vip,
-                DesiredAssignment::of(
-                    directives.vips.get(vip),
-                    &directives.deadlines,
-                    now(),
-                    self.touched.contains(vip),
-                ),
-            );
+            let is_touched = self.touched.contains(vip);
+            let assignment = DesiredAssignment::of(directives.vips.get(vip), &directives.deadlines, now(), is_touched);
+            desired.insert(*vip, assignment);
         }
         desired
     }
@@ -359,11 +353,13 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         guard: &mut RequestGuard,
     ) -> Result<Option<Duration>, RoundError> {
         let subject = BTreeSet::from([vip]);
+        // The other device from which the address was taken, for the log.
         let mut from = None;
 
         for _ in 0..MAX_STEPS {
             let desired = guard.desired(vip)?;
-            match self.histories.entry(vip).or_default().next(desired, &assignee) {
+            let step = self.histories.entry(vip).or_default().next(desired, &assignee);
+            match step {
                 AssignmentStep::Nothing => {
                     self.record_settled(vip, &assignee, desired);
                     return Ok(None);
@@ -381,6 +377,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     assignee = Assignee::Nobody;
                 }
                 AssignmentStep::Attach => {
+                    // Recorded first, because a failed or cancelled request may still take effect.
                     self.touched.insert(vip);
                     self.publish(|state| state.entry(vip).or_default().here = None);
                     guard.call(&subject, self.api.attach(vip.address())).await?;

@@ -143,6 +143,7 @@ impl Reconciler {
         }
         self.dirty.extend(changed);
 
+        // Unclaimed leftovers are kept only until all Services are listed.
         if facts.is_incomplete != self.facts.is_incomplete {
             self.dirty.extend(&self.leftover);
         }
@@ -208,6 +209,7 @@ impl Reconciler {
         now: Instant,
         mut backends: impl FnMut(Option<&Directives>) -> BackendStatus,
     ) -> usize {
+        // A takeover that the backends report changes the directives, which takes another pass.
         let mut evaluated = 0;
         loop {
             let before = self.directives.clone();
@@ -254,6 +256,7 @@ impl Reconciler {
             self.follow_desired(vip);
         }
         self.sharing.renew(changes.renewed, self.desired.deadlines());
+        // At the threshold, all eligible addresses move to or from the shared lifetime.
         if self.sharing.is_above_threshold() != was_above_threshold {
             affected.extend(self.sharing.eligible());
         }
@@ -263,6 +266,7 @@ impl Reconciler {
         self.overdue = overdue;
     }
 
+    /// Updates a VIP's takeover state and its part in the shared lifetime.
     fn follow_desired(&mut self, vip: Vip) {
         let mut desired = self.desired.vips().get(&vip);
         // A VIP that the successor has taken stays unbound unless the handover is cancelled.
@@ -273,8 +277,10 @@ impl Reconciler {
         }
 
         if self.policy.has_lifetimes() {
-            let service = if self.facts.control_plane.has(&vip) { None } else { desired };
-            let service = service.filter(|service| self.policy.expires || service.is_lan_only());
+            // Only a Service address that expires may share a lifetime.
+            let is_service = !self.facts.control_plane.has(&vip);
+            let expires = self.policy.expires || desired.is_some_and(DesiredVip::is_lan_only);
+            let service = if is_service && expires { desired } else { None };
             let is_claimed = self.is_claimed(vip);
             self.sharing.set_eligible(vip, service);
             self.sharing.follow(vip, desired, is_claimed, self.desired.deadlines());

@@ -39,6 +39,7 @@ pub(crate) struct Handle(publish::Sender<()>);
 
 impl Handle {
     pub(crate) async fn remove(self) {
+        // The task drops its receiver when it has removed the state.
         self.0.send(());
         let removed = timeout_at(now() + REMOVE_TIMEOUT, self.0.closed()).await;
         if removed.is_none() {
@@ -77,6 +78,7 @@ async fn run(
         }
         tokio::select! {
             biased;
+            // Applying an empty plan removes the kernel state.
             _ = stop.changed() => return reconciler.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
             () = sleep_until(resync_at) => {}
             () = monitor.changed() => resync_at = now(),
@@ -141,24 +143,17 @@ impl Reconciler {
         self.kernel = kernel;
 
         let active = if errors.is_empty() { networks } else { Vec::new() };
-        for Network { name, gateways, .. } in active.iter().filter(|network| !self.active.contains(network)) {
-            for (family, gateway) in gateways {
-                let next_hop = gateway.map(tracing::field::display);
-                tracing::info!(
-                    interface = name,
-                    %family,
-                    next_hop,
-                    event = "return_path_active",
-                    "replies to requests from this interface leave through it"
-                );
-            }
+        for network in active.iter().filter(|network| !self.active.contains(network)) {
+            log_active(network);
         }
         self.active = active;
+
         problems.extend(errors.iter().map(|error| Problem::Kernel(error.to_string())));
         self.report(problems);
         Ok(())
     }
 
+    /// Replaces the known problems, and logs the new ones.
     fn report(&mut self, problems: BTreeSet<Problem>) {
         for problem in problems.difference(&self.problems) {
             match problem {
@@ -175,5 +170,19 @@ impl Reconciler {
             }
         }
         self.problems = problems;
+    }
+}
+
+fn log_active(network: &Network) {
+    let Network { name, gateways, .. } = network;
+    for (family, gateway) in gateways {
+        let next_hop = gateway.map(tracing::field::display);
+        tracing::info!(
+            interface = name,
+            %family,
+            next_hop,
+            event = "return_path_active",
+            "replies to requests from this interface leave through it"
+        );
     }
 }

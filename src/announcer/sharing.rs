@@ -87,6 +87,7 @@ impl Sharing {
             Some(desired) if desired.until(deadlines) != Until::Forever => self.join(vip, desired, deadlines),
             Some(_) | None if is_claimed => self.insert(vip, Basis::Kept(last), last),
             Some(_) | None => {
+                // All unclaimed members have one deadline, which is the earliest of theirs until `renew` moves it.
                 let deadline = self.cohorts.get(&Basis::Unclaimed).map_or(last, |others| others.deadline.min(last));
                 self.insert(vip, Basis::Unclaimed, deadline);
                 self.set_deadline(&Basis::Unclaimed, deadline);
@@ -102,6 +103,7 @@ impl Sharing {
             }
         }
 
+        // Unclaimed members have no next owner, so they follow the latest wanted deadline and hold up no renewal.
         let is_wanted = |basis: &Basis| matches!(basis, Basis::Wanted(_));
         if let Some((&latest, _)) = self.by_deadline.iter().rfind(|(_, bases)| bases.iter().any(is_wanted)) {
             self.set_deadline(&Basis::Unclaimed, latest);
@@ -123,7 +125,7 @@ impl Sharing {
         if cohort.vips.is_empty() {
             let deadline = cohort.deadline;
             self.cohorts.remove(&basis);
-            self.unlist(deadline, &basis);
+            self.remove_from_index(deadline, &basis);
         }
     }
 
@@ -156,6 +158,7 @@ impl Sharing {
 
     /// When a member may next become overdue.
     pub(super) fn next(&self, now: Instant) -> Option<Instant> {
+        // One lead for each of the two conditions in `overdue`.
         [LAST_SECOND, LATE].into_iter().filter_map(|lead| self.before_next_deadline(now, lead)).min()
     }
 
@@ -181,11 +184,11 @@ impl Sharing {
     fn set_deadline(&mut self, basis: &Basis, deadline: Instant) {
         let Some(cohort) = self.cohorts.get_mut(basis) else { return };
         let previous = std::mem::replace(&mut cohort.deadline, deadline);
-        self.unlist(previous, basis);
+        self.remove_from_index(previous, basis);
         self.by_deadline.entry(deadline).or_default().insert(basis.clone());
     }
 
-    fn unlist(&mut self, deadline: Instant, basis: &Basis) {
+    fn remove_from_index(&mut self, deadline: Instant, basis: &Basis) {
         let Some(bases) = self.by_deadline.get_mut(&deadline) else { return };
         bases.remove(basis);
         if bases.is_empty() {

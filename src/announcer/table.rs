@@ -126,9 +126,12 @@ impl TableBackend {
         let is_missing = announcement.is_some() && since.is_none();
         let failure = if is_missing { self.known.failure.as_ref() } else { None };
 
+        let term = if since.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
+        let recipients = since.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
+
         self.status.outstanding.put(vip, since.is_some() || is_in_flight);
-        self.status.advertised.put(vip, since.and(announcement).and_then(|announcement| announcement.term));
-        self.status.recipients.put(vip, since.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]));
+        self.status.advertised.put(vip, term);
+        self.status.recipients.put(vip, recipients);
         self.status.warnings.put(vip, failure.map(|failure| format!("failed to {failure}")));
     }
 }
@@ -197,7 +200,8 @@ impl RouteInstaller {
             }
 
             if scope == Scope::All {
-                verify_at = now() + if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
+                let interval = if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
+                verify_at = now() + interval;
             }
             self.routes.update(|routes| {
                 routes.wanted = wanted;
@@ -245,8 +249,11 @@ impl RouteInstaller {
 
     async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
         let Survey { vips, present } = self.survey(wanted, scope).await?;
+
+        // The wanted routes count as installed unless adding them fails below.
         let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
             vips.iter().partition(|vip| wanted.contains(*vip));
+        // Another program may use the same protocol number, so not every unwanted route is removed.
         let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
             unwanted.intersection(&present).partition(|vip| self.managed.contains(*vip) || self.is_orphan(**vip));
         self.strays = strays;

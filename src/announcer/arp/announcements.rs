@@ -185,6 +185,7 @@ impl Announcements {
 
     pub(crate) fn set_deadlines(&mut self, deadlines: &Deadlines) {
         self.deadlines = deadlines.clone();
+        // An empty edit queues the VIP again. If it was not renewed, `due` sets it aside once more.
         for vip in std::mem::take(&mut self.expired) {
             self.edit(vip, |_| ());
         }
@@ -202,7 +203,7 @@ impl Announcements {
             LinkState::Down { flap_until, .. } => flap_until,
         };
         self.link = LinkState::Down { fault, flap_until };
-        self.edit_all(|_| ());
+        self.refresh_all();
     }
 
     /// Schedules a defense against another host's claim. Returns whether the VIP is newly contested.
@@ -246,7 +247,10 @@ impl Announcements {
 
     /// The most urgent announcement that is due. Report the result with [`Self::sent`] or [`Self::failed`].
     pub(crate) fn due(&mut self, now: Instant) -> Option<Turn> {
-        while let LinkState::Up = self.link {
+        if matches!(self.link, LinkState::Down { .. }) {
+            return None;
+        }
+        loop {
             let turn = self.queue.due(now)?;
             if self.is_owned(&turn.vip, now) {
                 return Some(turn);
@@ -255,13 +259,13 @@ impl Announcements {
             self.dequeue(turn.vip);
             self.expired.insert(turn.vip);
         }
-        None
     }
 
     /// Whether a turn also probes for passive duplicates. The first do not, because the previous leader may still
     /// answer.
     pub(super) fn includes_probe(&self, turn: Turn) -> bool {
-        turn.reason == Reason::Periodic && self.announced.get(&turn.vip).is_some_and(|one| !one.is_contested)
+        turn.reason == Reason::Periodic
+            && self.announced.get(&turn.vip).is_some_and(|announced| !announced.is_contested)
     }
 
     /// Whether a turn omits the reply form of gratuitous ARP. That halves the time until the last of many addresses is
@@ -322,30 +326,35 @@ impl Announcements {
             && flap_until.is_some_and(|until| until <= now)
         {
             *flap_until = None;
-            self.edit_all(|_| ());
+            self.refresh_all();
         }
 
         while let Some(&(at, vip)) = self.timers.first()
             && at <= now
         {
             self.timers.pop_first();
-            if self.taken_over.get(&vip).is_some_and(|until| *until <= now) {
-                self.taken_over.remove(&vip);
-            }
-            if let Some(announced) = self.announced.get_mut(&vip)
-                && let Some(conflict) = &announced.conflict
-            {
-                // Later claims may have extended the conflict.
-                let end = conflict.end();
-                if end <= now {
-                    announced.conflict = None;
-                } else {
-                    self.timers.insert((end, vip));
-                }
-            }
-            self.report(vip);
+            self.handle_vip_timeout(now, vip);
         }
         true
+    }
+
+    /// Ends the grace period and the conflict of one VIP, if they are over.
+    fn handle_vip_timeout(&mut self, now: Instant, vip: Vip) {
+        if self.taken_over.get(&vip).is_some_and(|until| *until <= now) {
+            self.taken_over.remove(&vip);
+        }
+        if let Some(announced) = self.announced.get_mut(&vip)
+            && let Some(conflict) = &announced.conflict
+        {
+            // Later claims may have extended the conflict.
+            let end = conflict.end();
+            if end <= now {
+                announced.conflict = None;
+            } else {
+                self.timers.insert((end, vip));
+            }
+        }
+        self.report(vip);
     }
 
     /// Changes an announced VIP, and keeps its turns and its status in step.
@@ -359,6 +368,11 @@ impl Announcements {
             }
         }
         self.report(vip);
+    }
+
+    /// Updates the turns and the status of all VIPs, after a change of the link.
+    fn refresh_all(&mut self) {
+        self.edit_all(|_| ());
     }
 
     fn edit_all(&mut self, change: impl Fn(&mut AnnouncedVip)) {
@@ -386,6 +400,8 @@ impl Announcements {
             self.failing.remove(&vip);
         }
 
+        // A link fault takes precedence over a send error. It is always a warning, but a LAN error only if the health
+        // check does not report it already.
         let mut error = failure;
         let mut lan_error = failure;
         if let LinkState::Down { fault, .. } = &self.link

@@ -25,12 +25,14 @@ impl Responders {
             return Ok(());
         }
 
-        let known = self.ndp.take();
         // IPv6 addresses sort after IPv4 addresses.
-        if !self.targets.last().is_some_and(IpAddr::is_ipv6) {
+        let has_ipv6_target = self.targets.last().is_some_and(IpAddr::is_ipv6);
+        if !has_ipv6_target {
+            self.ndp = None;
             return Ok(());
         }
-        let responder = match known {
+
+        let responder = match self.ndp.take() {
             Some(responder) => responder,
             None => lan.ndp_responder()?,
         };
@@ -40,13 +42,12 @@ impl Responders {
 
     /// Starts or stops answering ARP, according to the targets and the `arp_ignore` setting, which can change.
     pub(super) fn update_arp(&mut self, lan: &Lan, interface: &str) -> io::Result<()> {
-        let known = self.arp.take();
-        if self.targets.first().is_some_and(IpAddr::is_ipv4) && ArpResponder::is_needed(interface) {
-            let responder = match known {
-                Some(responder) => responder,
-                None => lan.arp_responder()?,
-            };
-            self.arp = Some(responder);
+        let has_ipv4_target = self.targets.first().is_some_and(IpAddr::is_ipv4);
+        let is_needed = has_ipv4_target && ArpResponder::is_needed(interface);
+        if !is_needed {
+            self.arp = None;
+        } else if self.arp.is_none() {
+            self.arp = Some(lan.arp_responder()?);
         }
         Ok(())
     }
@@ -54,6 +55,7 @@ impl Responders {
     /// Answers for the targets that are still owned, until a socket fails. Cancel-safe.
     pub(super) async fn serve(&self, is_owned: impl Fn(IpAddr) -> bool) -> io::Error {
         let answers = |address: IpAddr| self.targets.contains(&address) && is_owned(address);
+        // A closed responder yields `None`, which disables its branch.
         let arp = async { Some(self.arp.as_ref()?.serve(|v4| answers(v4.into())).await) };
         let ndp = async { Some(self.ndp.as_ref()?.serve(|v6| answers(v6.into())).await) };
         tokio::select! {

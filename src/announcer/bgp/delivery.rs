@@ -85,7 +85,8 @@ impl Delivery {
         let mut old_peers = std::mem::take(&mut self.peers);
         for (key, status) in peers {
             let new = PeerRoutes::new(status);
-            self.compare_peer(&old_peers.remove(key).unwrap_or_default(), &new, &mut affected);
+            let old = old_peers.remove(key).unwrap_or_default();
+            self.compare_peer(&old, &new, &mut affected);
             self.peers.insert(key.clone(), new);
         }
         for removed in old_peers.values() {
@@ -94,6 +95,7 @@ impl Delivery {
         affected
     }
 
+    /// Adds the prefixes that a peer's change affects, and updates the count of deliveries.
     fn compare_peer(&mut self, old: &PeerRoutes, new: &PeerRoutes, affected: &mut BTreeSet<IpNetwork>) {
         // Every route gains or loses a possible recipient.
         if old.is_established != new.is_established {
@@ -132,12 +134,13 @@ impl Delivery {
         }
     }
 
+    /// Updates the status of the VIP with this host prefix. A shorter prefix belongs to no single VIP.
     fn evaluate(&mut self, prefix: IpNetwork) {
         let vip = Vip::new(prefix.ip());
         if vip.network() != prefix {
             return;
         }
-        // Such a route does not need the address to be bound, so it must not delay unbinding it.
+        // A claim that yields only routes does not need the address, so its route must not delay unbinding.
         let is_independent = self.set.routes.get(&prefix).is_some_and(|route| route.via.is_routes());
         let is_outstanding = self.peers.values().any(|peer| peer.outstanding.contains(&prefix));
         self.outstanding.put(vip, is_outstanding && !is_independent);

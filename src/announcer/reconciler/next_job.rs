@@ -46,6 +46,7 @@ impl Reconciler {
                     self.join_shared_lifetime(vip);
                 }
                 Operation::Unbind => {
+                    // From now on the address counts as unbound.
                     self.dirty.insert(vip);
                 }
                 Operation::Check => {
@@ -96,7 +97,8 @@ impl Reconciler {
         // The binder expects the anchor first.
         let mut renewals = self.lifetimes.due(&self.renewable(), now);
         renewals.sort_by_key(|vip| *vip != ANCHOR);
-        if renewals.first() != Some(&ANCHOR) {
+        let is_anchor_due = renewals.first() == Some(&ANCHOR);
+        if !is_anchor_due {
             let unbind = self.pending.ready(Step::Evict, may_retry).chain(self.pending.ready(Step::Unbind, may_retry));
             if let Some(job) = NextJob::new(Operation::Unbind, unbind.take(BATCH_SIZE).collect()) {
                 return Some(job);
@@ -113,7 +115,8 @@ impl Reconciler {
             return Some(job);
         }
 
-        if let Some(job) = NextJob::new(Operation::Bind, self.batch(now, Step::Bind, max_probes)) {
+        let separate = self.batch(now, Step::Bind, max_probes);
+        if let Some(job) = NextJob::new(Operation::Bind, separate) {
             return Some(job);
         }
         let shared = self.batch(now, Step::Share, max_probes);
@@ -163,8 +166,8 @@ impl Reconciler {
         let earliest = vips.iter().filter_map(|vip| self.until(vip)).min()?;
         // The shared lifetime must not outlast any member, old or new.
         let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
-        lifetime(until, now)?;
-        NextJob::new(Operation::Share(until), vips)
+        let has_lifetime = lifetime(until, now).is_some();
+        if has_lifetime { NextJob::new(Operation::Share(until), vips) } else { None }
     }
 
     /// The VIPs that wait for this step, except those that failed a moment ago or are about to expire.
@@ -201,7 +204,10 @@ impl Reconciler {
             return None;
         }
         let conflicting = self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip));
-        conflicting.min_by_key(|vip| (Some(*vip) <= self.reprobed, *vip))
+        conflicting.min_by_key(|vip| {
+            let had_turn = self.reprobed.is_some_and(|last| *vip <= last);
+            (had_turn, *vip)
+        })
     }
 
     /// Whether the last bind found another user of the address.
@@ -225,8 +231,9 @@ impl Reconciler {
 
     /// Whether the LAN is probed for another user of the address before it is bound.
     fn needs_probe(&self, vip: &Vip) -> bool {
-        // In ARP mode the flags decide for all addresses.
-        let is_probed = self.policy.detects_conflicts || (!self.policy.expires && self.expires(vip));
+        // In ARP mode the flags decide for all addresses. Otherwise, those that use ARP and NDP alone are probed.
+        let uses_arp_without_flag = !self.policy.expires && self.expires(vip);
+        let is_probed = self.policy.detects_conflicts || uses_arp_without_flag;
         if !is_probed || self.ever_bound.contains(vip) {
             return false;
         }

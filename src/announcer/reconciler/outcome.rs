@@ -24,6 +24,8 @@ impl Reconciler {
                 self.record_anchor(&outcome);
                 continue;
             }
+
+            // A renewal or verification that changed nothing must not make every VIP be evaluated again.
             let is_shared = is_shared(vip);
             let is_refresh = !matches!(operation, Operation::Unbind | Operation::Check) && outcome == Ok(false);
             if is_refresh && self.is_settled(&vip) && is_shared == self.sharing.contains(&vip) {

@@ -73,12 +73,17 @@ impl Verification {
         if self.unfinished.is_some() || self.times().all(|at| now < at) {
             return None;
         }
-        let mut scope = Scope::Missing;
-        if self.all_at.is_some_and(|at| now >= at) {
-            scope = Scope::All;
-            self.all_at = None;
+
+        // The widest scope that is due covers the narrower ones, so it resets their timers too.
+        let scope = if self.all_at.is_some_and(|at| now >= at) {
+            Scope::All
         } else if now >= self.periodic_at {
-            scope = Scope::Periodic;
+            Scope::Periodic
+        } else {
+            Scope::Missing
+        };
+        if scope == Scope::All {
+            self.all_at = None;
         }
         if scope != Scope::Missing {
             self.periodic_at = now + INTERVAL;
@@ -86,7 +91,7 @@ impl Verification {
         self.began_at = now;
         self.missing_at = None;
         self.unfinished = Some(scope);
-        self.unfinished
+        Some(scope)
     }
 
     /// Moves on to the second job of the current verification, if there is one.

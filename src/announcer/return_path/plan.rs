@@ -128,10 +128,7 @@ impl Demand {
             let mut gateways = BTreeMap::new();
             for &version in versions.iter().filter(|version| !is_only_uplink(defaults, **version, index)) {
                 let is_expected = port.expects.contains(&version);
-                // The other tables also hold the default routes of VPNs and CNI plugins.
-                let usable = defaults.iter().filter(|route| route.is_main || is_expected);
-                let own = usable.filter(|route| route.version == version && route.index == index);
-                if let Some(route) = own.min_by_key(|route| (!route.is_main, route.metric)) {
+                if let Some(route) = best_default_route(defaults, version, index, is_expected) {
                     gateways.insert(version, route.gateway);
                 } else if let Some(router) = port.routers.get(&version) {
                     gateways.insert(version, Some(*router));
@@ -147,6 +144,22 @@ impl Demand {
     }
 }
 
+/// The default route through an interface: from the main table if possible, and then by lowest metric.
+///
+/// The other tables also hold the default routes of VPNs and CNI plugins, so they count only if `expects_requests`.
+fn best_default_route(
+    defaults: &[DefaultRoute],
+    version: IpVersion,
+    index: u32,
+    expects_requests: bool,
+) -> Option<&DefaultRoute> {
+    defaults
+        .iter()
+        .filter(|route| route.is_main || expects_requests)
+        .filter(|route| route.version == version && route.index == index)
+        .min_by_key(|route| (!route.is_main, route.metric))
+}
+
 /// The IP versions of these addresses, of which the IPv4 ones sort first.
 fn versions(vips: &Set<IpAddr>) -> BTreeSet<IpVersion> {
     vips.get_min().into_iter().chain(vips.get_max()).copied().map(IpVersion::of).collect()
@@ -155,8 +168,8 @@ fn versions(vips: &Set<IpAddr>) -> BTreeSet<IpVersion> {
 /// Whether replies leave through this interface anyway, because it has all the preferred default routes.
 fn is_only_uplink(defaults: &[DefaultRoute], version: IpVersion, index: u32) -> bool {
     let main = defaults.iter().filter(|route| route.is_main && route.version == version);
-    let best = main.clone().map(|route| route.metric).min();
-    best.is_some() && main.filter(|route| Some(route.metric) == best).all(|route| route.index == index)
+    let Some(best_metric) = main.clone().map(|route| route.metric).min() else { return false };
+    main.filter(|route| route.metric == best_metric).all(|route| route.index == index)
 }
 
 #[cfg(test)]

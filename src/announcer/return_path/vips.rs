@@ -52,7 +52,10 @@ impl Vips {
                 addresses.remove(&address);
                 !addresses.is_empty()
             });
-            if let Some(claim) = facts.claims_of(vip).max_by_key(|claim| !claim.via.is_routes()) {
+
+            // A claim that yields only BGP routes decides the interface only if there is no other.
+            let deciding_claim = facts.claims_of(vip).max_by_key(|claim| !claim.via.is_routes());
+            if let Some(claim) = deciding_claim {
                 self.insert(address, self.name_of(&claim.interface));
             } else {
                 // An address that is no longer claimed attracts traffic until it is withdrawn.
