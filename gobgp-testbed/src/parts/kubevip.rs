@@ -1,7 +1,7 @@
 //! Runs kube-vip, and builds the environment that configures both it and vipcast.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -68,12 +68,17 @@ fn variable(name: &'static str, value: impl ToString) -> (&'static str, String) 
     (name, value.to_string())
 }
 
-fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
-    // kube-vip ignores other kubeconfig paths.
-    let kubeconfig = cluster.kubeconfig(number)?;
-    let home = cluster.site.node(number)?.file("home");
+/// Creates a home directory with a copy of `kubeconfig`, because kube-vip ignores other kubeconfig paths.
+pub(crate) fn create_home(node: &Host, kubeconfig: &Path) -> Result<PathBuf> {
+    let home = node.file("home");
     fs::create_dir_all(home.join(".kube"))?;
-    fs::copy(&kubeconfig, home.join(".kube/config"))?;
+    fs::copy(kubeconfig, home.join(".kube/config"))?;
+    Ok(home)
+}
+
+fn for_control_plane(cluster: &Cluster, number: u8) -> Result<Environment> {
+    let kubeconfig = cluster.kubeconfig(number)?;
+    let home = create_home(cluster.site.node(number)?, &kubeconfig)?;
 
     Ok(vec![
         variable("port", 6443),

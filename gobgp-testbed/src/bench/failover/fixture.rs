@@ -19,6 +19,7 @@ use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::parts::api::Lease;
+use crate::parts::kubevip;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::router::Kind;
 use crate::process::Process;
@@ -55,7 +56,10 @@ impl<'a> FailoverFixture<'a> {
     }
 
     fn start_speaker(&mut self, number: u8) -> Result<()> {
-        let mut environment = self.subject.environment(number, &self.cluster.kubeconfig(number)?);
+        let kubeconfig = self.cluster.kubeconfig(number)?;
+        let home = kubevip::create_home(self.cluster.site.node(number)?, &kubeconfig)?;
+        let mut environment = self.subject.environment(number, &kubeconfig);
+        environment.push(("HOME", home.display().to_string()));
         if let Routers::Fabric(fabric) = &self.routers {
             // The later value of a variable takes precedence.
             environment.push(("bgp_peers", fabric.peers(number).join(",")));
