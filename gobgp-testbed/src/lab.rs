@@ -10,6 +10,9 @@
 //!                                      └── middle .9 ── far 10.80.0.0/24 ── a peer two hops away
 //! ```
 //!
+//! A *host number* is the last part of a host's addresses on a network, such as 2 for BIRD. Nodes also have a *node
+//! number*, the N in their name `nN`; [`node_host_number`] converts it.
+//!
 //! All links end in bridges of the host `fabric`, so that a link can be cut without its ends losing carrier.
 //! [`Lab::rewire`] moves a node from the data network to a routed [fabric](crate::fabric).
 
@@ -41,10 +44,16 @@ const MAX_NODES: u8 = 4;
 /// Node `n` has the default TTL `n` × 10 + 100, so the client can identify the node that answers a ping.
 const NODE_TTL_STEP: u8 = 10;
 const NODE_TTL_BASE: u8 = 100;
+/// Host numbers up to this one are not used for nodes.
+const NODE_HOST_BASE: u8 = 10;
+/// The host number of `ops` on the management network.
+const OPS_HOST: u8 = 2;
+/// The host number of the client on the client network.
+pub(crate) const CLIENT_HOST: u8 = 10;
 /// The host number of BIRD, the default gateway of the nodes and the client.
 const GATEWAY: u8 = 2;
 /// The host number of the router between the data network and the far network.
-const MIDDLE: u8 = 9;
+pub(crate) const MIDDLE: u8 = 9;
 
 /// The routing protocol number with which vipcast marks its routes and rules.
 const VIPCAST_PROTOCOL: u8 = 0x76;
@@ -101,10 +110,10 @@ impl Net {
     /// `fd<net>::<number>`, both written in decimal digits.
     #[must_use]
     pub fn v6(self, number: u8) -> Ipv6Addr {
-        let digits = |n: u8| u16::from(n / 100) * 256 + u16::from(n / 10 % 10) * 16 + u16::from(n % 10);
-        Ipv6Addr::new(0xfd00 + digits(self.octet()), 0, 0, 0, 0, 0, 0, digits(number))
+        Ipv6Addr::new(0xfd00 + binary_coded_decimal(self.octet()), 0, 0, 0, 0, 0, 0, binary_coded_decimal(number))
     }
 
+    /// The name of the bridge port at the other end of a host's device.
     fn port(self, host: &Host) -> String {
         format!("{}-{}", host.name(), self.octet())
     }
@@ -113,6 +122,14 @@ impl Net {
     fn mac(self, number: u8) -> String {
         format!("02:00:00:00:{:02x}:{number:02x}", self.octet())
     }
+}
+
+/// The value whose hexadecimal digits are the decimal digits of `number`: 0x77 for 77.
+fn binary_coded_decimal(number: u8) -> u16 {
+    let hundreds = u16::from(number / 100);
+    let tens = u16::from(number / 10 % 10);
+    let ones = u16::from(number % 10);
+    hundreds * 0x100 + tens * 0x10 + ones
 }
 
 /// The hosts and links of a run.
@@ -143,17 +160,13 @@ impl Lab {
             fabric.ip(&format!("link add {} type bridge", net.bridge()))?;
             fabric.ip(&format!("link set {} up", net.bridge()))?;
         }
-        fabric.nft(
-            "table bridge lab { set from { type ifname; }; set to { type ifname; }; \
-             chain forward { type filter hook forward priority 0; iifname @from drop; oifname @to drop; }; \
-             chain rules { type filter hook forward priority 1; }; }",
-        )?;
+        fabric.nft(faults::TABLE)?;
 
         let ops = Host::create(&run, "ops")?;
         let client = Host::create(&run, "client")?;
         let mut lab = Self { fabric, ops, client, nodes: Vec::new(), changes: RefCell::default(), run };
-        lab.attach(&lab.ops, Net::Management, 2)?;
-        lab.attach(&lab.client, Net::Client, 10)?;
+        lab.attach(&lab.ops, Net::Management, OPS_HOST)?;
+        lab.attach(&lab.client, Net::Client, CLIENT_HOST)?;
         lab.client_via(GATEWAY)?;
 
         for _ in 0..NODES {
@@ -182,7 +195,7 @@ impl Lab {
     /// If a network command fails.
     pub fn power_on(&self, host: &Host, number: u8) -> Result<()> {
         self.renew_uplink(host, number)?;
-        self.attach(host, Net::Management, 10 + number)
+        self.attach(host, Net::Management, node_host_number(number))
     }
 
     /// Recreates a node's data link under the same name, as `netplan apply` does with a bond.
@@ -193,7 +206,7 @@ impl Lab {
         if let Some(wiring) = self.wiring(host) {
             return self.attach_uplinks(host, number, &wiring);
         }
-        self.attach(host, Net::Data, 10 + number)?;
+        self.attach(host, Net::Data, node_host_number(number))?;
         Self::add_routes(host)
     }
 
@@ -353,6 +366,7 @@ impl Lab {
         Ok(())
     }
 
+    /// Connects a host to a network's bridge with a veth pair, and gives it the addresses of this host number.
     fn attach(&self, host: &Host, net: Net, number: u8) -> Result<()> {
         let device = net.device();
         let port = net.port(host);
@@ -373,7 +387,8 @@ impl Lab {
 /// Whether the lab or the kernel assigned this address to node `number`.
 fn is_own_address(address: IpAddr, number: u8) -> bool {
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-    let is_assigned = |net: Net| address == net.v4(10 + number) || address == net.v6(10 + number);
+    let host_number = node_host_number(number);
+    let is_assigned = |net: Net| address == net.v4(host_number) || address == net.v6(host_number);
     address.is_loopback() || is_link_local || NODE_NETS.into_iter().any(is_assigned)
 }
 
@@ -385,16 +400,39 @@ pub fn node_by_ttl(ttl: u8) -> Option<u8> {
     (1..=MAX_NODES).contains(&number).then_some(number)
 }
 
-/// The BGP address of node `number` (1 to 3).
+/// The host number of node `number` on the data and management networks.
+#[must_use]
+pub const fn node_host_number(number: u8) -> u8 {
+    NODE_HOST_BASE + number
+}
+
+/// The node, of the three that every lab has, with this host number.
+pub(crate) fn node_by_host_number(host_number: u8) -> Option<u8> {
+    (1..=NODES).find(|node| node_host_number(*node) == host_number)
+}
+
+/// The node after this one among the three that every lab has: n2 after n1, and n1 after n3.
+#[must_use]
+pub const fn next_node(number: u8) -> u8 {
+    number % NODES + 1
+}
+
+/// The IPv4 address of node `number` on the data network, which is also its router ID.
+#[must_use]
+pub fn node_ipv4(number: u8) -> Ipv4Addr {
+    Net::Data.v4(node_host_number(number))
+}
+
+/// The BGP address of node `number`.
 #[must_use]
 pub fn node_address(number: u8) -> IpAddr {
-    IpAddr::V4(Net::Data.v4(10 + number))
+    IpAddr::V4(node_ipv4(number))
 }
 
 /// The IPv6 address of node `number`.
 #[must_use]
 pub fn node_address6(number: u8) -> IpAddr {
-    IpAddr::V6(Net::Data.v6(10 + number))
+    IpAddr::V6(Net::Data.v6(node_host_number(number)))
 }
 
 #[cfg(test)]

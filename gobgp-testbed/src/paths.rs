@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
+/// The `PATH` of programs that start with an empty environment. It must lead to `ip`, which enters their namespace.
+pub const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
+
 #[expect(clippy::disallowed_methods, reason = "the testbed's own environment, read here and nowhere else")]
 fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)

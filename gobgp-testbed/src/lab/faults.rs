@@ -5,6 +5,21 @@ use anyhow::Result;
 use super::{Lab, Net, wiring};
 use crate::host::Host;
 
+/// The nftables table that filters all bridges. It drops the frames that arrive on a port in the set `from`, or leave
+/// on a port in the set `to`. Partitions and packet loss are rules in the chain `rules`.
+pub(super) const TABLE: &str = "table bridge lab { set from { type ifname; }; set to { type ifname; }; \
+    chain forward { type filter hook forward priority 0; iifname @from drop; oifname @to drop; }; \
+    chain rules { type filter hook forward priority 1; }; }";
+pub(super) const FROM_SET: &str = "from";
+const TO_SET: &str = "to";
+
+/// A change to one of the sets in [`TABLE`].
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Edit {
+    Add,
+    Delete,
+}
+
 /// The direction in which a cut link drops frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
@@ -22,7 +37,7 @@ impl Lab {
     /// # Errors
     /// If `nft` fails.
     pub fn cut(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        self.edit_cut("add", host, net, cut)
+        self.edit_cut(Edit::Add, host, net, cut)
     }
 
     /// Undoes [`Lab::cut`].
@@ -30,7 +45,7 @@ impl Lab {
     /// # Errors
     /// If there is no such cut.
     pub fn heal(&self, host: &Host, net: Net, cut: Cut) -> Result<()> {
-        self.edit_cut("delete", host, net, cut)
+        self.edit_cut(Edit::Delete, host, net, cut)
     }
 
     /// Drops all frames between two hosts on a network, until [`Lab::heal_all`].
@@ -88,18 +103,22 @@ impl Lab {
         self.fabric.nft("flush set bridge lab from; flush set bridge lab to; flush chain bridge lab rules")
     }
 
-    fn edit_cut(&self, verb: &str, host: &Host, net: Net, cut: Cut) -> Result<()> {
+    fn edit_cut(&self, edit: Edit, host: &Host, net: Net, cut: Cut) -> Result<()> {
         let ports = self.ports(host, net);
         if matches!(cut, Cut::FromHost | Cut::Both) {
-            self.edit_set(verb, "from", &ports)?;
+            self.edit_set(edit, FROM_SET, &ports)?;
         }
         if matches!(cut, Cut::ToHost | Cut::Both) {
-            self.edit_set(verb, "to", &ports)?;
+            self.edit_set(edit, TO_SET, &ports)?;
         }
         Ok(())
     }
 
-    pub(super) fn edit_set(&self, verb: &str, set: &str, ports: &[String]) -> Result<()> {
+    pub(super) fn edit_set(&self, edit: Edit, set: &str, ports: &[String]) -> Result<()> {
+        let verb = match edit {
+            Edit::Add => "add",
+            Edit::Delete => "delete",
+        };
         self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
     }
 

@@ -9,7 +9,8 @@ use std::net::Ipv4Addr;
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::{Lab, Net};
+use super::faults::{Edit, FROM_SET};
+use super::{Lab, Net, node_host_number};
 use crate::host::Host;
 
 /// A node's link to a router.
@@ -125,7 +126,7 @@ impl Lab {
         for segment in segments {
             ports.extend(self.segment_ports(segment)?);
         }
-        self.edit_set("add", "from", &ports)
+        self.edit_set(Edit::Add, FROM_SET, &ports)
     }
 
     fn segment_ports(&self, segment: &str) -> Result<Vec<String>> {
@@ -144,7 +145,7 @@ impl Lab {
         for (uplink, device) in wiring.uplinks.iter().zip(wiring.devices()) {
             self.connect(node, &device, &uplink.segment)?;
             // The routers' neighbor caches must stay valid when the node restarts.
-            node.ip(&format!("link set {device} address {}", Net::Data.mac(10 + number)))?;
+            node.ip(&format!("link set {device} address {}", Net::Data.mac(node_host_number(number))))?;
         }
         wiring.configure(node)
     }
