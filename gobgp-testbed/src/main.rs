@@ -52,7 +52,7 @@ Environment:
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    match command(&args) {
+    match run_command(&args) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("testbed: {error:#}");
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn command(args: &[String]) -> Result<ExitCode> {
+fn run_command(args: &[String]) -> Result<ExitCode> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args.as_slice() {
         ["demo", arguments @ ..] => demo::run(arguments)?,
@@ -81,31 +81,36 @@ fn command(args: &[String]) -> Result<ExitCode> {
         ["soak", arguments @ ..] => soak::run(arguments)?,
         ["list"] => scenarios::list(),
         ["clean"] => run::clean()?,
-        // Internal commands that the testbed runs as child processes.
-        ["work", dir] => scenarios::work(Path::new(dir))?,
-        ["healthz", control_file] => parts::healthz::helper(control_file)?,
-        ["delay-proxy", control_file] => parts::delay_proxy::helper(control_file)?,
-        ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port)?,
-        ["exabgp-log", file] => parts::exabgp::helper(file)?,
-        ["load-server", port] => parts::load::server(port.parse()?)?,
-        ["load-idle", port, count] => parts::load::idle_clients(port.parse()?, count.parse()?)?,
-        ["load", kind, port, clients, seconds] => {
-            let duration = Duration::from_secs_f64(seconds.parse()?);
-            parts::load::client(kind, port.parse()?, clients.parse()?, duration)?;
-        }
-        ["reap", id] => run::reap(id)?,
-        ["probe", target, micros] => {
-            let interval = micros.parse().context("the interval must be a number of microseconds")?;
-            parts::probe::helper(target.parse()?, Duration::from_micros(interval))?;
-        }
-        ["serve", name] => parts::tcp_traffic::server(name)?,
-        ["tcp-probe", target, micros] => {
-            let interval = micros.parse().context("the interval must be a number of microseconds")?;
-            parts::tcp_traffic::run_probe(target.parse()?, Duration::from_micros(interval))?;
-        }
-        ["tcp-client", target, pattern] => parts::tcp_traffic::run_persistent_client(target.parse()?, pattern)?,
         ["help" | "--help" | "-h"] | [] => println!("{HELP}"),
-        _ => bail!("unknown command {args:?}; see `testbed help`"),
+        other => run_internal_command(other)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Runs one of the commands with which the testbed starts its own child processes. The help does not list them.
+fn run_internal_command(args: &[&str]) -> Result<()> {
+    match args {
+        ["work", dir] => scenarios::work(Path::new(dir)),
+        ["reap", id] => run::reap(id),
+        ["healthz", control_file] => parts::healthz::helper(control_file),
+        ["delay-proxy", control_file] => parts::delay_proxy::helper(control_file),
+        ["metal", dir, certificate, key, port] => parts::metal::helper(dir, certificate, key, port),
+        ["exabgp-log", file] => parts::exabgp::helper(file),
+        ["load-server", port] => parts::load::server(port.parse()?),
+        ["load-idle", port, count] => parts::load::idle_clients(port.parse()?, count.parse()?),
+        ["load", kind, port, clients, seconds] => {
+            let duration = Duration::from_secs_f64(seconds.parse()?);
+            parts::load::client(kind, port.parse()?, clients.parse()?, duration)
+        }
+        ["probe", target, micros] => parts::probe::helper(target.parse()?, parse_interval(micros)?),
+        ["serve", name] => parts::tcp_traffic::run_server(name),
+        ["tcp-probe", target, micros] => parts::tcp_traffic::run_probe(target.parse()?, parse_interval(micros)?),
+        ["tcp-client", target, selector] => parts::tcp_traffic::run_persistent_client(target.parse()?, selector),
+        _ => bail!("unknown command {args:?}; see `testbed help`"),
+    }
+}
+
+fn parse_interval(micros: &str) -> Result<Duration> {
+    let micros = micros.parse().context("the interval must be a number of microseconds")?;
+    Ok(Duration::from_micros(micros))
 }

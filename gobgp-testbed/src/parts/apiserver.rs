@@ -42,12 +42,14 @@ pub struct ApiServer {
     service_account_key: String,
     service_account_public: String,
     port: u16,
+    /// `None` after [`ApiServer::kill`].
     process: Option<Process>,
     extra_flags: Vec<String>,
 }
 
 impl ApiServer {
-    /// Starts the server without waiting for it; see [`ApiServer::wait_ready`].
+    /// Starts the server without waiting for it; see [`ApiServer::wait_ready`]. It advertises `address`, and its
+    /// certificate also has the control-plane `endpoint`. `etcd` is the value of `--etcd-servers`.
     ///
     /// # Errors
     /// If the program is missing or cannot be started.
@@ -170,7 +172,8 @@ impl ApiServer {
         self.process = None;
     }
 
-    /// Restarts the server after [`ApiServer::kill`]. Does nothing if it is running.
+    /// Restarts the server after [`ApiServer::kill`] or [`ApiServer::listen_at`]. Does nothing if it is running on
+    /// [`PORT`].
     ///
     /// # Errors
     /// As [`ApiServer::start`].

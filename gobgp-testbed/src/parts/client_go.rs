@@ -32,13 +32,15 @@ impl Timing {
     /// The lease duration.
     #[must_use]
     pub fn lease(self) -> Duration {
-        Duration::from_secs(self.0)
+        let Self(lease_duration, ..) = self;
+        Duration::from_secs(lease_duration)
     }
 
     /// The longest polling interval of a client-go candidate, whose jitter adds up to 1.2 retry periods.
     #[must_use]
     pub fn max_poll_interval(self) -> Duration {
-        Duration::from_secs(self.2).mul_f64(2.2)
+        let Self(.., retry_period) = self;
+        Duration::from_secs(retry_period).mul_f64(2.2)
     }
 }
 

@@ -10,14 +10,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::apiserver;
+use super::helper::{LISTENING, replace_control_file, start_server};
+use crate::clock;
 use crate::host::Host;
-use crate::outcome::SetupFailed;
 use crate::process::Process;
-use crate::{clock, paths};
 
 /// The proxy's port.
 const PORT: u16 = 16443;
@@ -30,6 +30,7 @@ const BUFFER_SIZE: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct DelayProxy {
     _process: Process,
+    /// Holds the delay in milliseconds.
     control_file: PathBuf,
 }
 
@@ -41,10 +42,9 @@ impl DelayProxy {
     pub fn start(node: &Host) -> Result<Self> {
         let control_file = node.file("delay-proxy.control");
         fs::write(&control_file, "0")?;
-        let process = node.spawn("delay-proxy", &paths::current_exe()?, |command| {
-            command.arg("delay-proxy").arg(&control_file);
+        let process = start_server(node, "delay-proxy", |command| {
+            command.arg(&control_file);
         })?;
-        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
 
         node.nft(&format!(
             "table ip delay_proxy {{ chain out {{ type nat hook output priority -100; tcp dport {} \
@@ -59,10 +59,7 @@ impl DelayProxy {
     /// # Errors
     /// If the file cannot be written.
     pub fn set_delay(&self, delay: Duration) -> Result<()> {
-        // Replace the file atomically.
-        let new = self.control_file.with_extension("new");
-        fs::write(&new, delay.as_millis().to_string())?;
-        fs::rename(new, &self.control_file).context("failed to replace the control file")
+        replace_control_file(&self.control_file, &delay.as_millis().to_string())
     }
 }
 
@@ -72,7 +69,7 @@ impl DelayProxy {
 /// If the port is in use.
 pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT))?;
-    println!("listening");
+    println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;
         let control_file = PathBuf::from(control_file);
@@ -82,6 +79,7 @@ pub fn helper(control_file: &str) -> Result<()> {
     Ok(())
 }
 
+/// Connects to the client's original destination and forwards its requests, noting when each response is due.
 fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
     let target = SockRef::from(&client).original_dst_v4()?;
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
@@ -91,6 +89,7 @@ fn forward(mut client: TcpStream, control_file: &Path) -> Result<()> {
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
 
+    // When the response to the pending request may be forwarded. `None` while no request is pending.
     let due = Arc::new(Mutex::new(None));
     let from_server = server.try_clone()?;
     let to_client = client.try_clone()?;

@@ -13,7 +13,7 @@ use super::service::{ADDRESSES, Service};
 use super::source_server::{self, SourceServer};
 use super::vipcast::Spec;
 use crate::cluster::Cluster;
-use crate::lab::Net;
+use crate::lab::{CLIENT_HOST, Net};
 use crate::process::Process;
 use crate::wait;
 
@@ -21,6 +21,8 @@ use crate::wait;
 pub const EGRESS: &str = "kube-vip.io/egress";
 /// The annotation that forwards pods on other nodes.
 pub const ALL_NODES: &str = "vipcast.io/egress-all-nodes";
+/// The host number of the Service's addresses on the data network, in ARP mode.
+const ARP_VIP_HOST: u8 = 76;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the nodes announce the Service.
@@ -48,7 +50,7 @@ pub struct EgressFixture {
 /// The IPv4 and IPv6 address of the server.
 #[must_use]
 pub fn server() -> [IpAddr; 2] {
-    [Net::Client.v4(10).into(), Net::Client.v6(10).into()]
+    [Net::Client.v4(CLIENT_HOST).into(), Net::Client.v6(CLIENT_HOST).into()]
 }
 
 impl EgressFixture {
@@ -60,7 +62,7 @@ impl EgressFixture {
         let router = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
         cluster.api(1)?.grant_events()?;
         let vips = match mode {
-            AnnounceMode::Arp => [Net::Data.v4(76).into(), Net::Data.v6(76).into()],
+            AnnounceMode::Arp => [Net::Data.v4(ARP_VIP_HOST).into(), Net::Data.v6(ARP_VIP_HOST).into()],
             AnnounceMode::Bgp => ["10.90.0.1".parse()?, "fd90::1".parse()?],
         };
         let source_server = SourceServer::start(&cluster.site.lab.client)?;

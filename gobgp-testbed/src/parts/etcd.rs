@@ -21,6 +21,10 @@ const METRICS_PORT: u16 = 2381;
 const HTTPS_PORT: u16 = 2382;
 const HTTP_PORT: u16 = 2383;
 
+// The columns of `etcdctl endpoint status`.
+const ID_COLUMN: usize = 1;
+const IS_LEADER_COLUMN: usize = 4;
+
 /// The host and address of a member.
 pub type MemberHost = (Host, Ipv4Addr);
 
@@ -58,26 +62,30 @@ impl Etcd {
     /// # Errors
     /// If etcd does not start or rejects a command.
     pub fn start_with_auth(member_host: MemberHost, pki: &Pki) -> Result<Self> {
-        let (host, address) = &member_host;
+        let (_, address) = member_host;
+        // The Kubernetes binary runs the program that its file name selects.
         let program = pki.ca.with_file_name("etcd");
         if !program.exists() {
             std::os::unix::fs::symlink(paths::cached("kubernetes")?, &program)?;
         }
 
-        let initial_cluster = format!("{}=http://{address}:{PEER_PORT}", host.name());
-        let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(*address).join(","));
+        let initial_cluster = initial_cluster(std::slice::from_ref(&member_host));
+        let http = format!("--listen-client-http-urls={}", Self::http_only_endpoints(address).join(","));
         let members = vec![spawn(&program, &[&http], &member_host, &initial_cluster, Some(pki))?];
         let client = Some((pki.ca.clone(), pki.client("etcd-client", None)?));
         let etcd = Self { member_hosts: vec![member_host], client, members };
         etcd.wait_healthy(Duration::from_secs(30))?;
-
-        for (user, role) in [("root", "root"), ("etcd-client", "client")] {
-            etcd.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
-            etcd.ctl_as_root(pki, &format!("role add {role}"))?;
-            etcd.ctl_as_root(pki, &format!("user grant-role {user} {role}"))?;
-        }
-        etcd.ctl_as_root(pki, "auth enable")?;
+        etcd.enable_auth(pki)?;
         Ok(etcd)
+    }
+
+    fn enable_auth(&self, pki: &Pki) -> Result<()> {
+        for (user, role) in [("root", "root"), ("etcd-client", "client")] {
+            self.ctl_as_root(pki, &format!("user add {user} --no-password"))?;
+            self.ctl_as_root(pki, &format!("role add {role}"))?;
+            self.ctl_as_root(pki, &format!("user grant-role {user} {role}"))?;
+        }
+        self.ctl_as_root(pki, "auth enable").map(drop)
     }
 
     /// The URLs at which a member from [`Self::start_with_auth`] serves HTTP but not gRPC.
@@ -103,15 +111,11 @@ impl Etcd {
     }
 
     fn start_members(member_hosts: Vec<MemberHost>, pki: Option<&Pki>) -> Result<Self> {
-        let initial_cluster: Vec<String> = member_hosts
-            .iter()
-            .map(|(host, address)| format!("{}=http://{address}:{PEER_PORT}", host.name()))
-            .collect();
-        let initial_cluster = initial_cluster.join(",");
-        let members = member_hosts
-            .iter()
-            .map(|member_host| spawn_member(member_host, &initial_cluster, pki))
-            .collect::<Result<_>>()?;
+        let initial_cluster = initial_cluster(&member_hosts);
+        let mut members = Vec::new();
+        for member_host in &member_hosts {
+            members.push(spawn_member(member_host, &initial_cluster, pki)?);
+        }
         let client = match pki {
             Some(pki) => Some((pki.ca.clone(), pki.client("etcd-client", None)?)),
             None => None,
@@ -214,8 +218,8 @@ impl Etcd {
 
         let file = file.display().to_string();
         let dir = data_dir(host).display().to_string();
-        let peer = format!("http://{address}:{PEER_PORT}");
-        let initial_cluster = format!("{}={peer}", host.name());
+        let peer = peer_url(*address);
+        let initial_cluster = initial_cluster(&self.member_hosts);
         let mut args = vec!["snapshot", "restore", &file, "--data-dir", &dir, "--name", host.name()];
         args.extend(["--initial-cluster", &initial_cluster, "--initial-advertise-peer-urls", &peer]);
         host.exec(ETCDCTL, &args)?;
@@ -230,7 +234,7 @@ impl Etcd {
     /// If no member responds.
     pub fn leader(&self) -> Result<usize> {
         let output = self.status()?;
-        let is_leader = |line: &str| line.split(", ").nth(4) == Some("true");
+        let is_leader = |line: &str| line.split(", ").nth(IS_LEADER_COLUMN) == Some("true");
         output.lines().position(is_leader).with_context(|| format!("no leader in {output:?}"))
     }
 
@@ -246,7 +250,7 @@ impl Etcd {
         let (host, _) = self.member_hosts.get(index).context("no such member")?;
         let status = self.status()?;
         let member = status.lines().nth(index).unwrap_or_default();
-        let id = member.split(", ").nth(1).context("no member ID")?;
+        let id = member.split(", ").nth(ID_COLUMN).context("no member ID")?;
         host.exec(ETCDCTL, &["--endpoints", &self.endpoints(), "move-leader", id])?;
         ensure!(self.leader()? == index, "the etcd leader did not move");
         Ok(())
@@ -263,10 +267,23 @@ fn data_dir(host: &Host) -> PathBuf {
     host.file("etcd")
 }
 
+fn peer_url(address: Ipv4Addr) -> String {
+    format!("http://{address}:{PEER_PORT}")
+}
+
+/// The value of `--initial-cluster`. Each member is named after its host.
+fn initial_cluster(member_hosts: &[MemberHost]) -> String {
+    let members: Vec<String> =
+        member_hosts.iter().map(|(host, address)| format!("{}={}", host.name(), peer_url(*address))).collect();
+    members.join(",")
+}
+
+/// Starts a member with the default etcd program.
 fn spawn_member(member_host: &MemberHost, initial_cluster: &str, pki: Option<&Pki>) -> Result<Process> {
     spawn(&paths::etcd()?, &[], member_host, initial_cluster, pki)
 }
 
+/// Starts a member with additional `flags`. With a `pki`, it serves TLS and requires client certificates.
 fn spawn(
     program: &Path,
     flags: &[&str],
@@ -285,8 +302,8 @@ fn spawn(
         command.args(flags).arg("--name").arg(host.name()).arg("--data-dir").arg(data_dir(host));
         command.arg(format!("--listen-client-urls={scheme}://0.0.0.0:{CLIENT_PORT}"));
         command.arg(format!("--advertise-client-urls={scheme}://{address}:{CLIENT_PORT}"));
-        command.arg(format!("--listen-peer-urls=http://{address}:{PEER_PORT}"));
-        command.arg(format!("--initial-advertise-peer-urls=http://{address}:{PEER_PORT}"));
+        command.arg(format!("--listen-peer-urls={}", peer_url(*address)));
+        command.arg(format!("--initial-advertise-peer-urls={}", peer_url(*address)));
         command.arg("--initial-cluster").arg(initial_cluster);
         // Keep disk latency out of the measurements.
         command.arg("--unsafe-no-fsync");

@@ -20,6 +20,15 @@ use crate::paths::{current_exe, debian};
 use crate::process::Process;
 use crate::wait;
 
+/// `ExaBGP` takes its process settings from the environment.
+const SETTINGS: [(&str, &str); 5] = [
+    ("exabgp.daemon.user", "root"),
+    ("exabgp.daemon.drop", "false"),
+    ("exabgp.api.cli", "false"),
+    ("exabgp.api.ack", "false"),
+    ("exabgp.log.level", "DEBUG"),
+];
+
 fn event_log(host: &Host) -> PathBuf {
     host.file("exabgp.json")
 }
@@ -37,11 +46,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     // The helper recreates the file, which shows that ExaBGP is listening.
     let _ = std::fs::remove_file(event_log(host));
     let process = host.spawn("exabgp", &program, |command| {
-        let settings = ["daemon.user=root", "daemon.drop=false", "api.cli=false", "api.ack=false", "log.level=DEBUG"];
-        for (name, value) in settings.iter().filter_map(|setting| setting.split_once('=')) {
-            command.env(format!("exabgp.{name}"), value);
-        }
-        command.arg(file);
+        command.envs(SETTINGS).arg(file);
     })?;
 
     wait::until("exabgp's helper", Duration::from_secs(20), || {
@@ -148,7 +153,7 @@ pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
 
 /// Returns the latest path from each peer that is not withdrawn. `ExaBGP` selects no best path, so all count as best.
 fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
-    let family = if prefix.contains(':') { "ipv6 unicast" } else { "ipv4 unicast" };
+    let family = format!("{} unicast", Family::of_prefix(prefix).keyword());
     let mut table: Vec<(IpAddr, Path)> = Vec::new();
     for event in events {
         let Some(peer) = peer(event) else { continue };
@@ -157,6 +162,7 @@ fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
         let withdrawn = withdrawals.is_some_and(|list| contains_prefix(list, prefix));
         let down = event.text_at("/neighbor/state") == "down";
 
+        // The announced prefixes are grouped by their next hop.
         let announcements = update.pointer(&format!("/announce/{family}")).and_then(Value::as_object);
         let announcement = announcements.into_iter().flatten().find(|(_, list)| contains_prefix(list, prefix));
         let next_hop = announcement.map(|(next_hop, _)| next_hop);
@@ -195,6 +201,7 @@ pub(super) fn sessions(host: &Host, neighbors: &[Neighbor]) -> Result<Vec<Sessio
     Ok(neighbors.iter().map(|neighbor| session(&events, neighbor.address)).collect())
 }
 
+/// The session's state and last error after these events.
 fn session(events: &[Value], address: IpAddr) -> Session {
     let mut state = "";
     let mut last_error = "";

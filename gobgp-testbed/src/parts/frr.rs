@@ -1,6 +1,7 @@
 //! Drives FRR's zebra, bfdd and bgpd, and parses their JSON output.
 
-use std::fmt::Write;
+mod config;
+
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::fs::chown;
 use std::path::{self, PathBuf};
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use super::bfd;
 use super::communities;
-use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
+use super::router::{Conf, Family, Origin, Path, Session};
 use super::vty;
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
@@ -20,43 +21,40 @@ use crate::paths::debian;
 use crate::process::Process;
 use crate::wait;
 
-const ZEBRA: &str = "/usr/lib/frr/zebra";
-const BFDD: &str = "/usr/lib/frr/bfdd";
-const BGPD: &str = "/usr/lib/frr/bgpd";
-const BGP: &str = "bgpd";
+/// Where Debian installs the daemons.
+const PROGRAMS: &str = "/usr/lib/frr";
 
 /// The directory for sockets, configuration and PID files. FRR's user owns it, because the daemons drop privileges.
 fn directory(host: &Host) -> PathBuf {
     host.file("frr")
 }
 
+/// Starts the daemons that `conf` needs. bgpd is the last of the returned processes.
 pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
     let dir = directory(host);
     std::fs::create_dir_all(&dir)?;
     chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
 
-    let no_zebra_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
-    let zebra = format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_zebra_batching}");
-    std::fs::write(dir.join("zebra.conf"), zebra)?;
-    std::fs::write(dir.join("bfdd.conf"), bfd::bfdd_config(conf))?;
-    std::fs::write(dir.join("bgpd.conf"), config(conf))?;
+    std::fs::write(dir.join("zebra.conf"), config::zebra(conf))?;
+    std::fs::write(dir.join("bfdd.conf"), config::bfdd(conf))?;
+    std::fs::write(dir.join("bgpd.conf"), config::bgpd(conf))?;
 
     // Wait for zebra, because a bgpd that cannot connect to it retries only after 10 s.
     let socket = dir.join("zebra.sock");
     let _ = std::fs::remove_file(&socket);
-    let zebra = spawn_daemon(host, "zebra", ZEBRA, &[])?;
+    let zebra = spawn_daemon(host, "zebra", &[])?;
     wait_for_socket(&zebra, &socket)?;
     let mut processes = vec![zebra];
 
-    if conf.neighbors.iter().any(|neighbor| neighbor.bfd.is_some()) {
+    if conf.uses_bfd() {
         let control = dir.join("bfdd.sock");
         let vty = dir.join("bfdd.vty");
         let _ = std::fs::remove_file(&vty);
-        let bfdd = spawn_daemon(host, "bfdd", BFDD, &["--bfdctl", &control.to_string_lossy()])?;
+        let bfdd = spawn_daemon(host, "bfdd", &["--bfdctl", &control.to_string_lossy()])?;
         wait_for_socket(&bfdd, &vty)?;
         processes.push(bfdd);
     }
-    processes.push(spawn_daemon(host, "bgpd", BGPD, &["-p", &conf.port.to_string()])?);
+    processes.push(spawn_daemon(host, "bgpd", &["-p", &conf.port.to_string()])?);
     Ok(processes)
 }
 
@@ -66,9 +64,9 @@ pub(crate) fn frr_id(flag: &str) -> Result<u32> {
     Ok(output.trim().parse()?)
 }
 
-fn spawn_daemon(host: &Host, name: &str, program: &str, extra_args: &[&str]) -> Result<Process> {
+fn spawn_daemon(host: &Host, name: &str, extra_args: &[&str]) -> Result<Process> {
     let dir = directory(host);
-    host.spawn(name, &debian(program, "frr")?, |command| {
+    host.spawn(name, &debian(&format!("{PROGRAMS}/{name}"), "frr")?, |command| {
         command.arg("-f").arg(dir.join(format!("{name}.conf")));
         command.arg("-i").arg(dir.join(format!("{name}.pid")));
         command.arg("-z").arg(dir.join("zebra.sock"));
@@ -85,73 +83,15 @@ fn wait_for_socket(daemon: &Process, socket: &path::Path) -> Result<()> {
     })
 }
 
-fn config(conf: &Conf) -> String {
-    if let Some(text) = &conf.text {
-        return format!("log stdout\n{text}");
-    }
-    let mut text = format!(
-        "log stdout\nlog timestamp precision 3\ndebug bgp updates in\nrouter bgp {}\n bgp router-id {}\n\
-         \x20no bgp ebgp-requires-policy\n no bgp default ipv4-unicast\n bgp log-neighbor-changes\n",
-        conf.asn, conf.router_id
-    );
-
-    for (index, neighbor) in conf.neighbors.iter().enumerate() {
-        let peer = format!(" neighbor {}", neighbor_name(neighbor));
-        // FRR does not support a custom port for an unnumbered neighbor.
-        let (interface, port) = match neighbor.interface {
-            Some(_) => (" interface", String::new()),
-            None => ("", format!("{peer} port {}\n", neighbor.port)),
-        };
-        let _ = write!(
-            text,
-            "{peer}{interface} remote-as {}\n{port}{peer} {}\n{peer} timers {} {}\n",
-            neighbor.asn,
-            if neighbor.dial { "timers connect 1" } else { "passive" },
-            conf.keepalive(),
-            conf.hold
-        );
-        if let Some(hops) = conf.ebgp_multihop(neighbor) {
-            let _ = writeln!(text, "{peer} ebgp-multihop {hops}");
-        }
-
-        if let Some(hops) = neighbor.ttl_security {
-            let _ = writeln!(text, "{peer} ttl-security hops {hops}");
-        }
-        if let Some(password) = &neighbor.password {
-            let _ = writeln!(text, "{peer} password {password}");
-        }
-        text += &bfd::bgpd_lines(index, neighbor);
-        if neighbor.extended_next_hop {
-            let _ = writeln!(text, "{peer} capability extended-nexthop");
-        }
-    }
-
-    let paths = if conf.multipath { 8 } else { 1 };
-    for family in Family::BOTH {
-        let name = family.keyword();
-        let _ = writeln!(text, " address-family {name} unicast\n  maximum-paths {paths}\n  maximum-paths ibgp {paths}");
-        for neighbor in conf.neighbors.iter().filter(|neighbor| neighbor.carries(family)) {
-            let _ = writeln!(text, "  neighbor {} activate", neighbor_name(neighbor));
-        }
-        text.push_str(" exit-address-family\n");
-    }
-    text
-}
-
-/// The name of a neighbor in FRR's configuration: its interface or its address.
-fn neighbor_name(neighbor: &Neighbor) -> String {
-    neighbor.interface.clone().unwrap_or_else(|| neighbor.address.to_string())
-}
-
 pub(super) fn set_password(host: &Host, conf: &Conf, neighbor: IpAddr, password: &str) -> Result<()> {
     let router = format!("router bgp {}", conf.asn);
     let neighbor = format!("neighbor {neighbor} password {password}");
-    vty::execute(host, BGP, &["configure terminal", &router, &neighbor]).map(drop)
+    vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
 }
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     let family = Family::of_prefix(prefix).keyword();
-    let output = vty::query(host, BGP, &format!("show bgp {family} unicast {prefix} json"))?;
+    let output = vty::query(host, "bgpd", &format!("show bgp {family} unicast {prefix} json"))?;
     output.items_at("/paths").iter().map(|entry| path(prefix, entry)).collect()
 }
 
@@ -171,14 +111,14 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
 }
 
 pub(super) fn sessions(host: &Host) -> Result<Vec<Session>> {
-    let output = vty::query(host, BGP, "show bgp neighbors json")?;
+    let output = vty::query(host, "bgpd", "show bgp neighbors json")?;
     let peers = output.as_object().into_iter().flatten().filter(|(_, peer)| peer.is_object());
     peers.map(|(address, peer)| session(address, peer)).collect()
 }
 
 /// The number of times that the session was established and dropped.
 pub(super) fn session_marker(host: &Host, peer: IpAddr) -> Result<String> {
-    let output = vty::query(host, BGP, "show bgp neighbors json")?;
+    let output = vty::query(host, "bgpd", "show bgp neighbors json")?;
     let up = output.u32_at(&format!("/{peer}/connectionsEstablished"));
     let down = output.u32_at(&format!("/{peer}/connectionsDropped"));
     let (up, down) = up.zip(down).with_context(|| format!("FRR reports no connection counts for {peer}"))?;
@@ -213,6 +153,28 @@ fn session(address: &str, peer: &Value) -> Result<Session> {
     })
 }
 
+pub(super) fn bfd_sessions(host: &Host) -> Result<Vec<bfd::Session>> {
+    let output = vty::query(host, "bfdd", "show bfd peers json")?;
+    output.as_array().into_iter().flatten().map(bfd_session).collect()
+}
+
+fn bfd_session(entry: &Value) -> Result<bfd::Session> {
+    let number = |field: &str| {
+        let number = entry.get(field).and_then(Value::as_u64);
+        number.with_context(|| format!("a BFD session without {field}: {entry}"))
+    };
+
+    // RFC 5880 §6.8.4 and §6.8.7: the slower side determines each interval.
+    let interval = number("transmit-interval")?.max(number("remote-receive-interval")?);
+    let receive_interval = number("receive-interval")?.max(number("remote-transmit-interval")?);
+    Ok(bfd::Session {
+        peer: entry.text_at("/peer").parse().with_context(|| format!("a BFD session without peer: {entry}"))?,
+        state: entry.text_at("/status").to_owned(),
+        interval: Duration::from_millis(interval),
+        detection_time: Duration::from_millis(receive_interval * number("remote-detect-multiplier")?),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,5 +196,19 @@ mod tests {
             best: true,
         };
         assert_eq!(path("10.88.0.40/32", &entry).unwrap(), expected);
+    }
+
+    #[test]
+    fn parses_frr_8_4_bfd_session() {
+        let entry = serde_json::json!({"multihop":false,"peer":"10.77.0.11","status":"up","receive-interval":50,
+            "transmit-interval":50,"remote-receive-interval":100,"remote-transmit-interval":60,
+            "remote-detect-multiplier":4});
+        let expected = bfd::Session {
+            peer: IpAddr::from([10, 77, 0, 11]),
+            state: "up".to_owned(),
+            interval: Duration::from_millis(100),
+            detection_time: Duration::from_millis(240),
+        };
+        assert_eq!(bfd_session(&entry).unwrap(), expected);
     }
 }

@@ -19,8 +19,8 @@ pub(super) const API_PORT: &str = "50051";
 // The type codes of path attributes (RFC 4271 §4.3, RFC 4760 §3).
 const ORIGIN: u64 = 1;
 const AS_PATH: u64 = 2;
-const NEXT_HOP: u64 = 3;
-const MULTI_EXIT_DISC: u64 = 4;
+pub(super) const NEXT_HOP: u64 = 3;
+pub(super) const MULTI_EXIT_DISC: u64 = 4;
 const LOCAL_PREF: u64 = 5;
 const MP_REACH_NLRI: u64 = 14;
 
@@ -90,6 +90,7 @@ pub(super) fn originate(host: &Host, prefix: &str, next_hop: IpAddr, med: u32) -
     host.exec(cached("gobgp")?, &args).map(drop)
 }
 
+/// Originates all routes of an MRT file.
 pub(super) fn originate_all(host: &Host, table: &[u8]) -> Result<()> {
     let file = host.file("table.mrt");
     std::fs::write(&file, table)?;
@@ -105,10 +106,10 @@ pub(super) fn delete_all(host: &Host) -> Result<()> {
 
 pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
     let family = Family::of_prefix(prefix).keyword();
-    parse(&query(host, &["global", "rib", "-a", family])?, prefix)
+    parse_paths(&query(host, &["global", "rib", "-a", family])?, prefix)
 }
 
-fn parse(table: &Value, prefix: &str) -> Result<Vec<Path>> {
+fn parse_paths(table: &Value, prefix: &str) -> Result<Vec<Path>> {
     let entries = table.get(prefix).and_then(Value::as_array);
     entries.into_iter().flatten().map(|entry| path(prefix, entry)).collect()
 }
@@ -121,7 +122,7 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
     let origin = match attribute(entry, ORIGIN).u32_at("/value") {
         None | Some(0) => Origin::Igp,
         Some(1) => Origin::Egp,
-        _ => Origin::Incomplete,
+        Some(_) => Origin::Incomplete,
     };
 
     Ok(Path {
@@ -137,7 +138,7 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
 }
 
 /// The path attribute with this type code, or `null`.
-fn attribute(entry: &Value, code: u64) -> &Value {
+pub(super) fn attribute(entry: &Value, code: u64) -> &Value {
     let mut attributes = entry.items_at("/attrs").iter();
     let found = attributes.find(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(code));
     found.unwrap_or(&Value::Null)
@@ -192,7 +193,7 @@ mod tests {
             communities: ["65000:1", "65000:1:2", "rt:65000:1"].map(str::to_owned).into(),
             best: true,
         };
-        assert_eq!(parse(&table, "10.88.0.40/32").unwrap(), vec![expected]);
-        assert_eq!(parse(&table, "10.88.0.41/32").unwrap(), vec![]);
+        assert_eq!(parse_paths(&table, "10.88.0.40/32").unwrap(), vec![expected]);
+        assert_eq!(parse_paths(&table, "10.88.0.41/32").unwrap(), vec![]);
     }
 }

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::helper::{LISTENING, replace_control_file, start_server};
 use crate::host::Host;
-use crate::outcome::SetupFailed;
-use crate::paths;
 use crate::process::Process;
+use crate::random::Random;
 
 /// The port on 127.0.0.1.
 pub const PORT: u16 = 8080;
@@ -64,10 +64,9 @@ impl Healthz {
     pub fn start(host: &Host, response: Response) -> Result<Self> {
         let control_file = host.file("healthz.control");
         fs::write(&control_file, response.as_str())?;
-        let process = host.spawn("healthz", &paths::current_exe()?, |command| {
-            command.arg("healthz").arg(&control_file);
+        let process = start_server(host, "healthz", |command| {
+            command.arg(&control_file);
         })?;
-        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(Self { process, control_file })
     }
 
@@ -82,10 +81,7 @@ impl Healthz {
     /// # Errors
     /// If the file cannot be written.
     pub fn set(&self, response: Response) -> Result<()> {
-        // Replace the file atomically.
-        let new = self.control_file.with_extension("new");
-        fs::write(&new, response.as_str())?;
-        fs::rename(new, &self.control_file).context("failed to replace the control file")
+        replace_control_file(&self.control_file, response.as_str())
     }
 
     /// The number of connections and the number of responses so far.
@@ -103,7 +99,7 @@ impl Healthz {
 /// If the port is in use.
 pub fn helper(control_file: &str) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, PORT))?;
-    println!("listening");
+    println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;
         let control_file = control_file.to_owned();
@@ -113,10 +109,11 @@ pub fn helper(control_file: &str) -> Result<()> {
     Ok(())
 }
 
+/// Answers the requests on one connection until the client closes it.
 fn serve(stream: &TcpStream, control_file: &Path) -> Result<()> {
     let mut lines = BufReader::new(stream).lines();
     loop {
-        // Requests have no body.
+        // Skip to the empty line that ends the headers. Requests have no body.
         loop {
             let Some(line) = lines.next() else { return Ok(()) };
             if line?.is_empty() {
@@ -165,10 +162,6 @@ fn wait_reply(control_file: &Path) -> Result<Reply> {
 /// Healthy or unhealthy, equally often.
 fn random_reply() -> Reply {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    let count = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
-
-    // Half of the bits of a well-mixed number (SplitMix64) are ones.
-    let mut mixed = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    if mixed >> 63 == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
+    let seed = COUNT.fetch_add(1, Ordering::Relaxed) + u64::from(std::process::id());
+    if Random::new(seed).below(2) == 0 { Reply::HEALTHY } else { Reply::UNHEALTHY }
 }

@@ -55,6 +55,7 @@ impl Kubeadm {
         Ok(cluster)
     }
 
+    /// Starts both nodes and imports their images.
     fn boot(site: &mut Site) -> Result<Self> {
         paths::debian(CNI_PLUGINS, "containernetworking-plugins")?;
         let firewall = repository_file("docs/examples/firewall.nft")?;
@@ -93,27 +94,35 @@ impl Kubeadm {
         });
         node.write("kubeadm.yaml", &format!("---\n{cluster}\n---\n{proxy}"))?;
         node.run(&format!("kubeadm init --config kubeadm.yaml {PREFLIGHT}"))?;
+        self.record_node_addresses()
+    }
+
+    /// Appends every change of a Node's addresses to a file, for [`Kubeadm::expect_own_node_addresses`].
+    fn record_node_addresses(&self) -> Result<()> {
         // The watch bypasses the VIP, so it continues while vipcast restarts.
         let watch = format!("kubectl --server https://{}:6443 get nodes --watch -o {ADDRESS_FORMAT}", node_address(1));
-        node.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
+        self.control_plane.run(&format!("({watch} || true; echo the watch ended) >node-addresses 2>&1 &")).map(drop)
     }
 
     /// Gives each node a bridge for its pod subnet, and the other node a route to it.
     fn install_pod_network(&self) -> Result<()> {
         let [control_plane_host, worker_host] = &self.hosts;
-        for (number, node, other) in [(1, &self.control_plane, worker_host), (2, &self.worker, control_plane_host)] {
-            self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
-            let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
-            let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
-                {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true, "ipMasq": true,
-                 "ipam": {"type": "host-local", "subnet": subnet}},
-                {"type": "portmap", "capabilities": {"portMappings": true}},
-            ]});
-            node.write("/etc/cni/net.d/pods.conflist", &network.to_string())?;
-            other.ip(&format!("route add {subnet} via {}", node_address(number)))?;
-        }
+        self.install_pod_subnet(1, &self.control_plane, worker_host)?;
+        self.install_pod_subnet(2, &self.worker, control_plane_host)?;
         self.wait("wait nodes --all --for=condition=Ready")?;
         self.wait("-n kube-system rollout status daemonset kube-proxy")
+    }
+
+    fn install_pod_subnet(&self, number: u8, node: &Node, other: &Host) -> Result<()> {
+        self.wait(&format!("wait node/n{number} --for=jsonpath={{.spec.podCIDR}}"))?;
+        let subnet = self.kubectl(&format!("get node n{number} -o jsonpath={{.spec.podCIDR}}"))?;
+        let network = json!({"cniVersion": "1.0.0", "name": "pods", "plugins": [
+            {"type": "bridge", "bridge": BRIDGE, "isDefaultGateway": true, "hairpinMode": true, "ipMasq": true,
+             "ipam": {"type": "host-local", "subnet": subnet}},
+            {"type": "portmap", "capabilities": {"portMappings": true}},
+        ]});
+        node.write("/etc/cni/net.d/pods.conflist", &network.to_string())?;
+        other.ip(&format!("route add {subnet} via {}", node_address(number))).map(drop)
     }
 
     /// The control-plane node and the worker.
@@ -179,6 +188,7 @@ impl Kubeadm {
     /// # Errors
     /// If the number of running containers is not `pods`, or one of them has restarted.
     pub fn vipcast_warnings(&self, pods: usize) -> Result<BTreeSet<String>> {
+        // Prints the log file of each running vipcast container. The file is named after its restart count.
         let list = "for id in $(ctr -n k8s.io tasks list -q); do
             find /var/log/containers -name \"kube-vip*-$id.log\" -printf '%l\\n'
         done";

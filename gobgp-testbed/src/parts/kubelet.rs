@@ -119,7 +119,7 @@ impl Kubelet {
         fs::create_dir_all(&root)?;
         let script = self.script(spec, container, &root)?;
         self.host.spawn("vipcast", Path::new("/bin/sh"), |command| {
-            command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").arg("-c").arg(script);
+            command.env_clear().env("PATH", paths::SYSTEM_PATH).arg("-c").arg(script);
             command.envs(&self.environment);
         })
     }
@@ -135,50 +135,26 @@ impl Kubelet {
         capture(command.env_clear())
     }
 
+    /// The shell script that builds the container's file system at `root` and then becomes its program.
     fn script(&self, spec: &Value, container: &Value, root: &Path) -> Result<String> {
-        let mut lines = vec!["set -eu".to_owned(), format!("mount -t tmpfs none {root:?}"), format!("cd {root:?}")];
-        for dir in SYSTEM_DIRS {
-            lines.push(format!("mkdir {dir}; mount --rbind /{dir} {dir}"));
-        }
-
-        let binary = paths::vipcast()?;
-        let programs = [libraries(&binary), libraries(Path::new(SETPRIV)), vec![SETPRIV.to_owned()]].concat();
-        for file in BTreeSet::from_iter(programs) {
-            lines.push(bind(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));
-        }
-        lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
-        lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts_file(spec))));
-        lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
-
-        // The testbed's kubeconfigs refer to these certificates by path.
-        let run_dir = root.parent().context("the container's root has no parent directory")?;
-        lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
-        lines.extend(self.mounts(spec, container)?.iter().map(bind));
+        let mut lines = vec!["set -eu".to_owned()];
+        lines.extend(image_commands(spec, root)?);
+        lines.extend(self.mounts(spec, container)?.iter().map(bind_mount_commands));
         if container.is_true_at("/securityContext/readOnlyRootFilesystem") {
             lines.push(format!("mount -o remount,ro none {root:?}"));
         }
 
-        let args = self.command_line(container)?;
+        let args = command_line(container)?;
         lines.push(format!(
             "exec env -i {} /usr/sbin/chroot {root:?} {} {args}",
-            self.variables(container)?,
+            self.env_arguments(container)?,
             drop_capabilities(container)
         ));
         Ok(lines.join("\n"))
     }
 
-    fn command_line(&self, container: &Value) -> Result<String> {
-        let mut args = match container.get("command") {
-            Some(Value::Array(command)) => command.clone(),
-            _ => vec![Value::from("/kube-vip")],
-        };
-        args.extend_from_slice(container.items_at("/args"));
-
-        let args = args.iter().map(|arg| arg.as_str().map(quoted).context("an argument is not a string"));
-        Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
-    }
-
-    fn variables(&self, container: &Value) -> Result<String> {
+    /// The container's environment, as quoted arguments for `env`.
+    fn env_arguments(&self, container: &Value) -> Result<String> {
         let mut variables = self.environment.clone();
         if let Some(account) = &self.account {
             variables.insert("KUBERNETES_SERVICE_HOST".to_owned(), account.server.clone());
@@ -207,7 +183,7 @@ impl Kubelet {
         for mount in container.items_at("/volumeMounts") {
             let name = mount.text_at("/name");
             let volume = volumes.iter().find(|volume| volume.text_at("/name") == name);
-            let source = self.volume(volume.with_context(|| format!("there is no volume {name}"))?)?;
+            let source = self.prepare_volume(volume.with_context(|| format!("there is no volume {name}"))?)?;
             let read_only = mount.is_true_at("/readOnly");
             mounts.push(Mount { source, target: mount.text_at("/mountPath").to_owned(), read_only });
         }
@@ -225,7 +201,8 @@ impl Kubelet {
         Ok(mounts)
     }
 
-    fn volume(&self, volume: &Value) -> Result<PathBuf> {
+    /// Writes a Secret or ConfigMap volume, or checks a hostPath volume. Returns the path to mount.
+    fn prepare_volume(&self, volume: &Value) -> Result<PathBuf> {
         // A volume has one source, so at most one of these names is set.
         let name = volume.text_at("/secret/secretName").to_owned() + volume.text_at("/configMap/name");
         if !name.is_empty() {
@@ -249,6 +226,40 @@ impl Kubelet {
     }
 }
 
+/// The shell commands that stand in for the image: they fill a tmpfs at `root`, and make it the working directory.
+fn image_commands(spec: &Value, root: &Path) -> Result<Vec<String>> {
+    let mut lines = vec![format!("mount -t tmpfs none {root:?}"), format!("cd {root:?}")];
+    for dir in SYSTEM_DIRS {
+        lines.push(format!("mkdir {dir}; mount --rbind /{dir} {dir}"));
+    }
+
+    let binary = paths::vipcast()?;
+    let files = [libraries(&binary), libraries(Path::new(SETPRIV)), vec![SETPRIV.to_owned()]].concat();
+    for file in BTreeSet::from_iter(files) {
+        lines.push(bind_mount_commands(&Mount { source: PathBuf::from(&file), target: file, read_only: true }));
+    }
+    lines.push("mkdir -p etc; touch vipcast kube-vip".to_owned());
+    lines.push(format!("printf %s {} > etc/hosts", quoted(&hosts_file(spec))));
+    lines.extend(["vipcast", "kube-vip"].map(|name| format!("mount --bind {binary:?} {name}")));
+
+    // The testbed's kubeconfigs refer to the certificates in the run directory by path.
+    let run_dir = root.parent().context("the container's root has no parent directory")?;
+    lines.push(format!("mkdir -p .{run_dir:?}; mount --bind {run_dir:?} .{run_dir:?}"));
+    Ok(lines)
+}
+
+/// The container's quoted command and arguments. Without a command, the image's entry point runs.
+fn command_line(container: &Value) -> Result<String> {
+    let mut args = match container.get("command") {
+        Some(Value::Array(command)) => command.clone(),
+        _ => vec![Value::from("/kube-vip")],
+    };
+    args.extend_from_slice(container.items_at("/args"));
+
+    let args = args.iter().map(|arg| arg.as_str().map(quoted).context("an argument is not a string"));
+    Ok(args.collect::<Result<Vec<_>>>()?.join(" "))
+}
+
 /// The pod's `/etc/hosts`, with its host aliases.
 fn hosts_file(spec: &Value) -> String {
     let mut text = "127.0.0.1 localhost\n::1 localhost\n".to_owned();
@@ -270,7 +281,7 @@ fn quoted(arg: &str) -> String {
 }
 
 /// The shell commands for one mount in the container.
-fn bind(mount: &Mount) -> String {
+fn bind_mount_commands(mount: &Mount) -> String {
     let Mount { source, target, read_only } = mount;
     let target = quoted(&format!(".{target}"));
     let create = if source.is_dir() {

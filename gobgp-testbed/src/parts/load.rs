@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use rustix::net::{RecvFlags, recv};
 
 use crate::clock;
@@ -49,21 +49,31 @@ fn serve(mut stream: TcpStream) {
 }
 
 /// What a client generates and counts.
-#[derive(Debug, Clone, Copy)]
-enum Workload {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Workload {
+    /// New connections with one request each.
     Connections,
+    /// Requests on one connection.
     Requests,
+    /// A bulk download.
     Bytes,
 }
 
 impl Workload {
-    fn parse(name: &str) -> Result<Self> {
-        match name {
-            "connections" => Ok(Self::Connections),
-            "requests" => Ok(Self::Requests),
-            "bytes" => Ok(Self::Bytes),
-            _ => bail!("unknown kind of load {name:?}"),
+    pub(crate) const ALL: [Self; 3] = [Self::Connections, Self::Requests, Self::Bytes];
+
+    /// Its name on the client's command line.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Connections => "connections",
+            Self::Requests => "requests",
+            Self::Bytes => "bytes",
         }
+    }
+
+    fn parse(name: &str) -> Result<Self> {
+        let workload = Self::ALL.into_iter().find(|workload| workload.name() == name);
+        workload.with_context(|| format!("unknown kind of load {name:?}"))
     }
 }
 

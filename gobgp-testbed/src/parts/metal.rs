@@ -3,26 +3,26 @@
 //!
 //! The helper runs on its own host and prints a line for each request: client, request and response status.
 
+mod fault;
 mod handlers;
 mod server;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::helper::{replace_control_file, start_server};
 use super::pki::Pki;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::Net;
-use crate::outcome::SetupFailed;
-use crate::paths;
 use crate::process::Process;
 use crate::site::Site;
 
+pub use fault::{Effect, Fault};
 pub use server::helper;
 
 /// The only valid token.
@@ -42,36 +42,6 @@ const FAULTS_FILE: &str = "faults.json";
 #[must_use]
 pub fn device(node: u8) -> String {
     format!("0c695640-0000-4000-8000-0000000000{node:02}")
-}
-
-/// A fault to inject into matching requests.
-#[derive(Debug, Clone)]
-pub struct Fault {
-    /// A prefix of the method and path.
-    pub request: &'static str,
-    /// Only from this address.
-    pub from: Option<IpAddr>,
-    /// How many requests to affect, or `None` for all.
-    pub times: Option<u32>,
-    /// The effect.
-    pub what: Effect,
-}
-
-/// The effect of a fault on a request.
-#[derive(Debug, Clone, Copy)]
-pub enum Effect {
-    /// Respond with this status and message.
-    Status(u16, &'static str),
-    /// Respond with 429 and this `Retry-After` in seconds.
-    RateLimit(u64),
-    /// Process the request after this delay.
-    Delay(Duration),
-    /// Close the connection without a response.
-    Disconnect,
-    /// Close the connection in the middle of the response.
-    Truncate,
-    /// Send a complete response that is not valid JSON.
-    InvalidJson,
 }
 
 /// A running API.
@@ -101,10 +71,9 @@ impl Metal {
         fs::write(dir.join(STATE_FILE), state.to_string())?;
         fs::write(dir.join(FAULTS_FILE), "[]")?;
 
-        let process = host.spawn("metal", &paths::current_exe()?, |command| {
-            command.arg("metal").arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
+        let process = start_server(&host, "metal", |command| {
+            command.arg(&dir).arg(&pair.certificate).arg(&pair.key).arg(PORT.to_string());
         })?;
-        process.log().wait_line(process.start_offset(), &["listening"], Duration::from_secs(5)).context(SetupFailed)?;
         Ok(Self { host, process, dir, ca: pki.ca, address })
     }
 
@@ -135,16 +104,14 @@ impl Metal {
         self.write(STATE_FILE, &state)
     }
 
-    /// Replaces a file atomically.
     fn write(&self, name: &str, value: &Value) -> Result<()> {
-        let new = self.dir.join("new");
-        fs::write(&new, value.to_string())?;
-        fs::rename(new, self.dir.join(name)).context("failed to replace the control file")
+        replace_control_file(&self.dir.join(name), &value.to_string())
     }
 
     /// The client, request and response status of each request, in order.
     #[must_use]
     pub fn requests(&self) -> Vec<String> {
+        // Only these lines start with the client's address.
         self.process.output().lines().filter(|line| line.starts_with("10.")).map(str::to_owned).collect()
     }
 
@@ -194,33 +161,13 @@ impl Metal {
 
         let output = self.host.exec("curl", &args)?;
         let (text, status) = output.rsplit_once('\n').context("curl printed no status")?;
-        let response = if text.is_empty() { Value::Null } else { serde_json::from_str(text).unwrap_or(Value::Null) };
+        let response = serde_json::from_str(text).unwrap_or(Value::Null);
         Ok((status.parse()?, response))
     }
 }
 
-impl Fault {
-    /// A fault for every matching request from any client.
-    #[must_use]
-    pub const fn always(request: &'static str, what: Effect) -> Self {
-        Self { request, from: None, times: None, what }
-    }
-
-    fn to_json(&self) -> Value {
-        let effect = match self.what {
-            Effect::Status(status, text) => json!({"status": status, "text": text}),
-            Effect::RateLimit(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
-            Effect::Delay(delay) => json!({"delay_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),
-            Effect::Disconnect => json!({"disconnect": true}),
-            Effect::Truncate => json!({"truncate": true}),
-            Effect::InvalidJson => json!({"invalid_json": true}),
-        };
-        let from = self.from.map(|ip| ip.to_string());
-        json!({"request": self.request, "from": from, "times": self.times, "effect": effect})
-    }
-}
-
-/// A project with three nodes, this many other devices and these reserved address blocks.
+/// The initial state of the API: a project with three nodes, this many other devices, and these reserved blocks, each
+/// a network with its prefix length.
 #[must_use]
 pub fn state(others: usize, blocks: &[(&str, u8)]) -> Value {
     let mut devices = Vec::new();

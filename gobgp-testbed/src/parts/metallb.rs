@@ -1,19 +1,21 @@
 //! Runs MetalLB's controller and speakers, and builds its API objects.
+//!
+//! The scenarios set MetalLB up with an [`Installation`]. The benchmarks use [`prepare`] and [`start`], which need no
+//! controller.
 
 mod installation;
-
-use std::fs;
-use std::net::IpAddr;
+mod single_service;
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::lab::{Net, node_address};
+use crate::lab::node_address;
 use crate::paths;
 use crate::process::Process;
 
 pub use installation::{Crds, Installation};
+pub use single_service::{prepare, start};
 
 /// The namespace of MetalLB's objects.
 pub const NAMESPACE: &str = "metallb-system";
@@ -31,61 +33,14 @@ pub fn collection(resource: &str) -> String {
     format!("/apis/metallb.io/v1beta1/namespaces/{NAMESPACE}/{resource}")
 }
 
-/// Creates the objects that MetalLB needs to announce one Service with this address.
-///
-/// # Errors
-/// If the API server rejects an object.
-pub fn prepare(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    let ops = &cluster.site.lab.ops;
-    let kubeconfig = cluster.admin_kubeconfig(1)?.display().to_string();
-    let kubectl = |args: &str| {
-        let args: Vec<&str> = ["--kubeconfig", &kubeconfig].into_iter().chain(args.split(' ')).collect();
-        ops.exec(paths::cached("kubectl")?, &args)
-    };
-
-    kubectl(&format!("apply --server-side -f {}", paths::cached("metallb-crds")?.display()))?;
-    kubectl("wait --for=condition=Established crd --all")?;
-
-    let file = ops.file("metallb.yaml");
-    let objects =
-        include_str!("metallb.yaml").replace("ADDRESS", &address.to_string()).replace("INTERFACE", Net::Data.device());
-    let pods: String = (1..=3).map(pod).collect();
-    fs::write(&file, objects + &pods)?;
-    kubectl(&format!("apply --server-side -f {}", file.display()))?;
-
-    let set_status = |object: &str, status: Value| {
-        kubectl(&format!("patch {object} --subresource=status --type=merge -p {}", json!({"status": status}))).map(drop)
-    };
-    for number in 1..=3 {
-        let address = node_address(number);
-        let running = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]});
-        set_status(&format!("pod -n {NAMESPACE} speaker-n{number}"), running)?;
-    }
-    set_status("service web", json!({"loadBalancer": {"ingress": [{"ip": address}]}}))
+/// The status that a kubelet would write for a running pod on the host network of node `number`.
+fn running_pod_status(number: u8) -> Value {
+    let address = node_address(number);
+    json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]})
 }
 
-/// The manifests of a Node and its speaker's Pod, through which the other speakers discover it.
-fn pod(number: u8) -> String {
-    format!(
-        "---\napiVersion: v1\nkind: Node\nmetadata: {{name: n{number}}}\n---\napiVersion: v1\nkind: Pod\n\
-         metadata: {{name: speaker-n{number}, namespace: {NAMESPACE}, labels: {{app: metallb}}}}\n\
-         spec: {{nodeName: n{number}, hostNetwork: true, containers: [{{name: speaker, image: metallb}}]}}\n"
-    )
-}
-
-/// Starts the speaker on a node. MetalLB does not bind the address, so the node gets it on `lo` to reply to pings, with
-/// the kernel's ARP replies for it disabled.
-///
-/// # Errors
-/// If the program is missing.
-pub fn start(cluster: &Cluster, number: u8, address: IpAddr) -> Result<Process> {
-    let node = cluster.site.node(number)?;
-    node.sysctl(&["net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.arp_announce=2"])?;
-    node.ip(&format!("address replace {address}/32 dev lo"))?;
-    spawn_speaker(cluster, number)
-}
-
-/// Starts a speaker with the native BGP backend. Its Pod must exist.
+/// Starts a speaker with the native BGP backend. Its Pod must exist, with the label by which the speakers find each
+/// other's memberlist (`ML`) addresses.
 fn spawn_speaker(cluster: &Cluster, number: u8) -> Result<Process> {
     let node = cluster.site.node(number)?;
     let kubeconfig = cluster.admin_kubeconfig(number)?;

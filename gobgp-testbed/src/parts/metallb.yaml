@@ -1,9 +1,9 @@
-# What MetalLB wants of a cluster for one Service. ADDRESS and INTERFACE are put in.
+# The objects that MetalLB needs for one Service. ADDRESS and INTERFACE are placeholders.
 apiVersion: v1
 kind: Namespace
 metadata: {name: metallb-system}
 ---
-# A controller would make it.
+# kube-controller-manager would create this account, but does not run.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: default, namespace: metallb-system}

@@ -1,4 +1,7 @@
 //! Drivers for the programs that run on the hosts: routers, etcd, API servers, vipcast and probes.
+//!
+//! Some of these programs are *helpers*: the testbed's own binary, started inside a host's network namespace with an
+//! internal command. A helper's driver and its main function are in the same module.
 
 pub mod api;
 pub mod apiserver;
@@ -17,6 +20,7 @@ pub mod exabgp;
 pub mod frr;
 pub mod gobgpd;
 pub mod healthz;
+mod helper;
 pub mod https;
 pub mod keepalived;
 pub mod kubeadm;

@@ -9,10 +9,10 @@ use serde_json::json;
 
 use super::api::NODES;
 use super::kubeproxy;
-use super::service::Service;
+use super::service::{Service, not_ready_on, ready_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
-use crate::lab::{Net, node_address, node_address6};
+use crate::lab::{node_address, node_address6, node_ipv4};
 use crate::paths;
 use crate::process::Process;
 
@@ -39,7 +39,7 @@ pub struct Pod {
 }
 
 impl Pod {
-    const fn ipv4(&self) -> IpAddr {
+    pub(crate) const fn ipv4(&self) -> IpAddr {
         self.addresses[0]
     }
 
@@ -48,8 +48,16 @@ impl Pod {
     }
 }
 
+/// The IPv4 and IPv6 subnet of a node's pods.
 fn subnets(node: u8) -> [String; 2] {
     [format!("10.244.{node}.0/24"), format!("fd00:244:{node}::/64")]
+}
+
+/// The addresses in a node's [`subnets`] that end with `last`.
+fn pod_addresses(node: u8, last: u8) -> [IpAddr; 2] {
+    let ipv4 = Ipv4Addr::new(10, 244, node, last);
+    let ipv6 = Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, last.into());
+    [ipv4.into(), ipv6.into()]
 }
 
 impl PodNetwork {
@@ -75,7 +83,7 @@ impl PodNetwork {
             api.create(NODES, &object)?;
             node.sysctl(&["net.ipv6.conf.all.forwarding=1", "net.ipv4.conf.all.rp_filter=1"])?;
             let kubeconfig = cluster.admin_kubeconfig(number)?;
-            let proxy = kubeproxy::start(node, Net::Data.v4(10 + number), &kubeconfig)?;
+            let proxy = kubeproxy::start(node, node_ipv4(number), &kubeconfig)?;
             proxies.push(proxy);
         }
 
@@ -105,14 +113,14 @@ impl PodNetwork {
     /// If the CNI plugin is missing or fails.
     pub fn pod(&self, cluster: &Cluster, node: u8, last: u8) -> Result<Pod> {
         let host = cluster.site.lab.host(&format!("pod{node}-{last}"), &[])?;
-        let v6 = |last: u8| Ipv6Addr::new(0xfd00, 0x244, node.into(), 0, 0, 0, 0, last.into());
-        let v4 = |last: u8| Ipv4Addr::new(10, 244, node, last);
+        let [ipv4, ipv6] = pod_addresses(node, last);
+        let [gateway4, gateway6] = pod_addresses(node, 1);
         let config = json!({
             "cniVersion": "1.0.0", "name": "pods", "type": "bridge", "bridge": BRIDGE,
             "isDefaultGateway": true, "ipMasq": true,
             "ipam": {"type": "static", "addresses": [
-                {"address": format!("{}/24", v4(last)), "gateway": v4(1)},
-                {"address": format!("{}/64", v6(last)), "gateway": v6(1)},
+                {"address": format!("{ipv4}/24"), "gateway": gateway4},
+                {"address": format!("{ipv6}/64"), "gateway": gateway6},
             ]},
         });
         let file = host.file("cni.json");
@@ -128,7 +136,7 @@ impl PodNetwork {
         ]);
         command.env("CNI_NETNS", format!("/run/netns/{}", host.namespace()));
         capture(command.stdin(File::open(file)?))?;
-        Ok(Pod { host, addresses: [v4(last).into(), v6(last).into()], node })
+        Ok(Pod { host, addresses: [ipv4, ipv6], node })
     }
 }
 
@@ -155,7 +163,8 @@ impl Drop for PodNetwork {
 /// If the API server rejects a slice.
 pub fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], is_ready: bool) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
-    let endpoints: Vec<_> = nodes.iter().map(|node| (node.as_str(), is_ready, is_ready)).collect();
+    let endpoint_on = if is_ready { ready_on } else { not_ready_on };
+    let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 
     // The address of a slice without pods only selects its family.
     let ipv4 = |index: usize| pods.get(index).map_or(Ipv4Addr::UNSPECIFIED.into(), |pod| pod.ipv4());

@@ -3,15 +3,13 @@
 //! The helper runs inside the client's namespace and prints one line per reply: the send and receive times in
 //! nanoseconds since boot, the TTL, which identifies the node (see [`crate::lab`]), and the sequence number.
 
+mod icmp;
+
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, SocketAddr};
-use std::ops::Range;
-use std::thread::{self, sleep};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use socket2::{Domain, Protocol, Socket, Type};
 
 use super::records::Records;
 use crate::host::Host;
@@ -19,23 +17,10 @@ use crate::lab::node_by_ttl;
 use crate::process::Process;
 use crate::{clock, paths, wait};
 
+pub use icmp::helper;
+
 /// How late a reply may be on a busy machine without counting as lost.
 const MAX_LATENCY: Duration = Duration::from_millis(200);
-
-// The ICMP message types of RFC 792 and RFC 4443 §4.
-const ECHO_REQUEST_V4: u8 = 8;
-const ECHO_REPLY_V4: u8 = 0;
-const ECHO_REQUEST_V6: u8 = 128;
-const ECHO_REPLY_V6: u8 = 129;
-
-// The fields of an echo message. The payload is the send time.
-const CHECKSUM: Range<usize> = 2..4;
-const IDENTIFIER: Range<usize> = 4..6;
-const SEQUENCE: Range<usize> = 6..8;
-const SEND_TIME: Range<usize> = 8..16;
-
-/// The offset of the TTL in an IPv4 header.
-const TTL_OFFSET: usize = 8;
 
 /// An echo reply. Times are on the clock of [`clock::now`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +52,7 @@ impl Probe {
         })?;
         // On a busy machine, a delayed request would look like an outage. Real-time scheduling is best effort.
         let _ = process.set_realtime();
-        let replies = Records::of(&process, parse);
+        let replies = Records::of(&process, parse_reply);
         Ok(Self { process, replies })
     }
 
@@ -154,7 +139,8 @@ fn complete_lines(output: &str) -> std::str::Lines<'_> {
     output.rsplit_once('\n').map_or("", |(complete, _)| complete).lines()
 }
 
-fn parse(line: &str) -> Option<Reply> {
+/// Parses a line of the helper's output.
+fn parse_reply(line: &str) -> Option<Reply> {
     let mut fields = line.split(' ');
     let sent = Duration::from_nanos(fields.next()?.parse().ok()?);
     let received = Duration::from_nanos(fields.next()?.parse().ok()?);
@@ -165,7 +151,12 @@ fn parse(line: &str) -> Option<Reply> {
 /// The send time and the sequence number of a reply.
 fn parse_sequence(line: &str) -> Option<(Duration, u16)> {
     let sequence = line.rsplit(' ').next()?.parse().ok()?;
-    Some((parse(line)?.sent, sequence))
+    Some((parse_reply(line)?.sent, sequence))
+}
+
+/// The number of stale replies: those from `old_owner` that arrived after `takeover`, its successor's first reply.
+pub(crate) fn count_stale(replies: &[Reply], old_owner: u8, takeover: Duration) -> usize {
+    replies.iter().filter(|reply| reply.received > takeover && reply.node == Some(old_owner)).count()
 }
 
 /// The longest gap between these sorted reply times. Both ends of the interval count as replies.
@@ -192,107 +183,6 @@ fn count_missing(mut answered: Vec<(Duration, u16)>) -> usize {
     missing
 }
 
-/// The main function of the helper: pings at this interval and prints the replies until it is killed.
-///
-/// # Errors
-/// If raw sockets are not permitted or stdout is closed.
-pub fn helper(target: IpAddr, interval: Duration) -> Result<()> {
-    let (domain, protocol) = match target {
-        IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4),
-        IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6),
-    };
-    let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
-    let sender = socket.try_clone()?;
-    let id = u16::try_from(std::process::id() & 0xffff)?;
-    thread::spawn(move || send_requests(&sender, target, id, interval));
-
-    let mut packet = [0; 2048];
-    loop {
-        let length = match socket.read(&mut packet) {
-            // An ICMP unreachable message surfaces as a socket error, and only means that there is no reply.
-            Err(error) if matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) => {
-                continue;
-            }
-            other => other?,
-        };
-        let received = clock::now().as_nanos();
-        if let Some(Echo { sent, ttl, sequence }) =
-            packet.get(..length).and_then(|bytes| parse_reply(bytes, target, id))
-        {
-            // Unbuffered, so that readers see each line immediately.
-            writeln!(std::io::stdout(), "{sent} {received} {ttl} {sequence}")?;
-        }
-    }
-}
-
-fn send_requests(socket: &Socket, target: IpAddr, id: u16, interval: Duration) {
-    let to = SocketAddr::new(target, 0).into();
-    let mut next = clock::now();
-    for sequence in (0..=u16::MAX).cycle() {
-        let sent = u64::try_from(clock::now().as_nanos()).unwrap_or(u64::MAX);
-        // A request that cannot be sent counts as lost.
-        let _ = socket.send_to(&echo_request(target, id, sequence, sent), &to);
-        next += interval;
-        sleep(next.saturating_sub(clock::now()));
-    }
-}
-
-/// An ICMP echo request (RFC 792, RFC 4443 §4.1) whose payload is the send time. For IPv6 the kernel adds the
-/// checksum.
-fn echo_request(target: IpAddr, id: u16, sequence: u16, sent: u64) -> Vec<u8> {
-    let kind = if target.is_ipv4() { ECHO_REQUEST_V4 } else { ECHO_REQUEST_V6 };
-    let mut packet = vec![kind, 0, 0, 0];
-    packet.extend(id.to_be_bytes());
-    packet.extend(sequence.to_be_bytes());
-    packet.extend(sent.to_be_bytes());
-    if target.is_ipv4() {
-        let checksum = internet_checksum(&packet);
-        packet.splice(CHECKSUM, checksum);
-    }
-    packet
-}
-
-/// The checksum of RFC 1071, for an even number of octets.
-fn internet_checksum(bytes: &[u8]) -> [u8; 2] {
-    let (words, _) = bytes.as_chunks::<2>();
-    let sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
-    // Adding the carry can carry once more.
-    let folded = (sum & 0xffff) + (sum >> 16);
-    let [.., high, low] = (!(folded + (folded >> 16))).to_be_bytes();
-    [high, low]
-}
-
-/// The fields of an echo reply that the helper prints.
-#[derive(Debug, PartialEq, Eq)]
-struct Echo {
-    /// The send time of the request, in nanoseconds since boot.
-    sent: u64,
-    /// Always 0 for IPv6.
-    ttl: u8,
-    sequence: u16,
-}
-
-/// Parses a reply to one of our requests. IPv4 packets include the IP header.
-fn parse_reply(packet: &[u8], target: IpAddr, id: u16) -> Option<Echo> {
-    if target.is_ipv6() {
-        return parse_echo(packet, ECHO_REPLY_V6, id);
-    }
-    let header_len = usize::from(packet.first()? & 0x0f) * 4;
-    let echo = parse_echo(packet.get(header_len..)?, ECHO_REPLY_V4, id)?;
-    Some(Echo { ttl: *packet.get(TTL_OFFSET)?, ..echo })
-}
-
-/// Parses an ICMP message of this type and identifier. The TTL is not part of it, and stays 0.
-fn parse_echo(message: &[u8], kind: u8, id: u16) -> Option<Echo> {
-    if *message.first()? != kind || message.get(IDENTIFIER)? != id.to_be_bytes() {
-        return None;
-    }
-
-    let sequence = u16::from_be_bytes(message.get(SEQUENCE)?.try_into().ok()?);
-    let sent = u64::from_be_bytes(message.get(SEND_TIME)?.try_into().ok()?);
-    Some(Echo { sent, ttl: 0, sequence })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,6 +205,13 @@ mod tests {
     }
 
     #[test]
+    fn stale_replies_count_from_first_reply_of_successor() {
+        let replies = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
+        let stale = |node, takeover| count_stale(&replies, node, Duration::from_millis(takeover));
+        assert_eq!([stale(1, 50), stale(1, 110), stale(1, 400), stale(3, 0)], [2, 1, 0, 0]);
+    }
+
+    #[test]
     fn unanswered_requests_leave_gaps() {
         let answered = |numbers: &[u16]| {
             let sent = (1..).map(Duration::from_millis);
@@ -324,21 +221,5 @@ mod tests {
         };
         assert_eq!([answered(&[]), answered(&[7]), answered(&[65_534, 65_535, 0, 1])], [0; 3]);
         assert_eq!([answered(&[1, 3]), answered(&[65_535, 2, 3, 6])], [1, 4]);
-    }
-
-    #[test]
-    fn echo_request_has_valid_checksum() {
-        let packet = echo_request(IpAddr::from([10, 88, 0, 40]), 0x1234, 1, 5);
-        assert_eq!(packet, [8, 0, 0xe5, 0xc5, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
-    }
-
-    #[test]
-    fn reply_is_matched_by_id() {
-        let mut packet = vec![0x45; 20];
-        packet[8] = 119;
-        packet.extend([0, 0, 0, 0, 0x12, 0x34, 0, 1, 0, 0, 0, 0, 0, 0, 0, 5]);
-        let target = IpAddr::from([10, 88, 0, 40]);
-        assert_eq!(parse_reply(&packet, target, 0x1234), Some(Echo { sent: 5, ttl: 119, sequence: 1 }));
-        assert_eq!(parse_reply(&packet, target, 0x1235), None);
     }
 }

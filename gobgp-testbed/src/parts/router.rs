@@ -1,7 +1,12 @@
 //! A common interface to all router implementations.
+//!
+//! A [`Router`] passes each call to the driver for its [`Kind`], which renders the [`Conf`] in that program's syntax
+//! and parses the output of its CLI. [`super::bfd`] and [`super::router_commands`] add further methods.
+
+mod conf;
+mod kind;
 
 use std::cell::{Ref, RefCell};
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -12,178 +17,12 @@ pub use super::neighbor::Neighbor;
 pub use super::path::{Origin, Path, Session};
 use super::{bird, exabgp, frr, gobgpd, openbgpd};
 use crate::host::Host;
-use crate::lab::Net;
 use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
-/// A router implementation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
-    /// GoBGP 4. It has the most detailed API, but does not forward traffic.
-    Gobgpd,
-    /// BIRD 2, which forwards traffic.
-    Bird,
-    /// FRR, which forwards traffic.
-    Frr,
-    /// `OpenBGPD`, configured not to forward traffic.
-    Openbgpd,
-    /// `ExaBGP`. It has no RIB or best-path selection, so the latest update from each peer serves as its table.
-    Exabgp,
-}
-
-impl Kind {
-    /// The implementations that have a RIB.
-    pub const ALL: [Self; 4] = [Self::Gobgpd, Self::Bird, Self::Frr, Self::Openbgpd];
-
-    /// The router's host number on the lab's networks.
-    #[must_use]
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Gobgpd => 1,
-            Self::Bird => 2,
-            Self::Frr => 3,
-            Self::Openbgpd => 4,
-            Self::Exabgp => 5,
-        }
-    }
-
-    /// The router's default AS number.
-    #[must_use]
-    pub fn asn(self) -> u32 {
-        65000 + u32::from(self.number())
-    }
-
-    /// The router's IPv4 address on the data network.
-    #[must_use]
-    pub fn address(self) -> IpAddr {
-        IpAddr::V4(Net::Data.v4(self.number()))
-    }
-
-    /// The router's IPv6 address on the data network.
-    #[must_use]
-    pub fn address6(self) -> IpAddr {
-        IpAddr::V6(Net::Data.v6(self.number()))
-    }
-
-    /// Whether it gives routes with the `GRACEFUL_SHUTDOWN` community the lowest preference (RFC 8326 §4.2).
-    #[must_use]
-    pub fn obeys_graceful_shutdown(self) -> bool {
-        matches!(self, Self::Bird | Self::Frr | Self::Openbgpd)
-    }
-
-    /// Whether its CLI shows the `LOCAL_PREF` that it assigned to an eBGP route.
-    #[must_use]
-    pub fn shows_local_pref(self) -> bool {
-        matches!(self, Self::Bird | Self::Openbgpd)
-    }
-
-    /// Whether it installs kernel routes. Such a router is also connected to the client network.
-    #[must_use]
-    pub fn forwards(self) -> bool {
-        matches!(self, Self::Bird | Self::Frr)
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Gobgpd => "gobgpd",
-            Self::Bird => "bird",
-            Self::Frr => "frr",
-            Self::Openbgpd => "openbgpd",
-            Self::Exabgp => "exabgp",
-        })
-    }
-}
-
-/// An address family.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
-    /// IPv4 unicast.
-    V4,
-    /// IPv6 unicast.
-    V6,
-}
-
-impl Family {
-    /// IPv4 and IPv6.
-    pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
-
-    /// The family of a prefix in CIDR notation.
-    pub(crate) fn of_prefix(prefix: &str) -> Self {
-        if prefix.contains(':') { Self::V6 } else { Self::V4 }
-    }
-
-    /// The keyword that precedes "unicast" in most configurations.
-    pub(crate) fn keyword(self) -> &'static str {
-        match self {
-            Self::V4 => "ipv4",
-            Self::V6 => "ipv6",
-        }
-    }
-}
-
-/// A router's configuration.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conf {
-    /// The local AS number.
-    pub asn: u32,
-    /// The router ID.
-    pub router_id: Ipv4Addr,
-    /// The listening port.
-    pub port: u16,
-    /// The hold time to offer, in seconds.
-    pub hold: u16,
-    /// The keepalive interval in seconds. The default is a third of the hold time.
-    pub keepalive: Option<u16>,
-    /// The router's peers.
-    pub neighbors: Vec<Neighbor>,
-    /// Enable ECMP.
-    pub multipath: bool,
-    /// Do not install kernel routes (BIRD only).
-    pub no_kernel_routes: bool,
-    /// The number of prefixes to advertise to the peers as background load (BIRD only; see [`Router::flap`]).
-    pub flood: u32,
-    /// Keep the router's default delay after a session error (60 to 300 s in BIRD) instead of shortening it.
-    pub default_error_wait: bool,
-    /// Make zebra install each route immediately, instead of batching them for 10 ms (FRR only).
-    pub no_zebra_batching: bool,
-    /// A literal configuration file that replaces the generated one.
-    pub text: Option<String>,
-}
-
-impl Conf {
-    /// The default configuration: the three nodes as peers, and a hold time of 9 s.
-    #[must_use]
-    pub fn new(kind: Kind) -> Self {
-        Self {
-            asn: kind.asn(),
-            router_id: Net::Data.v4(kind.number()),
-            port: 179,
-            hold: 9,
-            keepalive: None,
-            neighbors: (11..=13).map(|number| Neighbor::new(IpAddr::V4(Net::Data.v4(number)))).collect(),
-            multipath: false,
-            no_kernel_routes: false,
-            flood: 0,
-            default_error_wait: false,
-            no_zebra_batching: false,
-            text: None,
-        }
-    }
-
-    /// The keepalive interval.
-    #[must_use]
-    pub fn keepalive(&self) -> u16 {
-        self.keepalive.unwrap_or(self.hold / 3)
-    }
-
-    /// The multihop setting for a neighbor. Only eBGP sessions are limited to one hop by default.
-    pub(crate) fn ebgp_multihop(&self, neighbor: &Neighbor) -> Option<u8> {
-        if neighbor.asn == self.asn { None } else { neighbor.multihop }
-    }
-}
+pub use conf::{Conf, Family};
+pub use kind::Kind;
 
 /// A running router.
 #[derive(Debug)]

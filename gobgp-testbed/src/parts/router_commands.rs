@@ -38,6 +38,24 @@ impl Router {
         exabgp::send_command(self.host(), command)
     }
 
+    /// Runs commands in FRR's bfdd.
+    ///
+    /// # Errors
+    /// If the router is not FRR or rejects a command.
+    pub fn configure_bfdd(&self, commands: &[&str]) -> Result<String> {
+        ensure!(self.kind() == Kind::Frr, "only FRR has bfdd");
+        vty::execute(self.host(), "bfdd", commands)
+    }
+
+    /// Runs commands in FRR's bgpd.
+    ///
+    /// # Errors
+    /// If the router is not FRR or rejects a command.
+    pub fn configure_bgpd(&self, commands: &[&str]) -> Result<String> {
+        ensure!(self.kind() == Kind::Frr, "only FRR accepts vty commands");
+        vty::execute(self.host(), "bgpd", commands)
+    }
+
     /// Advertises [`PREFIX4`] and [`PREFIX6`] to the router's peers.
     ///
     /// # Errors
@@ -180,7 +198,8 @@ impl Router {
         Ok(())
     }
 
-    /// Shuts down a session with a shutdown message (RFC 9003). `ExaBGP` does not support this.
+    /// Shuts down a session with a shutdown message (RFC 9003). `ExaBGP` sends only the subcode, Administrative
+    /// Shutdown. With BIRD, this always affects the first neighbor.
     ///
     /// # Errors
     /// If the command fails.

@@ -42,6 +42,12 @@ pub const fn terminating_on(node: &str) -> Endpoint<'_> {
     (node, false, true)
 }
 
+/// An endpoint on this node that is neither ready nor serving.
+#[must_use]
+pub const fn not_ready_on(node: &str) -> Endpoint<'_> {
+    (node, false, false)
+}
+
 impl Service {
     /// Creates a Service for port 80 with these annotations. The fields of `spec` override the defaults.
     ///

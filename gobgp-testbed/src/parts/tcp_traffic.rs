@@ -1,15 +1,15 @@
 //! TCP traffic through the VIP: a server on every node, with short-lived and long-lived clients.
 //!
-//! The helpers run inside the namespaces. The server sends its node's name to each client. The client's first byte then
-//! selects whether it closes (`o`), idles (`s`), streams (`t`) or echoes (`e`).
+//! The helpers run inside the namespaces. The server sends its node's name to each client, and the clients print
+//! their results, which [`TcpProbe`] and [`PersistentClient`] parse.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::thread::{self, sleep};
+mod client;
+mod server;
+
+use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use socket2::{Domain, Socket, Type};
+use anyhow::{Context, Result, bail, ensure};
 
 use super::probe::longest_gap;
 use super::records::Records;
@@ -17,15 +17,19 @@ use crate::host::Host;
 use crate::process::Process;
 use crate::{clock, paths, wait};
 
+pub use client::{run_persistent_client, run_probe};
+pub use server::run_server;
+
 /// The servers' port.
 pub const PORT: u16 = 7000;
 /// The connect and read timeout. Lost SYNs are retransmitted after 1 and 3 s.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval between a streaming server's writes.
-const STREAM_INTERVAL: Duration = Duration::from_millis(20);
-/// Keeps a client whose connections are refused from spinning.
-const RECONNECT_DELAY: Duration = Duration::from_millis(10);
-const LISTEN_BACKLOG: i32 = 1024;
+
+// The first byte that a client sends selects what the server does after it has sent its name.
+const CLOSE: u8 = b'o';
+const IDLE: u8 = b's';
+const STREAM: u8 = b't';
+const ECHO: u8 = b'e';
 
 /// Starts a server that identifies itself as `name`. Like an API server, it listens on all of the host's addresses.
 ///
@@ -187,10 +191,13 @@ impl PersistentClient {
     /// # Errors
     /// If the helper cannot be started.
     pub fn start(host: &Host, target: IpAddr, pattern: TrafficPattern) -> Result<Self> {
-        let selector = if pattern == TrafficPattern::Idle { "s" } else { "t" };
+        let selector = match pattern {
+            TrafficPattern::Idle => char::from(IDLE),
+            TrafficPattern::Streaming => char::from(STREAM),
+        };
         let name = format!("tcp-client-{selector}{}", if target.is_ipv4() { 4 } else { 6 });
         let process = host.spawn(&name, &paths::current_exe()?, |command| {
-            command.args(["tcp-client", &target.to_string(), selector]);
+            command.args(["tcp-client", &target.to_string(), &selector.to_string()]);
         })?;
         Ok(Self { process })
     }
@@ -227,6 +234,7 @@ impl PersistentClient {
     }
 }
 
+/// Parses `connected <time> <server name>` or `lost <time> <error>`.
 fn parse_change(line: &str) -> Option<ConnectionChange> {
     let mut fields = line.splitn(3, ' ');
     let kind = fields.next()?;
@@ -237,153 +245,6 @@ fn parse_change(line: &str) -> Option<ConnectionChange> {
         "lost" => Some(ConnectionChange::Lost(at, detail)),
         _ => None,
     }
-}
-
-/// The main function of the server process.
-///
-/// # Errors
-/// If the port is in use.
-pub fn server(name: &str) -> Result<()> {
-    let socket = Socket::new(Domain::IPV6, Type::STREAM, None)?;
-    socket.set_only_v6(false)?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)).into())?;
-    socket.listen(LISTEN_BACKLOG)?;
-
-    for stream in TcpListener::from(socket).incoming() {
-        let stream = stream?;
-        let name = name.to_owned();
-        // Ignore clients that disconnect.
-        thread::spawn(move || drop(handle_connection(stream, &name)));
-    }
-    Ok(())
-}
-
-fn handle_connection(mut stream: TcpStream, name: &str) -> Result<()> {
-    let mut pattern = [0];
-    stream.set_nodelay(true)?;
-    stream.read_exact(&mut pattern)?;
-    let line = format!("{name}\n");
-    stream.write_all(line.as_bytes())?;
-
-    match &pattern {
-        b"t" => loop {
-            sleep(STREAM_INTERVAL);
-            stream.write_all(line.as_bytes())?;
-        },
-        b"s" => drop(stream.read(&mut pattern)?),
-        b"e" => drop(std::io::copy(&mut &stream, &mut &stream)?),
-        _ => stream.shutdown(Shutdown::Write)?,
-    }
-    Ok(())
-}
-
-/// The main function of the process that opens a connection at this interval.
-///
-/// # Errors
-/// Never; it runs until the process is killed.
-pub fn run_probe(target: IpAddr, interval: Duration) -> Result<()> {
-    let mut next = clock::now();
-    loop {
-        thread::spawn(move || probe_once(target));
-        next += interval;
-        sleep(next.saturating_sub(clock::now()));
-    }
-}
-
-/// Opens one connection, and prints its start and its result.
-fn probe_once(target: IpAddr) {
-    let started = clock::now();
-    print_line(&format!("started {}", started.as_nanos()));
-    let attempt = connect(target, b"o");
-    let connected = attempt.connected.map_or_else(|| "-".to_owned(), |at| at.as_nanos().to_string());
-    let server = match attempt.result {
-        Ok((_, name)) => name,
-        Err(error) => format!("!{error}"),
-    };
-    print_line(&format!("finished {} {connected} {server}", started.as_nanos()));
-}
-
-/// The main function of the long-lived client process.
-///
-/// # Errors
-/// Never; it runs until the process is killed.
-pub fn run_persistent_client(target: IpAddr, pattern: &str) -> Result<()> {
-    loop {
-        match connect(target, pattern.as_bytes()).result {
-            Ok((mut stream, name)) => {
-                print_line(&format!("connected {} {name}", clock::now().as_nanos()));
-                let reason = read_until_closed(&mut stream);
-                print_line(&format!("lost {} {reason}", clock::now().as_nanos()));
-            }
-            Err(error) => {
-                print_line(&format!("lost {} {error}", clock::now().as_nanos()));
-                sleep(RECONNECT_DELAY);
-            }
-        }
-    }
-}
-
-/// Discards all data, and returns why the connection ended.
-fn read_until_closed(stream: &mut TcpStream) -> String {
-    let mut buffer = [0; 64];
-    loop {
-        match stream.read(&mut buffer) {
-            Ok(0) => return "closed".to_owned(),
-            Ok(_) => {}
-            Err(error) => return describe_error(&error),
-        }
-    }
-}
-
-/// The result of [`connect`].
-struct Connection {
-    /// When the TCP handshake completed.
-    connected: Option<Duration>,
-    /// The stream and the server's name.
-    result: Result<(TcpStream, String)>,
-}
-
-/// Connects, selects a traffic pattern and reads the server's name.
-fn connect(target: IpAddr, pattern: &[u8]) -> Connection {
-    match TcpStream::connect_timeout(&SocketAddr::new(target, PORT), TIMEOUT) {
-        Ok(stream) => {
-            let connected = Some(clock::now());
-            let result = request_name(stream, pattern).map_err(|error| anyhow!(describe_error(&error)));
-            Connection { connected, result }
-        }
-        Err(error) => Connection { connected: None, result: Err(anyhow!("connect: {}", describe_error(&error))) },
-    }
-}
-
-fn request_name(mut stream: TcpStream, pattern: &[u8]) -> std::io::Result<(TcpStream, String)> {
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(pattern)?;
-
-    let mut name = String::new();
-    while !name.ends_with('\n') {
-        let mut byte = [0];
-        stream.read_exact(&mut byte)?;
-        name.push(char::from(byte[0]));
-    }
-
-    stream.set_read_timeout(None)?;
-    Ok((stream, name.trim().to_owned()))
-}
-
-fn describe_error(error: &std::io::Error) -> String {
-    match error.kind() {
-        ErrorKind::ConnectionRefused => "refused".to_owned(),
-        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::UnexpectedEof => "reset".to_owned(),
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timeout".to_owned(),
-        _ => error.to_string().replace('\n', " "),
-    }
-}
-
-/// Prints and flushes a whole line, from any thread.
-fn print_line(line: &str) {
-    // The write fails only if stdout is closed, which means that the run has ended.
-    let _ = std::io::stdout().lock().write_all(format!("{line}\n").as_bytes());
 }
 
 #[cfg(test)]

@@ -7,15 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::gobgpd::API_PORT;
+use super::gobgpd::{API_PORT, MULTI_EXIT_DISC, attribute};
 use super::router::{Kind, Router};
 use crate::json::Lookup as _;
 use crate::paths::cached;
 use crate::process::Process;
 use crate::wait;
-
-/// The type code of the `MULTI_EXIT_DISC` attribute.
-const MED_TYPE: u32 = 4;
 
 /// An advertisement or a withdrawal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,10 +112,8 @@ fn parse_update(path: &Value) -> Result<Update> {
         return Ok(Update { peer, med: None });
     }
 
-    let mut attributes = path.items_at("/attrs").iter();
-    let attribute = attributes.find(|attribute| attribute.u32_at("/type") == Some(MED_TYPE));
-    let med = attribute.and_then(|attribute| attribute.get("metric")?.as_u64()).unwrap_or(0);
-    Ok(Update { peer, med: Some(u32::try_from(med)?) })
+    let med = attribute(path, MULTI_EXIT_DISC).u32_at("/metric").unwrap_or(0);
+    Ok(Update { peer, med: Some(med) })
 }
 
 #[cfg(test)]

@@ -8,21 +8,23 @@ use anyhow::Result;
 
 use super::etcd::Etcd;
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_host_number};
 use crate::process::Process;
 use crate::{heartbeats, paths};
-
-/// The search path for `ip netns exec`, which starts vipcast.
-const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A builder for vipcast's command line and environment.
 #[derive(Debug, Clone, Default)]
 pub struct Spec {
+    /// The subcommand.
     command: String,
+    /// By name, without dashes. A switch has no value.
     flags: BTreeMap<String, Option<String>>,
+    /// The entries of `--bgppeers`.
     peers: Vec<String>,
     environment: BTreeMap<String, String>,
+    /// In the syntax of `setpriv --bounding-set`, such as `-net_raw`.
     dropped_capabilities: Vec<String>,
+    /// `None` for the build under test.
     program: Option<PathBuf>,
 }
 
@@ -116,7 +118,7 @@ impl Spec {
     /// Uses the member election with the other two nodes.
     #[must_use]
     pub fn member_election(self, number: u8) -> Self {
-        let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(10 + number));
+        let member = |number: u8| format!("n{number}:{}:10000", Net::Management.v4(node_host_number(number)));
         let others: Vec<String> = (1..=3).filter(|other| *other != number).map(member).collect();
         let spec = self.without("leaderElection=false").flag("leaderElectionType", "members");
         spec.flag("localPeer", member(number)).flag("remotePeers", others.join(","))
@@ -193,7 +195,7 @@ impl Spec {
             }
             // All nodes share a file system, so each gets its own control socket by default.
             let socket = socket(name, host);
-            command.args(self.args()).env_clear().env("PATH", PATH);
+            command.args(self.args()).env_clear().env("PATH", paths::SYSTEM_PATH);
             if !self.flags.contains_key("controlSocket") {
                 command.env("control_socket", &socket);
             }

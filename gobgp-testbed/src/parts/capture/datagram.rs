@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::Capture;
 use super::headers::{ETHERNET_HEADER_LEN, ETHERTYPE_IPV4, ETHERTYPE_OFFSET, ipv4, read_u16};
-use super::{Capture, frames};
+use super::pcap::frames;
 use crate::clock;
 
 /// A UDP datagram.

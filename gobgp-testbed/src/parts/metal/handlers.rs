@@ -1,7 +1,20 @@
 //! The mock API's state and request handlers.
+//!
+//! The state is the JSON document that [`super::state`] creates. Its objects have the format of the real API:
+//!
+//! | Key | Content |
+//! |---|---|
+//! | `token`, `project` | The only valid token, and the only project |
+//! | `devices` | The project's servers |
+//! | `neighbors` | The BGP neighbors, by device ID |
+//! | `blocks` | The reserved address blocks |
+//! | `assignments` | The addresses from these blocks that are routed to a device |
+//! | `next` | The number from which the next assignment's ID is made |
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+
+use crate::json::Lookup as _;
 
 /// The page size limit. It is smaller than a test project, so that clients must paginate.
 const MAX_PAGE_SIZE: usize = 25;
@@ -54,22 +67,27 @@ pub(super) fn handle(state: &mut Value, request: &Request) -> Result<Response> {
         ("GET", ["projects", id, "ips"]) if *id == project => {
             Response::ok(page("ip_addresses", blocks(state, query), query))
         }
-        ("GET", ["devices", id]) => find(list(state, "devices"), id),
+        ("GET", ["devices", id]) => find_by_id(list(state, "devices"), id),
         ("GET", ["devices", id, "bgp", "neighbors"]) => {
             let known = state.get("neighbors").and_then(|by_device| by_device.get(id)).cloned();
             Response::ok(json!({"bgp_neighbors": known.unwrap_or_else(|| json!([]))}))
         }
-        ("GET", ["ips", id]) => find(list(state, "assignments"), id),
+        ("GET", ["ips", id]) => find_by_id(list(state, "assignments"), id),
         ("POST", ["devices", id, "ips"]) => assign(state, id, &request.body)?,
-        ("DELETE", ["ips", id]) => remove(state, id),
+        ("DELETE", ["ips", id]) => unassign(state, id),
         _ => not_found(),
     })
+}
+
+fn unprocessable(text: &str) -> Response {
+    Response::error(422, text)
 }
 
 fn not_found() -> Response {
     Response::error(404, "Not found")
 }
 
+/// A copy of one of the state's lists.
 fn list(state: &Value, key: &str) -> Vec<Value> {
     state.get(key).and_then(Value::as_array).cloned().unwrap_or_default()
 }
@@ -78,7 +96,7 @@ fn field_is(value: &Value, key: &str, text: &str) -> bool {
     value.get(key).and_then(Value::as_str) == Some(text)
 }
 
-fn find(items: Vec<Value>, id: &str) -> Response {
+fn find_by_id(items: Vec<Value>, id: &str) -> Response {
     items.into_iter().find(|item| field_is(item, "id", id)).map_or_else(not_found, Response::ok)
 }
 
@@ -110,9 +128,11 @@ fn blocks(state: &Value, query: &str) -> Vec<Value> {
     for block in &mut blocks {
         let id = block.get("id").cloned().unwrap_or_default();
         let in_block = assignments.iter().filter(|assignment| assignment.get("block") == Some(&id));
-        let entries: Vec<Value> = in_block
-            .map(|item| if is_expanded { item.clone() } else { json!({"href": item.get("href").cloned()}) })
-            .collect();
+        let entries: Vec<Value> = if is_expanded {
+            in_block.cloned().collect()
+        } else {
+            in_block.map(|assignment| json!({"href": assignment.get("href")})).collect()
+        };
         let address = block.get("network").cloned();
         if let Some(object) = block.as_object_mut() {
             object.insert("assignments".to_owned(), entries.into());
@@ -128,15 +148,14 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
     if !list(state, "devices").iter().any(|item| field_is(item, "id", device)) {
         return Ok(not_found());
     }
-    let reject = |text: &str| Ok(Response::error(422, text));
     let Some(address) = body.get("address").and_then(Value::as_str).map(str::to_owned) else {
-        return reject("address is missing");
+        return Ok(unprocessable("address is missing"));
     };
     let Some(block) = list(state, "blocks").into_iter().find(|block| covers(block, &address)) else {
-        return reject("address is not in a reserved block of this project");
+        return Ok(unprocessable("address is not in a reserved block of this project"));
     };
     if list(state, "assignments").iter().any(|item| field_is(item, "address", &address)) {
-        return reject("address is already assigned");
+        return Ok(unprocessable("address is already assigned"));
     }
 
     let number = state.get("next").and_then(Value::as_u64).context("the state has no ID counter")?;
@@ -159,13 +178,13 @@ fn assign(state: &mut Value, device: &str, body: &Value) -> Result<Response> {
 
 /// Whether a block contains an address. A test block is either a single address or a network that ends with `.0`.
 fn covers(block: &Value, address: &str) -> bool {
-    let network = block.get("network").and_then(Value::as_str).unwrap_or_default();
+    let network = block.text_at("/network");
     let is_single_address = block.get("cidr").and_then(Value::as_u64).is_none_or(|cidr| cidr == 32 || cidr == 128);
     if is_single_address { network == address } else { address.starts_with(network.trim_end_matches('0')) }
 }
 
 /// Deletes an assignment. The real API also releases reservations at this path, which vipcast must never do.
-fn remove(state: &mut Value, id: &str) -> Response {
+fn unassign(state: &mut Value, id: &str) -> Response {
     let Some(items) = state.get_mut("assignments").and_then(Value::as_array_mut) else { return not_found() };
     let before = items.len();
     items.retain(|item| !field_is(item, "id", id));

@@ -7,7 +7,6 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustls::pki_types::pem::PemObject;
@@ -15,9 +14,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 
+use super::fault::{Injection, applies_to, is_used_up};
 use super::handlers::{Request, Response, handle};
 use super::{FAULTS_FILE, STATE_FILE};
-use crate::json::Lookup as _;
+use crate::parts::helper::LISTENING;
 
 /// The prefix of all API paths.
 const BASE_PATH: &str = "/metal/v1";
@@ -44,7 +44,7 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
 
     let shared = Arc::new(Shared { dir: PathBuf::from(dir), fault_counts: Mutex::default() });
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port.parse()?))?;
-    println!("listening");
+    println!("{LISTENING}");
     for stream in listener.incoming() {
         let stream = stream?;
         let config = Arc::clone(&config);
@@ -58,31 +58,33 @@ pub fn helper(dir: &str, certificate: &str, key: &str, port: &str) -> Result<()>
     Ok(())
 }
 
+/// Answers the requests on one connection, and prints a line for each.
 fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Result<()> {
     stream.set_nodelay(true)?;
     let from = stream.peer_addr()?.ip().to_string();
     let mut stream = BufReader::new(StreamOwned::new(ServerConnection::new(config)?, stream));
     while let Some(request) = read_request(&mut stream)? {
         let request_line = format!("{} {BASE_PATH}{}", request.method, request.path);
-        let fault = shared.fault(&from, &request_line)?;
-        if let Some(millis) = fault.get("delay_ms").and_then(Value::as_u64) {
+        let fault = shared.next_injection(&from, &request_line)?;
+        if let Some(Injection::Delay(delay)) = fault {
             println!("late {from} {request_line}");
-            thread::sleep(Duration::from_millis(millis));
+            thread::sleep(delay);
         }
-        if fault.get("disconnect").is_some() {
+        if fault == Some(Injection::Disconnect) {
             println!("{from} {request_line} cut");
             return Ok(());
         }
 
-        let response = match fault.get("status").and_then(Value::as_u64) {
-            Some(status) => Response::error(u16::try_from(status)?, fault.text_at("/text")),
-            None => shared.handle(&request)?,
+        let response = if let Some(Injection::Error { status, text, .. }) = &fault {
+            Response::error(*status, text)
+        } else {
+            shared.handle(&request)?
         };
         println!("{from} {request_line} {}", response.status);
 
-        stream.get_mut().write_all(encode_response(&response, &fault).as_bytes())?;
+        stream.get_mut().write_all(encode_response(&response, fault.as_ref()).as_bytes())?;
         stream.get_mut().flush()?;
-        if fault.get("truncate").is_some() {
+        if fault == Some(Injection::Truncate) {
             return Ok(());
         }
     }
@@ -90,21 +92,21 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, shared: &Shared) -> Resul
 }
 
 /// Encodes a response as HTTP, with the effect of `fault` on its headers and body.
-fn encode_response(response: &Response, fault: &Value) -> String {
+fn encode_response(response: &Response, fault: Option<&Injection>) -> String {
     let Response { status, body } = response;
     let mut body = if body.is_null() { String::new() } else { body.to_string() };
-    if fault.get("invalid_json").is_some() {
+    if fault == Some(&Injection::InvalidJson) {
         body.truncate(body.len() / 2);
     }
 
     // The header keeps the full length, so the client sees the connection close early.
     let length = body.len();
-    if fault.get("truncate").is_some() {
+    if fault == Some(&Injection::Truncate) {
         body.truncate(length / 2);
     }
 
     let mut head = format!("HTTP/1.1 {status} x\r\nContent-Type: application/json\r\n");
-    if let Some(seconds) = fault.get("retry_after").and_then(Value::as_u64) {
+    if let Some(Injection::Error { retry_after: Some(seconds), .. }) = fault {
         head += &format!("Retry-After: {seconds}\r\n");
     }
     format!("{head}Content-Length: {length}\r\n\r\n{body}")
@@ -135,6 +137,7 @@ fn read_request(stream: &mut impl BufRead) -> Result<Option<Request>> {
 
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
+    // A path outside the API matches no handler, and gets a 404.
     let path = path.strip_prefix(BASE_PATH).unwrap_or("/nowhere").to_owned();
     Ok(Some(Request { method, path, token, body: serde_json::from_slice(&body).unwrap_or(Value::Null) }))
 }
@@ -155,8 +158,8 @@ impl Shared {
         Ok(result)
     }
 
-    /// The effect to inject into this request, or null if no fault matches.
-    fn fault(&self, from: &str, request_line: &str) -> Result<Value> {
+    /// The effect of the first fault that applies to this request, which counts toward that fault's limit.
+    fn next_injection(&self, from: &str, request_line: &str) -> Result<Option<Injection>> {
         let mut fault_counts = self.fault_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let faults = read_json(&self.dir.join(FAULTS_FILE))?;
         for fault in faults.as_array().into_iter().flatten() {
@@ -164,21 +167,14 @@ impl Shared {
                 continue;
             }
             let count = fault_counts.entry(fault.to_string()).or_default();
-            if fault.get("times").and_then(Value::as_u64).is_some_and(|times| *count >= times) {
+            if is_used_up(fault, *count) {
                 continue;
             }
             *count += 1;
-            return Ok(fault.get("effect").cloned().unwrap_or_default());
+            return Injection::from_json(fault).map(Some);
         }
-        Ok(Value::Null)
+        Ok(None)
     }
-}
-
-/// Whether a fault selects this client and request.
-fn applies_to(fault: &Value, from: &str, request_line: &str) -> bool {
-    let Some(prefix) = fault.get("request").and_then(Value::as_str) else { return false };
-    let client = fault.get("from").and_then(Value::as_str);
-    request_line.starts_with(prefix) && client.is_none_or(|client| client == from)
 }
 
 fn read_json(file: &Path) -> Result<Value> {

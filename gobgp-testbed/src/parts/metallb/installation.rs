@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, spawn_speaker};
+use super::{NAMESPACE, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_host_number};
 use crate::parts::api::{Api, object_path};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -50,7 +50,7 @@ impl Installation {
             let metadata = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata});
             api.apply(&node)?;
-            let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(10 + number)}]);
+            let addresses = json!([{"type": "InternalIP", "address": Net::Management.v4(node_host_number(number))}]);
             let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
             api.merge(&format!("{}/status", object_path(&node)?), &json!({"status": status}))?;
         }
@@ -126,6 +126,7 @@ impl Installation {
         self.api.host.exec(paths::cached("kubectl")?, &args)
     }
 
+    /// The objects that `vipcast manifest` prints with these arguments.
     fn manifest(&self, args: &[&str]) -> Result<Vec<Value>> {
         let yaml = self.api.host.exec(paths::vipcast()?, &[&["manifest"], args].concat())?;
         Ok(serde_saphyr::from_multiple(&yaml)?)
@@ -147,6 +148,8 @@ impl Installation {
         Ok(spec.flag("k8sConfigPath", kubeconfig.display()))
     }
 
+    /// Applies the roles of `manifest rbac`, and binds them to [`USER`] instead of the service account.
+    ///
     /// The roles are renamed, because other scenarios rely on kube-vip's role of the same name.
     fn grant_permissions(&mut self) -> Result<()> {
         let mut objects = self.manifest(&["rbac", "--metallbNamespace", NAMESPACE])?;
@@ -198,8 +201,7 @@ impl Installation {
         let spec = json!({"hostNetwork": true, "containers": [{"name": app, "image": "metallb"}]});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
         self.api.apply(&pod)?;
-        let address = node_address(number);
-        let status = json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}]});
+        let status = running_pod_status(number);
         self.api.merge(&format!("{}/status", object_path(&pod)?), &json!({"status": status}))
     }
 

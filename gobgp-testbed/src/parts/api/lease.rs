@@ -1,0 +1,50 @@
+//! Reads the fields of a Lease.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use crate::clock;
+
+/// A Lease as returned by the API server.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Lease(pub Value);
+
+impl Lease {
+    /// The holder, or an empty string if the Lease is released.
+    #[must_use]
+    pub fn holder(&self) -> &str {
+        self.0.pointer("/spec/holderIdentity").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// `acquireTime` or `renewTime`, since the Unix epoch.
+    ///
+    /// # Errors
+    /// If the field is missing.
+    pub fn time(&self, field: &str) -> Result<Duration> {
+        let text = self.0.pointer(&format!("/spec/{field}")).and_then(Value::as_str);
+        clock::parse(text.with_context(|| format!("no {field} in {}", self.0))?)
+    }
+
+    /// The number of lease transitions.
+    #[must_use]
+    pub fn transitions(&self) -> u64 {
+        self.0.pointer("/spec/leaseTransitions").and_then(Value::as_u64).unwrap_or(0)
+    }
+
+    /// The time of the last renewal, on the testbed's clock.
+    ///
+    /// # Errors
+    /// If it was never renewed.
+    pub fn renewed(&self) -> Result<Duration> {
+        let text = self.0.pointer("/spec/renewTime").and_then(Value::as_str);
+        clock::from_text(text.context("the Lease has no renewTime")?)
+    }
+
+    /// An annotation.
+    #[must_use]
+    pub fn annotation(&self, name: &str) -> Option<&str> {
+        self.0.get("metadata")?.get("annotations")?.get(name)?.as_str()
+    }
+}

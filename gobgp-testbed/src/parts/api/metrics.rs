@@ -1,0 +1,43 @@
+//! Reads an API server's own Prometheus metrics.
+
+use std::iter::Sum;
+use std::str::FromStr;
+
+use anyhow::{Result, ensure};
+
+use super::Api;
+
+impl Api {
+    /// The number of requests that this server has handled, including its own loopback requests but not readiness
+    /// probes.
+    ///
+    /// # Errors
+    /// If the metrics cannot be read.
+    pub fn request_count(&self) -> Result<u64> {
+        self.sum_series(|line| line.starts_with("apiserver_request_total{") && !line.contains("\"/readyz\""))
+    }
+
+    /// The number of watches on a resource that this server has open, including its own.
+    pub(crate) fn open_watches(&self, resource: &str) -> Result<u64> {
+        let parts = ["apiserver_longrunning_requests{", "verb=\"WATCH\"", &format!(",resource=\"{resource}\"")];
+        self.metric(&parts)
+    }
+
+    /// The sum of the series whose line contains all `parts`.
+    pub(crate) fn metric<T: FromStr + Sum>(&self, parts: &[&str]) -> Result<T> {
+        self.sum_series(|line| parts.iter().all(|part| line.contains(part)))
+    }
+
+    fn sum_series<T: FromStr + Sum>(&self, is_selected: impl Fn(&str) -> bool) -> Result<T> {
+        let (code, text) = self.send("GET", "/metrics", None)?;
+        ensure!(code == 200, "GET /metrics: {code}");
+        let series = text.lines().filter(|line| is_selected(line));
+        Ok(series.filter_map(parse_value).sum())
+    }
+}
+
+/// The value in a line of the form `name{labels} value`.
+fn parse_value<T: FromStr>(line: &str) -> Option<T> {
+    let (_, value) = line.rsplit_once(' ')?;
+    value.parse().ok()
+}

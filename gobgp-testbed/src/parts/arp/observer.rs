@@ -1,0 +1,157 @@
+//! A host that watches the nodes' ARP packets, and sends requests to find out which node answers for an address.
+//!
+//! It uses a packet socket, because the kernel's neighbor table holds only 1,024 entries for all namespaces.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{ErrorKind, Read as _};
+use std::net::Ipv4Addr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rustix::net::{netdevice, sockopt};
+use socket2::{Domain, SockAddr, Socket, Type};
+
+use super::packet::{Kind, PACKET_LEN, Packet, broadcast_address, decode, encode_request};
+use crate::host::Host;
+use crate::lab::Net;
+use crate::{clock, wait};
+
+/// Holds all packets of a takeover, however late they are read.
+const RECEIVE_BUFFER: usize = 64 << 20;
+/// Requests are sent in batches of this size, so that a responder in user space can keep up.
+const BATCH_SIZE: usize = 50;
+/// How long to wait for the replies to one batch.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Sends and receives ARP on a host's data network.
+#[derive(Debug)]
+pub struct Observer {
+    socket: Socket,
+    broadcast: SockAddr,
+    /// Determines the sender addresses of its requests.
+    host_number: u8,
+}
+
+impl Observer {
+    /// Starts to receive on `host`, which has this number on the data network.
+    ///
+    /// # Errors
+    /// If the socket cannot be opened.
+    pub fn start(host: &Host, number: u8) -> Result<Self> {
+        let (socket, broadcast) = host.in_namespace(|| {
+            let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), None)?;
+            sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)?;
+            let broadcast = broadcast_address(netdevice::name_to_index(&socket, Net::Data.device())?);
+            socket.bind(&broadcast)?;
+            Ok((socket, broadcast))
+        })?;
+        Ok(Self { socket, broadcast, host_number: number })
+    }
+
+    /// The packets that arrived since the last call of any method.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn received(&self) -> Result<Vec<Packet>> {
+        let mut packets = Vec::new();
+        let mut bytes = [0; PACKET_LEN];
+        loop {
+            match (&self.socket).read(&mut bytes) {
+                Ok(_) => packets.extend(decode(bytes)),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(packets),
+                Err(error) => return Err(error).context("failed to receive ARP"),
+            }
+        }
+    }
+
+    /// Sends one request for each address.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn request(&self, addresses: &[Ipv4Addr]) -> Result<()> {
+        for address in addresses {
+            self.socket.send_to(&encode_request(self.host_number, *address), &self.broadcast)?;
+        }
+        Ok(())
+    }
+
+    /// Requests each address once, and returns the addresses for which each node replied.
+    ///
+    /// # Errors
+    /// If the socket fails.
+    pub fn sweep(&self, addresses: &[Ipv4Addr]) -> Result<BTreeMap<u8, BTreeSet<Ipv4Addr>>> {
+        let mut replies: BTreeMap<u8, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+        // Discard earlier packets.
+        self.received()?;
+        for batch in addresses.chunks(BATCH_SIZE) {
+            self.request(batch)?;
+
+            let sent = clock::now();
+            let mut is_late = false;
+            while !is_late && !are_answered(batch, &replies) {
+                sleep(Duration::from_millis(1));
+                is_late = clock::since(sent) > REPLY_TIMEOUT;
+                for Packet { node, kind } in self.received()? {
+                    if let Kind::Reply(address) = kind {
+                        replies.entry(node).or_default().insert(address);
+                    }
+                }
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Waits until `node`, and no other, replies for all addresses.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_owner(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<()> {
+        wait::until(&format!("only n{node} to answer ARP for {} addresses", addresses.len()), within, || {
+            let replies = self.sweep(addresses)?;
+            let counts: Vec<(u8, usize)> = replies.iter().map(|(sender, replied)| (*sender, replied.len())).collect();
+            ensure!(counts == [(node, addresses.len())], "addresses by node: {counts:?}");
+            Ok(())
+        })
+    }
+
+    /// Waits until `node` has announced all addresses. Returns when the first and the last of them were announced.
+    ///
+    /// # Errors
+    /// If the wait times out.
+    pub fn wait_announced(&self, node: u8, addresses: &[Ipv4Addr], within: Duration) -> Result<(Duration, Duration)> {
+        let mut missing = BTreeSet::from_iter(addresses);
+        let mut first = None;
+        let start = clock::now();
+        while !missing.is_empty() {
+            ensure!(clock::since(start) < within, "n{node} did not announce {} addresses", missing.len());
+            sleep(Duration::from_millis(1));
+            for packet in self.received()?.into_iter().filter(|packet| packet.node == node) {
+                if let Kind::Announcement(address) = packet.kind
+                    && missing.remove(&address)
+                {
+                    first.get_or_insert_with(clock::now);
+                }
+            }
+        }
+        Ok((first.context("no address to wait for")?, clock::now()))
+    }
+
+    /// The announcements and probes per second during `work`, which must not use this observer.
+    ///
+    /// # Errors
+    /// If the socket or `work` fails.
+    pub fn rate_during<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(f64, T)> {
+        let start = clock::now();
+        // Discard earlier packets.
+        self.received()?;
+        let result = work()?;
+        let count = self.received()?.iter().filter(|packet| !matches!(packet.kind, Kind::Reply(_))).count();
+        Ok((f64::from(u32::try_from(count)?) / clock::since(start).as_secs_f64(), result))
+    }
+}
+
+/// Whether some node has replied for each of the addresses.
+fn are_answered(addresses: &[Ipv4Addr], replies: &BTreeMap<u8, BTreeSet<Ipv4Addr>>) -> bool {
+    addresses.iter().all(|address| replies.values().any(|replied| replied.contains(address)))
+}

@@ -1,0 +1,207 @@
+//! Parses the text output of `birdc`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+use crate::parts::router::{Origin, Path, Session};
+use crate::parts::{bfd, communities};
+
+/// Parses `<shown> of <routes> routes for <networks> networks`.
+pub(super) fn parse_count(output: &str) -> Result<usize> {
+    let summary = output.lines().find_map(|line| line.split_once(" of "));
+    let (count, _) = summary.with_context(|| format!("birdc printed {output:?}"))?;
+    Ok(count.trim().parse()?)
+}
+
+/// Parses the output of `show route all`.
+///
+/// Each path has a heading, `<prefix> unicast [peer0 time] * (100) [AS65000i]`, followed by lines of
+/// `BGP.<attribute>: <value>`. Only the first heading has the prefix. Routes from other protocols are skipped.
+pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<Path>> {
+    let mut paths: Vec<Path> = Vec::new();
+    let mut best = false;
+    let mut current_prefix = "";
+    for line in output.lines() {
+        if let Some((heading, rest)) = line.split_once(" [")
+            && let Some((_, flags)) = rest.split_once(']')
+        {
+            let network = heading.split_whitespace().next().filter(|token| token.contains('/'));
+            current_prefix = network.unwrap_or(current_prefix);
+            best = flags.trim_start().starts_with('*');
+        }
+
+        let Some((name, value)) = line.trim().split_once(':') else { continue };
+        let value = value.trim();
+        if name == "BGP.origin" && current_prefix == prefix {
+            // The origin is the first attribute of every BGP route.
+            paths.push(Path {
+                prefix: prefix.to_owned(),
+                // A later line sets it.
+                next_hop: IpAddr::from([0, 0, 0, 0]),
+                as_path: Vec::new(),
+                origin: Origin::from_name(value)?,
+                med: None,
+                local_pref: None,
+                communities: BTreeSet::new(),
+                best,
+            });
+        }
+
+        if current_prefix == prefix
+            && let Some(path) = paths.last_mut()
+        {
+            apply_attribute(path, name, value).with_context(|| format!("birdc printed {line:?}"))?;
+        }
+    }
+    Ok(paths)
+}
+
+/// Sets one attribute of a path. Attributes that [`Path`] does not have are ignored.
+fn apply_attribute(path: &mut Path, name: &str, value: &str) -> Result<()> {
+    match name {
+        "BGP.as_path" => path.as_path = value.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
+        // BIRD prints the global address, then the link-local one. `::` means that one is absent.
+        "BGP.next_hop" => {
+            let next_hop = value.split_whitespace().find(|token| *token != "::");
+            path.next_hop = next_hop.unwrap_or_default().parse()?;
+        }
+        "BGP.med" => path.med = Some(value.parse()?),
+        "BGP.local_pref" => path.local_pref = Some(value.parse()?),
+        "BGP.community" | "BGP.ext_community" | "BGP.large_community" => {
+            path.communities.extend(communities::from_bird(value)?);
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The heading of the session with `peer`, from the output of `show protocols all`.
+pub(super) fn parse_session_marker(output: &str, peer: IpAddr) -> Result<String> {
+    let mut heading = None;
+    for line in output.lines() {
+        if line.starts_with("peer") {
+            heading = Some(line);
+        }
+        if line.trim() == format!("Neighbor address: {peer}") {
+            // peer0 BGP --- up 16:04:12.345 Established
+            let heading = heading.context("a neighbor without its protocol")?;
+            // BIRD converts the time for each query, so its milliseconds vary. Only the tenths are kept.
+            let (start, rest) = heading.split_once('.').context("a heading without a time")?;
+            let (fraction, state) = rest.split_once(' ').unwrap_or((rest, ""));
+            return Ok(format!("{start}.{fraction:.1} {state}"));
+        }
+    }
+    bail!("BIRD has no neighbor {peer}: {output}")
+}
+
+/// Parses the output of `show protocols all`, in which a session's state precedes its neighbor's address.
+pub(super) fn parse_sessions(output: &str) -> Result<Vec<Session>> {
+    let mut sessions: Vec<Session> = Vec::new();
+    let mut state = String::new();
+    for line in output.lines() {
+        let Some((name, value)) = line.trim().split_once(':') else { continue };
+        let value = value.trim();
+        match name {
+            "BGP state" => value.clone_into(&mut state),
+            "Neighbor address" => {
+                // A link-local address is followed by `%interface`.
+                let address = value.split('%').next().unwrap_or_default();
+                sessions.push(Session {
+                    peer: address.parse().with_context(|| format!("birdc printed {line:?}"))?,
+                    established: state == "Established",
+                    state: state.clone(),
+                    last_error: String::new(),
+                });
+            }
+            "Last error" => {
+                if let Some(session) = sessions.last_mut() {
+                    value.clone_into(&mut session.last_error);
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(sessions)
+}
+
+/// Parses lines of `address interface state since interval timeout`. The last two are in seconds.
+pub(super) fn parse_bfd_sessions(output: &str) -> Result<Vec<bfd::Session>> {
+    let mut sessions = Vec::new();
+    for line in output.lines() {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [peer, _, state, _, interval, timeout] = columns.as_slice() else { continue };
+        let Ok(peer) = peer.parse() else { continue };
+        let interval = interval.parse().with_context(|| format!("birdc printed {line:?}"))?;
+        let timeout = timeout.parse().with_context(|| format!("birdc printed {line:?}"))?;
+        sessions.push(bfd::Session {
+            peer,
+            state: (*state).to_owned(),
+            interval: Duration::from_secs_f64(interval),
+            detection_time: Duration::from_secs_f64(timeout),
+        });
+    }
+    Ok(sessions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_bird_2_0_12_paths() {
+        let output = "BIRD 2.0.12 ready.\nTable master4:\n\
+            10.88.0.40/32        unicast [peer1 10:11:21.543] * (100) [AS65000i]\n\tvia 10.77.0.12 on data0\n\
+            \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.12\n\tBGP.med: 7\n\
+            \tBGP.local_pref: 100\n\tBGP.community: (65000,1) (65000,2)\n\tBGP.ext_community: (rt, 65000, 1)\n\
+            \tBGP.large_community: (65000, 1, 2)\n\
+            \x20                    unicast [peer0 10:11:20.1] (100) [AS65000i]\n\tvia 10.77.0.11 on data0\n\
+            \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.11\n\tBGP.local_pref: 100\n";
+        let path = |last: u8, med, communities: &[&str], best| Path {
+            prefix: "10.88.0.40/32".to_owned(),
+            next_hop: IpAddr::from([10, 77, 0, last]),
+            as_path: vec![65000],
+            origin: Origin::Igp,
+            med,
+            local_pref: Some(100),
+            communities: communities.iter().map(|&community| community.to_owned()).collect(),
+            best,
+        };
+        let all = ["65000:1", "65000:1:2", "65000:2", "rt:65000:1"];
+        let expected = vec![path(12, Some(7), &all, true), path(11, None, &[], false)];
+        assert_eq!(parse_paths(output, "10.88.0.40/32").unwrap(), expected);
+    }
+
+    #[test]
+    fn parses_session_and_last_error() {
+        let output = "Name       Proto      Table      State  Since         Info\n\
+            peer0      BGP        ---        start  10:11:21.543  Passive       Received: Administrative shutdown\n\
+            \x20 BGP state:          Passive\n    Neighbor address: 10.77.0.11\n    Neighbor AS:      65000\n\
+            \x20   Last error:       Received: Administrative shutdown\n";
+        let expected = Session {
+            peer: IpAddr::from([10, 77, 0, 11]),
+            established: false,
+            state: "Passive".to_owned(),
+            last_error: "Received: Administrative shutdown".to_owned(),
+        };
+        assert_eq!(parse_sessions(output).unwrap(), vec![expected]);
+    }
+
+    #[test]
+    fn parses_bird_2_0_12_bfd_sessions() {
+        let output = "BIRD 2.0.12 ready.\nbfd1:\n\
+            IP address                Interface  State      Since         Interval  Timeout\n\
+            10.77.0.11                data0      Up         13:40:11.101    0.050    0.150\n\
+            fd77::11                  data0      Down       13:40:11.101    1.000    0.000\n";
+        let session = |peer: &str, state: &str, interval, timeout| bfd::Session {
+            peer: peer.parse().unwrap(),
+            state: state.to_owned(),
+            interval: Duration::from_millis(interval),
+            detection_time: Duration::from_millis(timeout),
+        };
+        let expected = vec![session("10.77.0.11", "Up", 50, 150), session("fd77::11", "Down", 1000, 0)];
+        assert_eq!(parse_bfd_sessions(output).unwrap(), expected);
+    }
+}

@@ -1,0 +1,213 @@
+//! Reassembles captured TCP segments into BGP messages, and classifies them.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::headers::tcp::{FIN, RESET, SYN};
+use super::headers::{Segment, read_u16};
+use super::{CapturedEvent, CapturedMessage, EventKind};
+
+/// The offset of a BGP message's length, after the marker (RFC 4271 §4.1).
+const LENGTH_OFFSET: usize = 16;
+/// The offset of a BGP message's type.
+const TYPE_OFFSET: usize = 18;
+
+const OPEN: u8 = 1;
+const UPDATE: u8 = 2;
+const NOTIFICATION: u8 = 3;
+const KEEPALIVE: u8 = 4;
+
+/// TCP sequence numbers wrap, so a distance of this much or more is negative.
+const HALF_SEQUENCE_SPACE: usize = 1 << 31;
+
+/// Reassembles TCP segments into messages.
+#[derive(Debug, Default)]
+pub(super) struct Reassembler {
+    streams: BTreeMap<Direction, Stream>,
+    pub events: Vec<CapturedEvent>,
+    pub messages: Vec<CapturedMessage>,
+}
+
+/// One direction of a connection.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Direction {
+    from: SocketAddr,
+    to: SocketAddr,
+}
+
+/// The state of one direction: the bytes of an incomplete message, and the next sequence number.
+#[derive(Debug)]
+struct Stream {
+    next: u32,
+    buffer: Vec<u8>,
+}
+
+impl Reassembler {
+    /// Adds an Ethernet frame that was captured at this time. Frames without TCP are ignored.
+    pub(super) fn add_frame(&mut self, at: Duration, frame: &[u8]) {
+        let Some(Segment { from, to, sequence, flags, data, .. }) = Segment::parse(frame) else { return };
+        let event = |what| CapturedEvent { at, from: from.ip(), to: to.ip(), what };
+        let stream = self.streams.entry(Direction { from, to }).or_insert(Stream::starting_at(sequence));
+        if flags & SYN != 0 {
+            // A SYN takes up one sequence number.
+            *stream = Stream::starting_at(sequence.wrapping_add(1));
+            self.events.push(event(EventKind::Syn));
+        }
+
+        stream.append(sequence, data);
+        while let Some(message) = stream.take_message() {
+            self.events.push(event(classify(message.get(TYPE_OFFSET..).unwrap_or_default())));
+            self.messages.push(CapturedMessage { at, from: from.ip(), to: to.ip(), bytes: message });
+        }
+
+        if flags & RESET != 0 {
+            self.events.push(event(EventKind::Reset));
+        } else if flags & FIN != 0 {
+            self.events.push(event(EventKind::Fin));
+        }
+    }
+}
+
+impl Stream {
+    const fn starting_at(sequence: u32) -> Self {
+        Self { next: sequence, buffer: Vec::new() }
+    }
+
+    /// Appends a segment's payload. Skips retransmitted data, and gives up on data that tcpdump missed.
+    fn append(&mut self, sequence: u32, data: &[u8]) {
+        let overlap = usize::try_from(self.next.wrapping_sub(sequence)).unwrap_or(usize::MAX);
+        let retransmitted = if overlap < HALF_SEQUENCE_SPACE { overlap } else { 0 };
+        let new = data.get(retransmitted..).unwrap_or_default();
+        if !new.is_empty() {
+            self.next = sequence.wrapping_add(u32::try_from(data.len()).unwrap_or(0));
+            self.buffer.extend(new);
+        }
+    }
+
+    /// Removes the next complete message from the buffer.
+    fn take_message(&mut self) -> Option<Vec<u8>> {
+        let length = usize::from(read_u16(&self.buffer, LENGTH_OFFSET)?);
+        let message = self.buffer.get(..length)?.to_vec();
+        self.buffer.drain(..length);
+        Some(message)
+    }
+}
+
+/// Classifies a message, given its type and body.
+fn classify(message: &[u8]) -> EventKind {
+    match message {
+        [OPEN, ..] => EventKind::Open,
+        [UPDATE, body @ ..] => classify_update(body).unwrap_or(EventKind::Other(UPDATE)),
+        [NOTIFICATION, code, subcode, ..] => EventKind::Notification(*code, *subcode),
+        [KEEPALIVE] => EventKind::Keepalive,
+        [kind, ..] => EventKind::Other(*kind),
+        [] => EventKind::Other(0),
+    }
+}
+
+/// Classifies the body of an UPDATE (RFC 4271 §4.3). Returns `None` if it is malformed.
+fn classify_update(body: &[u8]) -> Option<EventKind> {
+    const MP_REACH: u8 = 14;
+    const MP_UNREACH: u8 = 15;
+    const EXTENDED_LENGTH: u8 = 0x10;
+    /// The length of an AFI and a SAFI.
+    const FAMILY_LEN: usize = 3;
+
+    // The withdrawn routes and the attributes each follow a two-octet length. The announced prefixes fill the rest.
+    let withdrawn = usize::from(read_u16(body, 0)?);
+    let attributes = body.get(2 + withdrawn..)?;
+    let length = usize::from(read_u16(attributes, 0)?);
+    let prefixes = attributes.get(2 + length..)?;
+    let mut rest = attributes.get(2..2 + length)?;
+
+    let mut announces = !prefixes.is_empty();
+    let mut withdraws = withdrawn > 0;
+    while let [flags, code, ..] = rest {
+        let extended = flags & EXTENDED_LENGTH != 0;
+        // The value follows the flags, the type code and a length of one or two octets.
+        let start = if extended { 4 } else { 3 };
+        let length = if extended { usize::from(read_u16(rest, 2)?) } else { usize::from(*rest.get(2)?) };
+        announces |= *code == MP_REACH;
+        // An address family without prefixes is End-of-RIB.
+        withdraws |= *code == MP_UNREACH && length > FAMILY_LEN;
+        rest = rest.get(start + length..)?;
+    }
+
+    if announces {
+        Some(EventKind::Announce)
+    } else if withdraws {
+        Some(EventKind::Withdraw)
+    } else {
+        Some(EventKind::EndOfRib)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FROM: [u8; 4] = [10, 77, 0, 11];
+    const TO: [u8; 4] = [10, 77, 0, 1];
+
+    fn frame(sequence: u32, flags: u8, data: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0; 12];
+        frame.extend([0x08, 0x00, 0x45, 0]);
+        frame.extend(u16::try_from(40 + data.len()).unwrap().to_be_bytes());
+        frame.extend([0, 0, 0, 0, 64, 6, 0, 0]);
+        frame.extend([FROM, TO].concat());
+        frame.extend([0xb0, 0, 0, 179]);
+        frame.extend(sequence.to_be_bytes());
+        frame.extend([0, 0, 0, 0, 0x50, flags, 0, 0, 0, 0, 0, 0]);
+        frame.extend(data);
+        // Ethernet pads short frames.
+        frame.extend([0; 6]);
+        frame
+    }
+
+    fn message(kind: u8, body: &[u8]) -> Vec<u8> {
+        let length = u16::try_from(19 + body.len()).unwrap().to_be_bytes();
+        [&[0xff; 16], length.as_slice(), &[kind], body].concat()
+    }
+
+    #[test]
+    fn reassembles_each_message_once_across_segments() {
+        let bytes = [message(1, &[4; 10]), message(4, &[]), message(3, &[6, 2])].concat();
+        let mut reassembler = Reassembler::default();
+        let second = Duration::from_secs;
+        reassembler.add_frame(second(1), &frame(99, SYN, &[]));
+        reassembler.add_frame(second(2), &frame(100, 0, &bytes[..40]));
+        reassembler.add_frame(second(3), &frame(100, 0, &bytes[..40]));
+        reassembler.add_frame(second(4), &frame(130, 0, &bytes[30..]));
+        reassembler.add_frame(second(5), &frame(168, FIN, &[]));
+        let at = |seconds, what| CapturedEvent { at: second(seconds), from: FROM.into(), to: TO.into(), what };
+        let expected = [
+            at(1, EventKind::Syn),
+            at(2, EventKind::Open),
+            at(4, EventKind::Keepalive),
+            at(4, EventKind::Notification(6, 2)),
+            at(5, EventKind::Fin),
+        ];
+        assert_eq!(reassembler.events, expected);
+    }
+
+    #[test]
+    fn updates_are_classified() {
+        let prefix = [32, 10, 88, 0, 40];
+        let origin = [0x40, 1, 1, 0];
+        let announce = [&[0, 0, 0, 4], origin.as_slice(), &prefix].concat();
+        let withdraw = [&[0, 5], prefix.as_slice(), &[0, 0]].concat();
+        let unreach = [0, 0, 0, 8, 0x80, 15, 5, 0, 2, 1, 8, 0xfd];
+        let bodies =
+            [announce.as_slice(), &withdraw, &unreach, &[0, 0, 0, 0], &[0, 0, 0, 6, 0x80, 15, 3, 0, 2, 1], &[0]];
+        let expected = [
+            EventKind::Announce,
+            EventKind::Withdraw,
+            EventKind::Withdraw,
+            EventKind::EndOfRib,
+            EventKind::EndOfRib,
+            EventKind::Other(2),
+        ];
+        assert_eq!(bodies.map(|body| classify(&[&[2], body].concat())), expected);
+    }
+}

@@ -1,0 +1,92 @@
+//! Renders the configuration files of FRR's daemons.
+
+use std::fmt::Write;
+
+use crate::parts::bfd::Bfd;
+use crate::parts::router::{Conf, Family, Neighbor};
+
+/// The number of paths for ECMP.
+const MAX_PATHS: u8 = 8;
+
+pub(super) fn zebra(conf: &Conf) -> String {
+    let no_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
+    format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_batching}")
+}
+
+/// Each neighbor with BFD has its own profile, which is named after its index: `n0`, `n1` and so on.
+pub(super) fn bfdd(conf: &Conf) -> String {
+    let mut text = "log stdout\nlog timestamp precision 3\ndebug bfd peer\nbfd\n".to_owned();
+    for (index, neighbor) in conf.neighbors.iter().enumerate() {
+        let Some(Bfd { tx, rx, multiplier }) = neighbor.bfd else { continue };
+        let _ = writeln!(
+            text,
+            " profile n{index}\n  transmit-interval {tx}\n  receive-interval {rx}\n  \
+             detect-multiplier {multiplier}\n exit"
+        );
+    }
+    text + "exit\n"
+}
+
+pub(super) fn bgpd(conf: &Conf) -> String {
+    if let Some(text) = &conf.text {
+        return format!("log stdout\n{text}");
+    }
+    let mut text = format!(
+        "log stdout\nlog timestamp precision 3\ndebug bgp updates in\nrouter bgp {}\n bgp router-id {}\n\
+         \x20no bgp ebgp-requires-policy\n no bgp default ipv4-unicast\n bgp log-neighbor-changes\n",
+        conf.asn, conf.router_id
+    );
+
+    for (index, neighbor) in conf.neighbors.iter().enumerate() {
+        text += &neighbor_lines(conf, index, neighbor);
+    }
+
+    let paths = if conf.multipath { MAX_PATHS } else { 1 };
+    for family in Family::BOTH {
+        let name = family.keyword();
+        let _ = writeln!(text, " address-family {name} unicast\n  maximum-paths {paths}\n  maximum-paths ibgp {paths}");
+        for neighbor in conf.neighbors.iter().filter(|neighbor| neighbor.carries(family)) {
+            let _ = writeln!(text, "  neighbor {} activate", neighbor_name(neighbor));
+        }
+        text.push_str(" exit-address-family\n");
+    }
+    text
+}
+
+/// A neighbor's lines in the `router bgp` section.
+fn neighbor_lines(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
+    let peer = format!(" neighbor {}", neighbor_name(neighbor));
+    let mut text = String::new();
+    if neighbor.interface.is_some() {
+        // FRR does not support a custom port for an unnumbered neighbor.
+        let _ = writeln!(text, "{peer} interface remote-as {}", neighbor.asn);
+    } else {
+        let _ = writeln!(text, "{peer} remote-as {}", neighbor.asn);
+        let _ = writeln!(text, "{peer} port {}", neighbor.port);
+    }
+    let _ = writeln!(text, "{peer} {}", if neighbor.dial { "timers connect 1" } else { "passive" });
+    let _ = writeln!(text, "{peer} timers {} {}", conf.keepalive(), conf.hold);
+
+    if let Some(hops) = conf.ebgp_multihop(neighbor) {
+        let _ = writeln!(text, "{peer} ebgp-multihop {hops}");
+    }
+    if let Some(hops) = neighbor.ttl_security {
+        let _ = writeln!(text, "{peer} ttl-security hops {hops}");
+    }
+    if let Some(password) = &neighbor.password {
+        let _ = writeln!(text, "{peer} password {password}");
+    }
+    if neighbor.bfd.is_some() {
+        let _ = writeln!(text, "{peer} bfd");
+        let _ = writeln!(text, "{peer} bfd profile n{index}");
+    }
+    if neighbor.extended_next_hop {
+        let _ = writeln!(text, "{peer} capability extended-nexthop");
+    }
+    text
+}
+
+/// The name of a neighbor in FRR's configuration: its interface or its address.
+fn neighbor_name(neighbor: &Neighbor) -> String {
+    neighbor.interface.clone().unwrap_or_else(|| neighbor.address.to_string())
+}

@@ -1,0 +1,145 @@
+//! Builds container images from local programs, because the nodes cannot reach a registry.
+//!
+//! Each builder fills a root file system below the directory that it is given, and returns the image archive.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+
+use super::Node;
+use crate::host::capture;
+use crate::parts::kubelet::libraries;
+use crate::paths;
+
+/// The name of [`busybox_image`].
+pub const BUSYBOX: &str = "testbed.invalid/busybox:1";
+
+/// Builds the images in a temporary directory below `dir` and imports them on every node.
+///
+/// # Errors
+/// If an image cannot be built or imported.
+pub fn import(dir: &Path, images: &[fn(&Path) -> Result<PathBuf>], nodes: &[&Node]) -> Result<()> {
+    let dir = dir.join("images");
+    fs::create_dir_all(&dir)?;
+    for build in images {
+        let image = build(&dir)?;
+        for node in nodes {
+            node.run(&format!("ctr -n k8s.io images import --no-unpack {}", image.display()))?;
+        }
+    }
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+/// [`kubernetes_images`] plus Debian's iptables, which kube-proxy needs.
+///
+/// # Errors
+/// If iptables is not installed or a file cannot be written.
+pub fn kubernetes_images_with_iptables(dir: &Path) -> Result<PathBuf> {
+    let program = paths::debian("/usr/sbin/xtables-nft-multi", "iptables")?;
+    let root = dir.join("kubernetes");
+    let package = capture(Command::new("dpkg").args(["--listfiles", "iptables"]))?;
+    let extensions = package.lines().filter(|file| file.contains("/xtables/"));
+    // The `statistic` extension, which balances over several endpoints, also needs libm.
+    let statistic = extensions.clone().find(|file| file.contains("statistic")).context("iptables has no extensions")?;
+    let libraries = [libraries(&program), libraries(Path::new(statistic))].concat();
+
+    for file in extensions.chain(libraries.iter().map(String::as_str)) {
+        copy_into(&root, Path::new(file), file)?;
+    }
+    for name in ["iptables", "iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore"] {
+        copy_into(&root, &program, &format!("/usr/local/bin/{name}"))?;
+    }
+    // This adds Kubernetes to the same root.
+    kubernetes_images(dir)
+}
+
+/// An image for workload pods. Its first argument selects the BusyBox applet.
+///
+/// # Errors
+/// If BusyBox is not installed or a file cannot be written.
+pub fn busybox_image(dir: &Path) -> Result<PathBuf> {
+    let root = dir.join("busybox");
+    copy_into(&root, &paths::debian("/bin/busybox", "busybox-static")?, "/busybox")?;
+    archive(&root, "/busybox", &[BUSYBOX])
+}
+
+/// One image with all Kubernetes components, tagged with every name that kubeadm requests.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn kubernetes_images(dir: &Path) -> Result<PathBuf> {
+    let kubeadm = paths::cached("kubeadm")?;
+    // Without a version, kubeadm would look up the latest release on the internet.
+    let version = capture(Command::new(&kubeadm).args(["version", "-o", "short"]))?;
+    let listed =
+        capture(Command::new(kubeadm).args(["config", "images", "list", "--kubernetes-version", version.trim()]))?;
+    let names: Vec<&str> = listed.lines().chain(["registry.k8s.io/pause:latest"]).collect();
+
+    let root = dir.join("kubernetes");
+    let programs = root.join("usr/local/bin");
+    copy_into(&root, &paths::cached("kubernetes")?, "/usr/local/bin/kubernetes")?;
+    for applet in ["etcd", "kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "pause"] {
+        symlink("kubernetes", programs.join(applet))?;
+    }
+    archive(&root, "/usr/local/bin/pause", &names)
+}
+
+/// An image of the vipcast under test, with the name used in the documentation.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn vipcast_image(dir: &Path) -> Result<PathBuf> {
+    let program = paths::vipcast()?;
+    let root = dir.join("vipcast");
+    for library in libraries(&program) {
+        copy_into(&root, Path::new(&library), &library)?;
+    }
+    copy_into(&root, &program, "/vipcast")?;
+    capture(Command::new("strip").arg(root.join("vipcast")))?;
+    fs::hard_link(root.join("vipcast"), root.join("kube-vip"))?;
+    archive(&root, "/kube-vip", &["docker.io/library/vipcast:0.1.0"])
+}
+
+fn copy_into(root: &Path, file: &Path, target: &str) -> Result<()> {
+    let target = root.join(target.trim_start_matches('/'));
+    fs::create_dir_all(target.parent().context("the file has no parent directory")?)?;
+    fs::copy(file, target).with_context(|| format!("failed to copy {}", file.display()))?;
+    Ok(())
+}
+
+/// Converts a root directory into an image archive in `podman save` format, named after the directory.
+fn archive(root: &Path, entry: &str, names: &[&str]) -> Result<PathBuf> {
+    let image = root.with_extension("image");
+    let archive = root.with_extension("tar");
+    fs::create_dir_all(&image)?;
+
+    let layer = image.join("layer.tar");
+    tar(root, &layer)?;
+    let digest = capture(Command::new("sha256sum").arg(&layer))?;
+    let digest = digest.split_whitespace().next().unwrap_or_default();
+
+    let architecture = capture(Command::new("dpkg").arg("--print-architecture"))?;
+    let config = json!({
+        "architecture": architecture.trim(), "os": "linux",
+        "config": {"Entrypoint": [entry], "Env": ["PATH=/usr/local/bin"]},
+        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
+    });
+    fs::write(image.join("config.json"), config.to_string())?;
+    let manifest = json!([{"Config": "config.json", "Layers": ["layer.tar"], "RepoTags": names}]);
+    fs::write(image.join("manifest.json"), manifest.to_string())?;
+
+    tar(&image, &archive)?;
+    fs::remove_dir_all(image)?;
+    fs::remove_dir_all(root)?;
+    Ok(archive)
+}
+
+fn tar(directory: &Path, archive: &Path) -> Result<()> {
+    let mut command = Command::new("tar");
+    command.arg("-C").arg(directory).arg("-cf").arg(archive).arg(".");
+    capture(&mut command).map(drop)
+}

@@ -1,0 +1,99 @@
+//! A router's configuration, independent of its implementation.
+
+use std::net::Ipv4Addr;
+
+use super::{Kind, Neighbor};
+use crate::lab::{Net, node_address};
+
+/// An address family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Family {
+    /// IPv4 unicast.
+    V4,
+    /// IPv6 unicast.
+    V6,
+}
+
+impl Family {
+    /// IPv4 and IPv6.
+    pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
+
+    /// The family of a prefix in CIDR notation.
+    pub(crate) fn of_prefix(prefix: &str) -> Self {
+        if prefix.contains(':') { Self::V6 } else { Self::V4 }
+    }
+
+    /// The keyword that precedes "unicast" in most configurations.
+    pub(crate) fn keyword(self) -> &'static str {
+        match self {
+            Self::V4 => "ipv4",
+            Self::V6 => "ipv6",
+        }
+    }
+}
+
+/// A router's configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conf {
+    /// The local AS number.
+    pub asn: u32,
+    /// The router ID.
+    pub router_id: Ipv4Addr,
+    /// The listening port.
+    pub port: u16,
+    /// The hold time to offer, in seconds.
+    pub hold: u16,
+    /// The keepalive interval in seconds. The default is a third of the hold time.
+    pub keepalive: Option<u16>,
+    /// The router's peers.
+    pub neighbors: Vec<Neighbor>,
+    /// Enable ECMP.
+    pub multipath: bool,
+    /// Do not install kernel routes (BIRD only).
+    pub no_kernel_routes: bool,
+    /// The number of prefixes to advertise to the peers as background load (BIRD only; see [`super::Router::flap`]).
+    pub flood: u32,
+    /// Keep the router's default delay after a session error (60 to 300 s in BIRD) instead of shortening it.
+    pub default_error_wait: bool,
+    /// Make zebra install each route immediately, instead of batching them for 10 ms (FRR only).
+    pub no_zebra_batching: bool,
+    /// A literal configuration file that replaces the generated one.
+    pub text: Option<String>,
+}
+
+impl Conf {
+    /// The default configuration: the three nodes as peers, and a hold time of 9 s.
+    #[must_use]
+    pub fn new(kind: Kind) -> Self {
+        Self {
+            asn: kind.asn(),
+            router_id: Net::Data.v4(kind.number()),
+            port: 179,
+            hold: 9,
+            keepalive: None,
+            neighbors: (1..=3).map(|number| Neighbor::new(node_address(number))).collect(),
+            multipath: false,
+            no_kernel_routes: false,
+            flood: 0,
+            default_error_wait: false,
+            no_zebra_batching: false,
+            text: None,
+        }
+    }
+
+    /// The keepalive interval.
+    #[must_use]
+    pub fn keepalive(&self) -> u16 {
+        self.keepalive.unwrap_or(self.hold / 3)
+    }
+
+    /// Whether any neighbor has BFD.
+    pub(crate) fn uses_bfd(&self) -> bool {
+        self.neighbors.iter().any(|neighbor| neighbor.bfd.is_some())
+    }
+
+    /// The multihop setting for a neighbor. Only eBGP sessions are limited to one hop by default.
+    pub(crate) fn ebgp_multihop(&self, neighbor: &Neighbor) -> Option<u8> {
+        if neighbor.asn == self.asn { None } else { neighbor.multihop }
+    }
+}
