@@ -4,7 +4,9 @@
 //! gobgpd's event stream, and replies at the client.
 
 pub mod balancer;
+mod baseline;
 pub mod bfd;
+mod collector;
 mod egress;
 pub mod failover;
 mod idle;
@@ -15,6 +17,7 @@ pub mod scale;
 mod services;
 mod start;
 mod table;
+mod usage;
 
 use std::path::Path;
 use std::process::Command;
@@ -88,32 +91,43 @@ pub fn run(names: &[&str]) -> Result<()> {
     if !names.is_empty() {
         selected.retain(|part| names.contains(&part.name));
     }
-    for part in &selected {
-        if let Measure::Site(measure) = part.measure {
-            print_heading(part);
-            let result = site.reset().and_then(|()| measure(&mut site, &mut results));
-            if let Err(error) = result {
-                println!("{}", site.report());
-                return Err(fail_part(part, error, &mut site));
-            }
-        }
-    }
+    measure_site_parts(&mut site, &selected, &mut results)?;
 
+    // Kubernetes starts last, and only if a part needs it.
     if selected.iter().any(|part| matches!(part.measure, Measure::Cluster(_))) {
         let mut cluster = Cluster::start(site)?;
-        for part in &selected {
-            if let Measure::Cluster(measure) = part.measure {
-                print_heading(part);
-                let result = cluster.reset().and_then(|()| measure(&mut cluster, &mut results));
-                if let Err(error) = result {
-                    println!("{}", cluster.report());
-                    return Err(fail_part(part, error, &mut cluster.site));
-                }
-            }
-        }
+        measure_cluster_parts(&mut cluster, &selected, &mut results)?;
     }
 
     println!("\n{}\nRatio of medians, vipcast to gobgpd:\n{}\n{}", results.table(), results.ratios(), results.csv());
+    Ok(())
+}
+
+/// Runs those of `parts` that need only hosts, each on a site that has been reset.
+fn measure_site_parts(site: &mut Site, parts: &[&Part], results: &mut Measurements) -> Result<()> {
+    for part in parts {
+        let Measure::Site(measure) = part.measure else { continue };
+        print_heading(part);
+        let result = site.reset().and_then(|()| measure(site, results));
+        if let Err(error) = result {
+            println!("{}", site.report());
+            return Err(fail_part(part, error, site));
+        }
+    }
+    Ok(())
+}
+
+/// Runs those of `parts` that need Kubernetes, each on a cluster that has been reset.
+fn measure_cluster_parts(cluster: &mut Cluster, parts: &[&Part], results: &mut Measurements) -> Result<()> {
+    for part in parts {
+        let Measure::Cluster(measure) = part.measure else { continue };
+        print_heading(part);
+        let result = cluster.reset().and_then(|()| measure(cluster, results));
+        if let Err(error) = result {
+            println!("{}", cluster.report());
+            return Err(fail_part(part, error, &mut cluster.site));
+        }
+    }
     Ok(())
 }
 
@@ -159,6 +173,12 @@ fn measure_sizes(results: &mut Measurements) -> Result<()> {
         results.add(&SIZE, program, f64::from(bytes) / 1000.0);
     }
     Ok(())
+}
+
+/// The address of Service `number`, in 10.90.0.0/16.
+fn service_address(number: usize) -> String {
+    const PER_SUBNET: usize = 250;
+    format!("10.90.{}.{}", number / PER_SUBNET, number % PER_SUBNET + 1)
 }
 
 /// The upper median and the maximum; `None` without samples.

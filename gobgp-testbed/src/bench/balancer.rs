@@ -1,14 +1,13 @@
 //! Compares the load balancer with HAProxy, using the same clients, backends and CPUs.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::scale::resident_megabytes;
+use super::usage::resident_megabytes;
 use crate::host::Host;
+use crate::parts::load::Workload;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::site::{Site, check_tools};
@@ -26,41 +25,82 @@ const SPLICE_PORT: u16 = 8445;
 const IDLE_CONNECTIONS: &str = "5000";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT: &str = "load-balancer.md";
+const TABLE_HEADER: &str = "\
+| | connections/s | requests/s | GB/s | CPU s/GB | MB with 5,000 idle connections (with none) |
+|---|---|---|---|---|---|
+";
 
-/// A load balancer under test, or a direct connection to the server.
-struct Subject {
+/// A load balancer under test, or a direct connection to the server, with its results so far.
+struct Subject<'a> {
     name: &'static str,
     port: u16,
-}
-
-const SUBJECTS: [Subject; 4] = [
-    Subject { name: "direct", port: SERVER_PORT },
-    Subject { name: "vipcast", port: VIPCAST_PORT },
-    Subject { name: "HAProxy", port: HAPROXY_PORT },
-    Subject { name: "HAProxy, splice", port: SPLICE_PORT },
-];
-
-/// A kind of load that [`crate::parts::load::client`] generates.
-struct Workload {
-    kind: &'static str,
-    unit: &'static str,
-    clients: &'static str,
-}
-
-const WORKLOADS: [Workload; 3] = [
-    Workload { kind: "connections", unit: "connections/s", clients: "16" },
-    Workload { kind: "requests", unit: "requests/s", clients: "16" },
-    Workload { kind: "bytes", unit: "GB/s", clients: "4" },
-];
-
-/// The results for one subject.
-#[derive(Default)]
-struct Row {
+    /// The process that listens on the port.
+    process: &'a Process,
     /// The rate in each round, by workload.
-    rates: BTreeMap<&'static str, Vec<f64>>,
+    rates: BTreeMap<Workload, Vec<f64>>,
     /// CPU seconds per gigabyte, in each round.
-    cost: Vec<f64>,
+    cpu_costs: Vec<f64>,
     memory: Option<Memory>,
+}
+
+impl<'a> Subject<'a> {
+    fn new(name: &'static str, port: u16, process: &'a Process) -> Self {
+        Self { name, port, process, rates: BTreeMap::new(), cpu_costs: Vec::new(), memory: None }
+    }
+
+    /// Measures one round of a workload.
+    fn measure(&mut self, node: &Host, workload: Workload) -> Result<()> {
+        let clients = match workload {
+            Workload::Connections | Workload::Requests => 16,
+            Workload::Bytes => 4,
+        };
+        let cpu_before = cpu_time(self.process)?;
+        let rate = Load { workload, clients, seconds: SECONDS }.generate(node, self.port)?;
+        if workload == Workload::Bytes {
+            let cpu_seconds = cpu_time(self.process)?.saturating_sub(cpu_before).as_secs_f64();
+            let gigabytes = rate * SECONDS / 1e9;
+            self.cpu_costs.push(cpu_seconds / gigabytes);
+        }
+        self.rates.entry(workload).or_default().push(rate);
+        Ok(())
+    }
+
+    fn median_rate(&self, workload: Workload) -> f64 {
+        self.rates.get(&workload).map_or(0.0, |rates| median(rates))
+    }
+
+    fn table_row(&self) -> String {
+        let connections = self.median_rate(Workload::Connections);
+        let requests = self.median_rate(Workload::Requests);
+        let gigabytes = self.median_rate(Workload::Bytes) / 1e9;
+        let costs = match self.memory {
+            Some(Memory { without_connections, with_idle_connections }) => {
+                format!("{:.2} | {with_idle_connections:.0} ({without_connections:.0})", median(&self.cpu_costs))
+            }
+            None => "– | –".to_owned(),
+        };
+        format!("| {} | {connections:.0} | {requests:.0} | {gigabytes:.2} | {costs} |\n", self.name)
+    }
+}
+
+/// The arguments of [`crate::parts::load::client`].
+struct Load {
+    workload: Workload,
+    clients: u32,
+    seconds: f64,
+}
+
+impl Load {
+    /// Just enough load to show that a port accepts connections.
+    const MINIMAL: Self = Self { workload: Workload::Connections, clients: 1, seconds: 0.1 };
+
+    /// Runs the clients against a local port, and returns their connections, requests or bytes per second.
+    fn generate(&self, node: &Host, port: u16) -> Result<f64> {
+        let Self { workload, clients, seconds } = self;
+        let args = ["load", workload.name(), &port.to_string(), &clients.to_string(), &seconds.to_string()];
+        let output = node.exec(paths::current_exe()?, &args)?;
+        output.trim().parse().with_context(|| format!("unexpected client output: {output:?}"))
+    }
 }
 
 /// Resident memory in megabytes.
@@ -81,52 +121,53 @@ pub fn run() -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
 
-    let current_exe = paths::current_exe()?;
-    let server = node.spawn("server", &current_exe, |command| {
+    let server = node.spawn("server", &paths::current_exe()?, |command| {
         command.args(["load-server", &SERVER_PORT.to_string()]);
     })?;
     let spec = site.spec(1, &[&bird]).flag("loadBalancers", format!("{VIPCAST_PORT};backends=127.0.0.1:{SERVER_PORT}"));
     let vipcast = site.vipcast(1, &spec)?;
-    let plain = haproxy(&node, HAPROXY_PORT, "")?;
-    let spliced = haproxy(&node, SPLICE_PORT, "option splice-auto")?;
-    // In the order of `SUBJECTS`.
-    let processes = [&server, &*vipcast, &plain, &spliced];
-    for subject in &SUBJECTS {
-        wait::until("all listeners to start", TIMEOUT, || {
-            client(&node, &current_exe, "connections", subject.port, "1", 0.1).map(drop)
-        })?;
+    let plain = start_haproxy(&node, HAPROXY_PORT, "")?;
+    let spliced = start_haproxy(&node, SPLICE_PORT, "option splice-auto")?;
+
+    let mut subjects = [
+        Subject::new("direct", SERVER_PORT, &server),
+        Subject::new("vipcast", VIPCAST_PORT, &vipcast),
+        Subject::new("HAProxy", HAPROXY_PORT, &plain),
+        Subject::new("HAProxy, splice", SPLICE_PORT, &spliced),
+    ];
+    measure_all(&node, &mut subjects)?;
+
+    let rows: String = subjects.iter().map(Subject::table_row).collect();
+    let table = format!("{TABLE_HEADER}{rows}");
+    println!("\n{table}");
+    write_report(&description, &table)
+}
+
+/// Measures all subjects in interleaved rounds, and then the memory of the load balancers.
+fn measure_all(node: &Host, subjects: &mut [Subject<'_>]) -> Result<()> {
+    for subject in subjects.iter() {
+        wait::until("all listeners to start", TIMEOUT, || Load::MINIMAL.generate(node, subject.port))?;
     }
 
-    let mut rows: [Row; 4] = Default::default();
     for round in 1..=ROUNDS {
         println!("round {round} of {ROUNDS}");
-        for workload in &WORKLOADS {
-            for ((row, subject), process) in rows.iter_mut().zip(&SUBJECTS).zip(processes) {
-                let before = cpu_time(process)?;
-                let rate = client(&node, &current_exe, workload.kind, subject.port, workload.clients, SECONDS)?;
-                if workload.kind == "bytes" {
-                    let cpu_seconds = cpu_time(process)?.saturating_sub(before).as_secs_f64();
-                    let gigabytes = rate * SECONDS / 1e9;
-                    row.cost.push(cpu_seconds / gigabytes);
-                }
-                row.rates.entry(workload.kind).or_default().push(rate);
+        for workload in Workload::ALL {
+            for subject in subjects.iter_mut() {
+                subject.measure(node, workload)?;
             }
         }
     }
 
     // A direct connection has no load balancer whose memory could be measured.
-    for ((row, subject), process) in rows.iter_mut().zip(&SUBJECTS).zip(processes).skip(1) {
-        row.memory = Some(measure_memory(&node, &current_exe, subject.port, process)?);
+    for subject in subjects.iter_mut().filter(|subject| subject.port != SERVER_PORT) {
+        subject.memory = Some(measure_memory(node, subject.port, subject.process)?);
     }
-
-    let text = table(&rows)?;
-    println!("\n{text}");
-    write(&description, &text)
+    Ok(())
 }
 
-fn measure_memory(node: &Host, current_exe: &Path, port: u16, balancer: &Process) -> Result<Memory> {
+fn measure_memory(node: &Host, port: u16, balancer: &Process) -> Result<Memory> {
     let without_connections = resident_megabytes(balancer)?;
-    let idle_clients = node.spawn("idle-clients", current_exe, |command| {
+    let idle_clients = node.spawn("idle-clients", &paths::current_exe()?, |command| {
         command.args(["load-idle", &port.to_string(), IDLE_CONNECTIONS]);
     })?;
     wait::until("idle connections", TIMEOUT * 4, || {
@@ -139,13 +180,9 @@ fn measure_memory(node: &Host, current_exe: &Path, port: u16, balancer: &Process
     Ok(Memory { without_connections, with_idle_connections })
 }
 
-fn client(node: &Host, current_exe: &Path, load: &str, port: u16, clients: &str, seconds: f64) -> Result<f64> {
-    let output = node.exec(current_exe, &["load", load, &port.to_string(), clients, &seconds.to_string()])?;
-    output.trim().parse().with_context(|| format!("unexpected client output: {output:?}"))
-}
-
-fn haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
-    let conf: PathBuf = node.file(&format!("haproxy-{port}.cfg"));
+/// Starts HAProxy in TCP mode, with this additional line in its `defaults` section.
+fn start_haproxy(node: &Host, port: u16, option: &str) -> Result<Process> {
+    let conf = node.file(&format!("haproxy-{port}.cfg"));
     let text = format!(
         "global\n  maxconn 7000\n\
          defaults\n  mode tcp\n  {option}\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
@@ -167,30 +204,7 @@ fn median(values: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
-fn table(rows: &[Row]) -> Result<String> {
-    let mut text = String::from("| |");
-    for workload in &WORKLOADS {
-        write!(text, " {} |", workload.unit)?;
-    }
-    text += " CPU s/GB | MB with 5,000 idle connections (with none) |\n|---|---|---|---|---|---|\n";
-
-    for (row, Subject { name, .. }) in rows.iter().zip(SUBJECTS) {
-        let rate = |kind| median(row.rates.get(kind).map_or(&[][..], Vec::as_slice));
-        let connections = rate("connections");
-        let requests = rate("requests");
-        let gigabytes = rate("bytes") / 1e9;
-        write!(text, "| {name} | {connections:.0} | {requests:.0} | {gigabytes:.2} |")?;
-        match row.memory {
-            Some(Memory { without_connections, with_idle_connections }) => {
-                writeln!(text, " {:.2} | {with_idle_connections:.0} ({without_connections:.0}) |", median(&row.cost))?;
-            }
-            None => writeln!(text, " – | – |")?,
-        }
-    }
-    Ok(text)
-}
-
-fn write(description: &str, table: &str) -> Result<()> {
+fn write_report(description: &str, table: &str) -> Result<()> {
     let text = format!(
         "# Load balancer\n\nGenerated by `gobgp-testbed/run bench balancer` with {description}. Medians of {ROUNDS} \
          interleaved rounds. Clients, backends and load balancers share the CPUs.\n\n{table}"

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::metrics::{
-    EGRESS_FAILOVER, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO, EGRESS_RULE, Measurements,
-    Program,
+    EGRESS_FAILOVER_ARP, EGRESS_FAILOVER_BGP, EGRESS_FORWARDED, EGRESS_MASQUERADED, EGRESS_OWNER, EGRESS_RATIO,
+    EGRESS_RULE, Measurements, Program,
 };
 use super::{RUNS, TIMEOUT, millis};
 use crate::cluster::Cluster;
@@ -17,8 +17,9 @@ use crate::heartbeats::{Role, wait_ready};
 use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
 use crate::parts::pods::{Pod, set_endpoints};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::parts::source_server::{self, PORT};
+use crate::process::Process;
 use crate::{clock, wait};
 
 /// The size of one transfer.
@@ -26,48 +27,36 @@ const MEBIBYTES: u32 = 2048;
 const MEGABITS_PER_MEBIBYTE: f64 = 8.388_608;
 /// The timeout of a connection attempt, which is the resolution of the delays.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(10);
+/// The last part of each pod's addresses.
+const POD_HOST: u8 = 5;
+/// Egress for pods on all nodes. The address returns to n2 after each failover, so that every run starts alike.
+const ANNOTATIONS: [(&str, &str); 4] =
+    [(EGRESS, "true"), (ALL_NODES, "true"), ("vipcast.io/preferred-nodes", "n2,n1"), ("vipcast.io/fail-back", "true")];
+
+/// An egress Service with two pods. n2 is the preferred owner of its address.
+struct Workload<'a> {
+    fixture: &'a EgressFixture,
+    service: &'a Service,
+    /// The pod on n2.
+    local: &'a Pod,
+    /// The pod on n3, whose traffic is forwarded to the owner.
+    remote: &'a Pod,
+}
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     for mode in [AnnounceMode::Arp, AnnounceMode::Bgp] {
         println!("  {mode:?}");
         let fixture = EgressFixture::start(cluster, mode)?;
-        // n2 is the preferred owner of the address.
-        let local = fixture.network.pod(cluster, 2, 5)?;
-        let remote = fixture.network.pod(cluster, 3, 5)?;
-        let annotations = [
-            (EGRESS, "true"),
-            (ALL_NODES, "true"),
-            ("vipcast.io/preferred-nodes", "n2,n1"),
-            ("vipcast.io/fail-back", "true"),
-        ];
-        let web = fixture.service(cluster, &annotations)?;
-        set_endpoints(&web, PORT, &[&local, &remote], true)?;
+        let local = fixture.network.pod(cluster, 2, POD_HOST)?;
+        let remote = fixture.network.pod(cluster, 3, POD_HOST)?;
+        let service = fixture.service(cluster, &ANNOTATIONS)?;
+        set_endpoints(&service, PORT, &[&local, &remote], true)?;
         fixture.vipcast(cluster, 1)?;
         fixture.vipcast(cluster, 3)?;
 
+        let workload = Workload { fixture: &fixture, service: &service, local: &local, remote: &remote };
         for run in 1..=RUNS {
-            let owner = fixture.vipcast(cluster, 2)?;
-            wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
-            wait_sources(&local, fixture.vips)?;
-            wait_sources(&remote, fixture.vips)?;
-            if mode == AnnounceMode::Arp {
-                measure_throughput(&fixture, &web, &local, &remote, results)?;
-                measure_new_pod(&fixture, &web, &local, &remote, results)?;
-            }
-
-            // Spreads the failures over the heartbeat interval.
-            sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
-            let from = clock::now();
-            // A running owner would notice that its first link is gone, and give up fast failover over the second.
-            owner.freeze()?;
-            cluster.site.lab.power_off(cluster.site.node(2)?)?;
-            owner.kill();
-            let recovered = first_translated(&fixture, &remote)?;
-            let metric = if mode == AnnounceMode::Arp { &EGRESS_FAILOVER[0] } else { &EGRESS_FAILOVER[1] };
-            results.add(metric, Program::Vipcast, millis(from, recovered));
-
-            cluster.site.lab.power_on_all()?;
-            fixture.network.add_routes()?;
+            workload.measure_run(cluster, mode, run, results)?;
         }
         drop(fixture);
         cluster.reset()?;
@@ -75,67 +64,101 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     Ok(())
 }
 
-/// Compares the same pod with egress and without any of its rules.
-fn measure_throughput(
-    fixture: &EgressFixture,
-    web: &Service,
-    local: &Pod,
-    remote: &Pod,
-    results: &mut Measurements,
-) -> Result<()> {
-    let set_egress =
-        |value: Option<&str>| web.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}));
+impl Workload<'_> {
+    /// Starts vipcast on n2, takes the measurements, and ends with a power loss of that node.
+    fn measure_run(
+        &self,
+        cluster: &mut Cluster,
+        mode: AnnounceMode,
+        run: u32,
+        results: &mut Measurements,
+    ) -> Result<()> {
+        let owner = self.fixture.vipcast(cluster, 2)?;
+        wait_ready(&owner, Role::ServiceOwner, 2, TIMEOUT)?;
+        wait_sources(self.local, self.fixture.vips)?;
+        wait_sources(self.remote, self.fixture.vips)?;
+        if mode == AnnounceMode::Arp {
+            self.measure_throughput(results)?;
+            self.measure_new_pod(results)?;
+        }
 
-    let translated = megabits_per_second(local)?;
-    let forwarded = megabits_per_second(remote)?;
-    results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded);
+        // Spreads the failures over the heartbeat interval.
+        sleep(Duration::from_millis(1000 + 20 * u64::from(run)));
+        let metric = match mode {
+            AnnounceMode::Arp => &EGRESS_FAILOVER_ARP,
+            AnnounceMode::Bgp => &EGRESS_FAILOVER_BGP,
+        };
+        results.add(metric, Program::Vipcast, self.measure_failover(cluster, &owner)?);
 
-    set_egress(None)?;
-    wait_sources(local, [node_address(2), node_address6(2)])?;
-    let masqueraded = megabits_per_second(local)?;
-    results.add(&EGRESS_OWNER, Program::Vipcast, translated);
-    results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded);
-    results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated / masqueraded);
+        cluster.site.lab.power_on_all()?;
+        self.fixture.network.add_routes()
+    }
 
-    set_egress(Some("true"))?;
-    wait_sources(remote, fixture.vips)
+    /// Powers off n2, and returns the milliseconds until the remote pod connects through the next owner.
+    fn measure_failover(&self, cluster: &Cluster, owner: &Process) -> Result<f64> {
+        let from = clock::now();
+        // A running owner would notice that its first link is gone, and give up fast failover over the second.
+        owner.freeze()?;
+        cluster.site.lab.power_off(cluster.site.node(2)?)?;
+        owner.kill();
+        Ok(millis(from, self.wait_remote_translated()?))
+    }
+
+    /// Compares the same pod with egress and without any of its rules.
+    fn measure_throughput(&self, results: &mut Measurements) -> Result<()> {
+        let translated = megabits_per_second(self.local)?;
+        let forwarded = megabits_per_second(self.remote)?;
+        results.add(&EGRESS_FORWARDED, Program::Vipcast, forwarded);
+
+        self.set_egress_annotations(None)?;
+        wait_sources(self.local, [node_address(2), node_address6(2)])?;
+        let masqueraded = megabits_per_second(self.local)?;
+        results.add(&EGRESS_OWNER, Program::Vipcast, translated);
+        results.add(&EGRESS_MASQUERADED, Program::Vipcast, masqueraded);
+        results.add(&EGRESS_RATIO, Program::Vipcast, 100.0 * translated / masqueraded);
+
+        self.set_egress_annotations(Some("true"))?;
+        wait_sources(self.remote, self.fixture.vips)
+    }
+
+    /// Sets both annotations that turn egress on, or removes them.
+    fn set_egress_annotations(&self, value: Option<&str>) -> Result<()> {
+        self.service.patch(&json!({"metadata": {"annotations": {EGRESS: value, ALL_NODES: value}}}))
+    }
+
+    /// Adds a running pod on another node to the endpoints. The time includes the API request.
+    fn measure_new_pod(&self, results: &mut Measurements) -> Result<()> {
+        set_endpoints(self.service, PORT, &[self.local], true)?;
+        wait_sources(self.remote, [node_address(3), node_address6(3)])?;
+
+        let addresses = [self.local, self.remote].map(|pod| pod.ipv4().to_string());
+        let from = clock::now();
+        let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
+        self.service.set_backends("v4", PORT, address, &[ready_on("n2"), not_ready_on("n3")])?;
+        let translated = self.wait_remote_translated()?;
+        results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated));
+
+        set_endpoints(self.service, PORT, &[self.local, self.remote], true)
+    }
+
+    /// Returns the time at which a new connection of the remote pod first arrives with the Service's address.
+    fn wait_remote_translated(&self) -> Result<Duration> {
+        let [server_ipv4, _] = server();
+        let target = SocketAddr::new(server_ipv4, PORT);
+        let [service_ipv4, _] = self.fixture.vips;
+        wait::until("a connection from the Service's address", TIMEOUT, || {
+            let (_, source) =
+                source_server::connect(&self.remote.host, target, CONNECT_TIMEOUT).context("no response")?;
+            ensure!(source == service_ipv4, "the source address is {source}");
+            Ok(clock::now())
+        })
+    }
 }
 
 /// The throughput of one upload from a pod.
 fn megabits_per_second(pod: &Pod) -> Result<f64> {
+    let [server_ipv4, _] = server();
     let from = clock::now();
-    source_server::transfer(&pod.host, server()[0], MEBIBYTES)?;
+    source_server::transfer(&pod.host, server_ipv4, MEBIBYTES)?;
     Ok(f64::from(MEBIBYTES) * MEGABITS_PER_MEBIBYTE / clock::since(from).as_secs_f64())
-}
-
-/// Adds a running pod on another node to the endpoints. The time includes the API request.
-fn measure_new_pod(
-    fixture: &EgressFixture,
-    web: &Service,
-    local: &Pod,
-    remote: &Pod,
-    results: &mut Measurements,
-) -> Result<()> {
-    set_endpoints(web, PORT, &[local], true)?;
-    wait_sources(remote, [node_address(3), node_address6(3)])?;
-
-    let addresses = [local, remote].map(|pod| pod.addresses[0].to_string());
-    let from = clock::now();
-    let address = |index: usize| addresses.get(index).cloned().unwrap_or_default();
-    let not_ready = ("n3", false, false);
-    web.set_backends("v4", PORT, address, &[ready_on("n2"), not_ready])?;
-    let translated = first_translated(fixture, remote)?;
-    results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated));
-
-    set_endpoints(web, PORT, &[local, remote], true)
-}
-
-/// The time at which a new connection first arrives with the Service's address.
-fn first_translated(fixture: &EgressFixture, pod: &Pod) -> Result<Duration> {
-    wait::until("a connection from the Service's address", TIMEOUT, || {
-        let (_, source) = source_server::connect(&pod.host, SocketAddr::new(server()[0], PORT), CONNECT_TIMEOUT)
-            .context("no response")?;
-        ensure!(source == fixture.vips[0], "the source address is {source}");
-        Ok(clock::now())
-    })
 }

@@ -2,6 +2,9 @@
 //!
 //! The nodes run a program that accepts kube-vip's environment variables. It is treated as a black box: the Lease
 //! identifies the leader, and the routers' tables and the clients' pings show the outage.
+//!
+//! A *subject* is one such program with its settings, and a *case* is a kind of failure. Each run of a case yields
+//! one *sample* per router. keepalived is measured for comparison, with a single case.
 
 mod case;
 mod document;
@@ -18,22 +21,31 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cluster::Cluster;
-use crate::parts::outages::Outages;
 use crate::site::{Site, check_tools};
 use case::Case;
+use document::Prediction;
 use fixture::FailoverFixture;
 use routers::Topology;
+use samples::Sample;
 use subject::Subject;
 
 /// Default number of runs per case.
 const RUNS: u32 = 10;
 /// Maximum time to wait for recovery.
 const LIMIT: Duration = Duration::from_secs(30);
+/// The interval of the clients' pings, which is the resolution of an outage.
+const PING_INTERVAL: Duration = Duration::from_millis(2);
+/// Observation time after a failover.
+const OBSERVATION: Duration = Duration::from_secs(1);
+/// Each run injects its fault this much later, to spread the faults over the period of lease renewals or VRRP
+/// advertisements.
+const PHASE: Duration = Duration::from_millis(130);
 
 /// The selected programs and cases.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     topology: Topology,
+    /// A program to measure in addition to vipcast.
     speaker: Option<PathBuf>,
     runs: u32,
     cases: Vec<Case>,
@@ -43,8 +55,10 @@ struct Plan {
 
 impl Plan {
     fn parse(args: &[&str]) -> Result<Self> {
-        let (switches, pairs): (Vec<&str>, Vec<&str>) = args.iter().partition(|arg| **arg == "--fabric");
-        let topology = if switches.is_empty() { Topology::Lan } else { Topology::Fabric };
+        let topology = if args.contains(&"--fabric") { Topology::Fabric } else { Topology::Lan };
+        // All other flags take a value.
+        let pairs: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--fabric").collect();
+
         let mut plan = Self { topology, speaker: None, runs: RUNS, cases: Vec::new(), only: None };
         for pair in pairs.chunks(2) {
             match pair {
@@ -76,6 +90,11 @@ impl Plan {
 
     fn selects(&self, subject: &str) -> bool {
         self.only.as_ref().is_none_or(|only| only == subject)
+    }
+
+    /// VRRP needs a shared LAN, and is measured only with [`Case::CutOff`].
+    fn includes_keepalived(&self) -> bool {
+        self.topology == Topology::Lan && self.selects(keepalived::NAME) && self.cases.contains(&Case::CutOff)
     }
 
     /// Whether the run is complete enough to write a report.
@@ -112,8 +131,13 @@ fn cases_in(topology: Topology) -> Vec<Case> {
 }
 
 /// The predicted outages for each program.
-fn predicted() -> Result<Vec<(String, Outages)>> {
-    Subject::vipcasts()?.into_iter().map(|subject| Ok((subject.name.clone(), subject.outages()?))).collect()
+fn predicted() -> Result<Vec<Prediction>> {
+    let mut predictions = Vec::new();
+    for subject in Subject::vipcasts()? {
+        let outages = subject.outages()?;
+        predictions.push(Prediction { program: subject.name, outages });
+    }
+    Ok(predictions)
 }
 
 /// Runs the cases and prints tables and CSV. A full run writes `target/bench/failover.*`; `--redraw` only
@@ -134,7 +158,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
     let predicted = predicted()?;
-    if plan.topology == Topology::Lan && plan.selects(keepalived::NAME) && plan.cases.contains(&Case::CutOff) {
+    if plan.includes_keepalived() {
         println!("{}:", keepalived::NAME);
         samples.extend(keepalived::measure(&mut cluster.site, plan.runs).context("failed to measure keepalived")?);
     }
@@ -146,11 +170,7 @@ pub fn run(args: &[&str]) -> Result<()> {
         // Interleave the cases, so that background load on the machine affects them all equally.
         for run in 1..=plan.runs {
             for case in &plan.cases {
-                let result = fixture.run(*case, run);
-                if result.is_err() {
-                    println!("{}", fixture.report());
-                }
-                samples.extend(result.with_context(|| format!("failed to measure {case}, run {run}"))?);
+                samples.extend(measure_case(&mut fixture, *case, run)?);
             }
             if plan.is_complete() {
                 document::write(&description, &samples, &predicted)?;
@@ -160,6 +180,15 @@ pub fn run(args: &[&str]) -> Result<()> {
 
     println!("\n{}\n{}", document::tables(&samples, &predicted), samples::csv(&samples));
     Ok(())
+}
+
+/// Runs a case once, and prints diagnostics if that fails.
+fn measure_case(fixture: &mut FailoverFixture<'_>, case: Case, run: u32) -> Result<Vec<Sample>> {
+    let result = fixture.run(case, run);
+    if result.is_err() {
+        println!("{}", fixture.report());
+    }
+    result.with_context(|| format!("failed to measure {case}, run {run}"))
 }
 
 #[cfg(test)]

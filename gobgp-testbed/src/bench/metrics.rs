@@ -87,11 +87,10 @@ pub(super) const EGRESS_RATIO: Metric =
     Metric::new("egress, on the owner to plain masquerading (target 90 or more)", "%");
 pub(super) const EGRESS_FORWARDED: Metric = Metric::new("egress, throughput from another node", "Mbit/s");
 pub(super) const EGRESS_RULE: Metric = Metric::new("egress, new endpoint to its first translated connection", "ms");
-/// For ARP and for BGP.
-pub(super) const EGRESS_FAILOVER: [Metric; 2] = [
-    Metric::new("egress, owner's power loss to a new connection, ARP", "ms").with_target(1500),
-    Metric::new("egress, owner's power loss to a new connection, BGP", "ms").with_target(1500),
-];
+pub(super) const EGRESS_FAILOVER_ARP: Metric =
+    Metric::new("egress, owner's power loss to a new connection, ARP", "ms").with_target(1500);
+pub(super) const EGRESS_FAILOVER_BGP: Metric =
+    Metric::new("egress, owner's power loss to a new connection, BGP", "ms").with_target(1500);
 pub(super) const SIZE: Metric = Metric::new("size of the binary", "kB").with_target(20_000).with_kube_vip("61000");
 
 /// All metrics, in the order in which they are printed.
@@ -129,8 +128,8 @@ const ALL: [&Metric; 36] = [
     &EGRESS_RATIO,
     &EGRESS_FORWARDED,
     &EGRESS_RULE,
-    &EGRESS_FAILOVER[0],
-    &EGRESS_FAILOVER[1],
+    &EGRESS_FAILOVER_ARP,
+    &EGRESS_FAILOVER_BGP,
     &SIZE,
 ];
 

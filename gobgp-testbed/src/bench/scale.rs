@@ -1,20 +1,17 @@
 //! Measures how the cost of Services grows with the number of Services and of nodes.
 
+mod api_meter;
 mod arp;
 mod bgp;
 mod fleet;
 mod nodes;
 
 use std::fmt;
-use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 
-use super::idle::Meter;
-use crate::clock;
 use crate::cluster::Cluster;
-use crate::parts::apiserver::ApiServer;
 use crate::parts::kubevip::{self, Environment};
 use crate::paths;
 use crate::process::Process;
@@ -25,15 +22,21 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// A streaming list needs a later etcd than Debian's. With that feature on, kube-vip's watches deliver nothing.
 const API_FLAGS: [&str; 1] = ["--feature-gates=WatchList=false"];
 
-type Part = (&'static str, fn(&mut Cluster, &Options) -> Result<()>);
+/// One part of `bench scale`.
+struct Part {
+    name: &'static str,
+    measure: fn(&mut Cluster, &Options) -> Result<()>,
+}
+
 const PARTS: [Part; 5] = [
-    ("local", nodes::local),
-    ("nodes", nodes::nodes),
-    ("ecmp", nodes::ecmp),
-    ("arp", arp::measure),
-    ("bgp", bgp::measure),
+    Part { name: "local", measure: nodes::measure_local_services },
+    Part { name: "nodes", measure: nodes::measure_elected },
+    Part { name: "ecmp", measure: nodes::measure_ecmp },
+    Part { name: "arp", measure: arp::measure },
+    Part { name: "bgp", measure: bgp::measure },
 ];
 
+/// vipcast, or a program that it is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Program {
     Vipcast,
@@ -51,18 +54,20 @@ impl fmt::Display for Program {
     }
 }
 
+/// The arguments of `bench scale`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
+    /// The names of the parts to run. Without any, all run.
     parts: Vec<String>,
     /// In ascending order. They replace the default sizes of each part.
     sizes: Vec<u32>,
-    /// The programs to compare with. `None` stands for all.
+    /// The programs to compare with, from `--peer`. `None` stands for all.
     peers: Option<Vec<Program>>,
 }
 
 impl Options {
     fn parse(args: &[&str]) -> Result<Self> {
-        let known = PARTS.map(|(name, _)| name);
+        let known = PARTS.map(|part| part.name);
         let mut options = Self::default();
         let mut args = args.iter().copied();
         while let Some(arg) = args.next() {
@@ -78,8 +83,8 @@ impl Options {
     }
 
     fn add_size(&mut self, text: &str) -> Result<()> {
-        let size = text.parse().ok().filter(|size| *size > 0);
-        self.sizes.push(size.with_context(|| format!("invalid --size {text:?}; expected a positive number"))?);
+        let Ok(size @ 1..) = text.parse::<u32>() else { bail!("invalid --size {text:?}; expected a positive number") };
+        self.sizes.push(size);
         Ok(())
     }
 
@@ -98,7 +103,7 @@ impl Options {
         if self.sizes.is_empty() { default.to_vec() } else { self.sizes.clone() }
     }
 
-    /// vipcast, and then its peers.
+    /// vipcast, and then the programs to compare with.
     fn programs(&self) -> Vec<Program> {
         let peers = self.peers.as_deref().unwrap_or(&[Program::Metallb, Program::KubeVip]);
         [&[Program::Vipcast], peers].concat()
@@ -114,7 +119,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     check_tools()?;
     println!("{}", super::description()?);
 
-    for (name, measure) in PARTS {
+    for Part { name, measure } in PARTS {
         if options.parts.is_empty() || options.parts.iter().any(|part| part == name) {
             // A new cluster starts faster than thousands of Services can be deleted.
             let mut cluster = Cluster::start_with(Site::build()?, &API_FLAGS)?;
@@ -124,7 +129,7 @@ pub fn run(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Prints the result of one program at one size. The failure of a peer is a result too.
+/// Prints the result of one program at one size. Only a failure of vipcast ends the benchmark.
 fn print_row(cluster: &mut Cluster, program: Program, size: u32, result: Result<String>) -> Result<()> {
     match result {
         Ok(text) => println!("{program}, {size}: {text}"),
@@ -142,49 +147,4 @@ fn start_kube_vip(cluster: &Cluster, number: u8, mut environment: Environment) -
     environment.retain(|(name, _)| !matches!(*name, "address" | "cp_enable"));
     environment.push(("svc_enable", "true".to_owned()));
     kubevip::start(cluster.site.node(number)?, &paths::cached("kube-vip")?, environment)
-}
-
-/// The CPU time of all API servers, without etcd.
-struct ApiMeter<'a>(Vec<Meter<'a>>);
-
-impl<'a> ApiMeter<'a> {
-    fn new(servers: &'a [ApiServer]) -> Result<Self> {
-        let meters = servers.iter().map(|server| Meter::new(server.process()?));
-        Ok(Self(meters.collect::<Result<_>>()?))
-    }
-
-    fn total(&mut self) -> Result<Duration> {
-        self.0.iter_mut().map(Meter::read).sum()
-    }
-
-    /// Waits until the servers are idle, and returns since when. Returns `None` if they are still busy at `deadline`.
-    fn wait_idle(&mut self, deadline: Duration) -> Result<Option<Duration>> {
-        const INTERVAL: Duration = Duration::from_secs(1);
-        /// About three times their own load.
-        const IDLE_CPU: Duration = Duration::from_millis(150);
-
-        loop {
-            let from = clock::now();
-            let before = self.total()?;
-            sleep(INTERVAL);
-            if self.total()?.saturating_sub(before) < IDLE_CPU {
-                return Ok(Some(from));
-            }
-            if clock::now() >= deadline {
-                return Ok(None);
-            }
-        }
-    }
-}
-
-/// When the API servers came to rest, as returned by [`ApiMeter::wait_idle`].
-fn describe_rest(started: Duration, idle_at: Option<Duration>) -> String {
-    match idle_at {
-        Some(at) => format!("API at rest after {:.1} s", at.saturating_sub(started).as_secs_f64()),
-        None => format!("API still busy after {} s", START_LIMIT.as_secs()),
-    }
-}
-
-pub(super) fn resident_megabytes(process: &Process) -> Result<f64> {
-    Ok(f64::from(u32::try_from(process.resident_kib()?)?) * 1.024 / 1000.0)
 }

@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::idle::{RequestCounts, watch};
+use super::collector::{self, Collector};
 use super::metrics::{
     LEASES_CALLS, Measurements, Program, SERVICE_ROUTE, SERVICES_CALLS, SERVICES_CPU, SERVICES_MEMORY,
     SERVICES_RESTART, SERVICES_ROUTES,
 };
-use super::{RUNS, TIMEOUT, millis};
+use super::usage::{self, CPU_WINDOW, RequestCounts};
+use super::{RUNS, TIMEOUT, millis, service_address};
 use crate::cluster::Cluster;
-use crate::lab::{Net, node_address};
+use crate::lab::node_address;
 use crate::parts::api::Api;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -28,21 +29,27 @@ const SERVICES: usize = 1000;
 const ELECTED_SERVICES: usize = 100;
 /// The number of nodes that announce them.
 const NODES: usize = 3;
-/// The host number of the first router.
-const FIRST_ROUTER: u8 = 201;
 /// The number of routers.
 const ROUTERS: u8 = 4;
 /// Window for counting API requests.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);
 
+/// Which nodes advertise a Service.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Advertisers {
+    AllNodes,
+    /// One node, with `--servicesElection`.
+    Elected,
+}
+
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
     let routers = start_routers(cluster)?;
     let api = cluster.api(1)?;
-    let baseline = measure_idle(cluster)?;
-    let mut vipcasts = start(cluster, &[])?;
+    let background_rate = measure_request_rate(cluster)?;
+    let mut vipcasts = start_vipcasts(cluster, Advertisers::AllNodes)?;
 
     println!("  {SERVICES} Services");
-    let services = (0..SERVICES).map(|number| service(&api, number)).collect::<Result<Vec<_>>>()?;
+    let services = (0..SERVICES).map(|number| create_service(&api, number)).collect::<Result<Vec<_>>>()?;
     let created = clock::now();
     let converged = wait_route_count(&routers, SERVICES * NODES)?;
     results.add(&SERVICES_ROUTES, Program::Vipcast, millis(created, converged));
@@ -50,20 +57,12 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     for run in 1..=RUNS {
         println!("  one more Service and a restart: run {run} of {RUNS}");
         measure_new_service(&api, &routers, results)?;
-
-        let first = vipcasts.first_mut().context("vipcast is not running")?;
-        first.term()?;
-        first.wait_exit(TIMEOUT)?;
-        wait_route_count(&routers, SERVICES * (NODES - 1))?;
-        let from = clock::now();
-        let spec = spec(cluster, 1, &[])?;
-        *first = cluster.site.vipcast(1, &spec)?;
-        let converged = wait_route_count(&routers, SERVICES * NODES)?;
-        results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged));
+        let on_n1 = vipcasts.first_mut().context("vipcast is not running")?;
+        measure_restart(cluster, on_n1, &routers, results)?;
     }
 
-    let calls = measure_idle(cluster)?;
-    results.add(&SERVICES_CALLS, Program::Vipcast, calls - baseline);
+    let request_rate = measure_request_rate(cluster)?;
+    results.add(&SERVICES_CALLS, Program::Vipcast, request_rate - background_rate);
     measure_resources(&vipcasts, results)?;
 
     for service in services.iter().skip(ELECTED_SERVICES) {
@@ -73,20 +72,43 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
+    let request_rate = measure_elected(cluster, &routers)?;
+    results.add(&LEASES_CALLS, Program::Vipcast, request_rate - background_rate);
+    Ok(())
+}
 
+/// Restarts n1's vipcast, and measures the time from its start until all routers have its routes again.
+fn measure_restart(
+    cluster: &mut Cluster,
+    vipcast: &mut Rc<Process>,
+    routers: &[Router],
+    results: &mut Measurements,
+) -> Result<()> {
+    vipcast.term()?;
+    vipcast.wait_exit(TIMEOUT)?;
+    wait_route_count(routers, SERVICES * (NODES - 1))?;
+
+    let from = clock::now();
+    let spec = spec(cluster, 1, Advertisers::AllNodes)?;
+    *vipcast = cluster.site.vipcast(1, &spec)?;
+    let converged = wait_route_count(routers, SERVICES * NODES)?;
+    results.add(&SERVICES_RESTART, Program::Vipcast, millis(from, converged));
+    Ok(())
+}
+
+/// Starts vipcast with an election for the remaining Services, and returns the idle API requests per second.
+fn measure_elected(cluster: &mut Cluster, routers: &[Router]) -> Result<f64> {
     println!("  {ELECTED_SERVICES} elected Services");
-    start(cluster, &["servicesElection"])?;
-    wait_route_count(&routers, ELECTED_SERVICES)?;
+    start_vipcasts(cluster, Advertisers::Elected)?;
+    wait_route_count(routers, ELECTED_SERVICES)?;
     // Wait for the Services to be rebalanced across the nodes.
     sleep(IDLE_WINDOW);
-    let calls = measure_idle(cluster)?;
-    results.add(&LEASES_CALLS, Program::Vipcast, calls - baseline);
-    Ok(())
+    measure_request_rate(cluster)
 }
 
 /// Measures the time until all routers have the routes of one more Service, and deletes it again.
 fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements) -> Result<()> {
-    let extra = service(api, SERVICES)?;
+    let extra = create_service(api, SERVICES)?;
     let created = clock::now();
     let converged = wait_route_count(routers, (SERVICES + 1) * NODES)?;
     results.add(&SERVICE_ROUTE, Program::Vipcast, millis(created, converged));
@@ -99,35 +121,32 @@ fn measure_new_service(api: &Api, routers: &[Router], results: &mut Measurements
 /// Measures the CPU and memory use of idle processes.
 fn measure_resources(vipcasts: &[Rc<Process>], results: &mut Measurements) -> Result<()> {
     let processes: Vec<&Process> = vipcasts.iter().map(Rc::as_ref).collect();
-    let cpu_percents = watch(&processes)?;
+    let cpu_percents = usage::cpu_percents(&processes, CPU_WINDOW)?;
     for (process, cpu_percent) in processes.iter().zip(cpu_percents) {
         results.add(&SERVICES_CPU, Program::Vipcast, cpu_percent);
-        let kib = u32::try_from(process.resident_kib()?)?;
-        results.add(&SERVICES_MEMORY, Program::Vipcast, f64::from(kib));
+        results.add(&SERVICES_MEMORY, Program::Vipcast, usage::resident_kib(process)?);
     }
     Ok(())
 }
 
 fn start_routers(cluster: &Cluster) -> Result<Vec<Router>> {
-    let neighbors: Vec<Neighbor> = (1..=3).map(|number| Neighbor::new(node_address(number))).collect();
-    let router = |index: u8| {
-        let host = cluster.site.lab.host(&format!("s{index}"), &[(Net::Data, FIRST_ROUTER + index)])?;
-        let router_id = Net::Data.v4(FIRST_ROUTER + index);
-        let conf =
-            Conf { router_id, hold: 90, no_kernel_routes: true, neighbors: neighbors.clone(), ..Conf::new(Kind::Bird) };
-        Router::start(Kind::Bird, &host, conf)
-    };
-    (0..ROUTERS).map(router).collect()
+    let nodes = [1, 2, 3].map(node_address);
+    let mut routers = Vec::new();
+    for collector in Collector::first(ROUTERS) {
+        let host = collector.create_host(&cluster.site.lab, "s")?;
+        routers.push(collector.start(&host, &nodes)?);
+    }
+    Ok(routers)
 }
 
-fn service(api: &Api, number: usize) -> Result<Service> {
-    let name = format!("web-{number}");
-    let service = Service::at(api, &name, &format!("10.90.{}.{}", number / 250, number % 250 + 1))?;
+fn create_service(api: &Api, number: usize) -> Result<Service> {
+    let service = Service::at(api, &format!("web-{number}"), &service_address(number))?;
     service.set_endpoints("a", &[ready_on("n1")])?;
     Ok(service)
 }
 
-fn spec(cluster: &Cluster, number: u8, switches: &[&'static str]) -> Result<Spec> {
+/// The flags of a node that advertises only Services.
+fn spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<Spec> {
     let mut spec = cluster
         .site
         .spec(number, &[])
@@ -136,28 +155,24 @@ fn spec(cluster: &Cluster, number: u8, switches: &[&'static str]) -> Result<Spec
         .without("controlPlaneHealthCheckAddress")
         .without("leaderElection=false")
         .switch("services")
-        .flag("k8sConfigPath", cluster.kubeconfig(number)?.display())
-        .flag("bgpHoldTimer", 90);
-    for name in switches {
-        spec = spec.switch(name);
+        .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
+    if advertisers == Advertisers::Elected {
+        spec = spec.switch("servicesElection");
     }
-    for index in 0..ROUTERS {
-        spec = spec.plain_peer(Net::Data.v4(FIRST_ROUTER + index).into(), Kind::Bird.asn());
-    }
-    Ok(spec)
+    Ok(collector::add_peers(spec, ROUTERS))
 }
 
-fn start(cluster: &mut Cluster, switches: &[&'static str]) -> Result<Vec<Rc<Process>>> {
+fn start_vipcasts(cluster: &mut Cluster, advertisers: Advertisers) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = spec(cluster, number, switches)?;
+        let spec = spec(cluster, number, advertisers)?;
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
     Ok(vipcasts)
 }
 
-/// API requests per second.
-fn measure_idle(cluster: &Cluster) -> Result<f64> {
+/// The API requests per second during the next [`IDLE_WINDOW`].
+fn measure_request_rate(cluster: &Cluster) -> Result<f64> {
     let before = RequestCounts::now(cluster)?;
     sleep(IDLE_WINDOW);
     before.per_second(cluster)

@@ -10,14 +10,14 @@ use super::metrics::{
     ESTABLISHED, FIRST_UPDATE, LEASE_ROUTE, LEASE_WIRE, Measurements, Program, ROUTE_ALONE, ROUTE_LEASE, TERM_GONE,
     TERM_WIRE,
 };
-use super::{RUNS, TIMEOUT, millis};
+use super::{RUNS, TIMEOUT, baseline, millis};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net, node_address};
+use crate::lab::{Net, node_address};
 use crate::parts::capture::{Capture, CapturedEvent, EventKind};
 use crate::parts::rib::{Change, Rib};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -25,6 +25,7 @@ use crate::{clock, wait};
 /// One node and its router, with a packet capture on the node and a monitor of the router's table.
 struct Fixture {
     node: Host,
+    /// The node's address in the session.
     address: IpAddr,
     router: Rc<Router>,
     capture: Capture,
@@ -41,16 +42,16 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
     let fixture = Fixture { node, address: node_address(1), router, capture, rib };
     for run in 1..=RUNS {
         println!("  run {run} of {RUNS}");
-        fixture.without_lease(&without_election, results)?;
-        fixture.with_lease(&with_election, results)?;
-        fixture.gobgpd(results)?;
+        fixture.measure_without_lease(&without_election, results)?;
+        fixture.measure_with_lease(&with_election, results)?;
+        fixture.measure_gobgpd(results)?;
     }
     Ok(())
 }
 
 impl Fixture {
     /// Measures startup without leader election, so only session setup delays the route.
-    fn without_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
+    fn measure_without_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -62,7 +63,7 @@ impl Fixture {
     }
 
     /// Measures startup with an uncontested Lease.
-    fn with_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
+    fn measure_with_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -89,15 +90,14 @@ impl Fixture {
     }
 
     /// Measures gobgpd in place of vipcast. It sends no withdrawal on shutdown, so a NOTIFICATION or disconnect counts.
-    fn gobgpd(&self, results: &mut Measurements) -> Result<()> {
+    fn measure_gobgpd(&self, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let kind = self.router.kind();
-        let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
-        let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
+        let conf = baseline::conf(1, &[kind.address()], kind.asn());
 
         let start = clock::now();
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
-        speaker.originate(PREFIX, self.address, 7)?;
+        speaker.originate(PREFIX, self.address, baseline::MED)?;
         self.measure_session(start, Program::Gobgpd, results)?;
 
         let signalled = clock::now();
@@ -112,10 +112,11 @@ impl Fixture {
         Ok(())
     }
 
+    /// Records the times from `start` to the established session, the first UPDATE and the route in the router.
     fn measure_session(&self, start: Duration, program: Program, results: &mut Measurements) -> Result<()> {
         let route = self.wait_route(start)?;
         let announced = self.wait_announced(start)?;
-        let established = established(&self.capture.events()?, start, self.address)?;
+        let established = established_at(&self.capture.events()?, start, self.address)?;
         results.add(&ESTABLISHED, program, millis(start, established));
         results.add(&FIRST_UPDATE, program, millis(established, announced));
         results.add(&ROUTE_ALONE, program, millis(start, route));
@@ -133,13 +134,14 @@ impl Fixture {
         })
     }
 
+    /// Returns when the router added the route. Like the other waits, it ignores everything before `from`.
     fn wait_route(&self, from: Duration) -> Result<Duration> {
-        let is_added = |change: &Change| change.prefix == PREFIX && !change.gone;
+        let is_added = |change: &Change| change.prefix == PREFIX && !change.is_withdrawal;
         Ok(self.rib.wait("the route", from, TIMEOUT, is_added)?.at)
     }
 
     fn wait_removed(&self, from: Duration) -> Result<Duration> {
-        let is_removed = |change: &Change| change.prefix == PREFIX && change.gone;
+        let is_removed = |change: &Change| change.prefix == PREFIX && change.is_withdrawal;
         Ok(self.rib.wait("the route to be removed", from, TIMEOUT, is_removed)?.at)
     }
 
@@ -147,13 +149,14 @@ impl Fixture {
         self.wait_sent("the announcement", from, |kind| kind == EventKind::Announce)
     }
 
+    /// Returns when the node sent its first matching message.
     fn wait_sent(&self, name: &str, from: Duration, matches: impl Fn(EventKind) -> bool) -> Result<Duration> {
         Ok(self.capture.wait(name, from, TIMEOUT, |event| event.from == self.address && matches(event.what))?.at)
     }
 }
 
 /// The time at which both ends had sent their first KEEPALIVE after `from`.
-fn established(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
+fn established_at(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
     let keepalives = events.iter().filter(|event| event.at >= from && event.what == EventKind::Keepalive);
     let sent = keepalives.clone().find(|event| event.from == node);
     let received = keepalives.clone().find(|event| event.from != node);

@@ -1,64 +1,74 @@
-//! Measures the time to advertise and withdraw 10,000 VIPs, with gobgpd as a baseline. The routers run BIRD without
-//! kernel route export.
+//! Measures the time to advertise and withdraw 10,000 VIPs, with gobgpd as a baseline.
+//!
+//! The speaker loads its routes first. Then its peers, one or four [route collectors](super::collector), start.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
+use super::collector::{self, Collector};
 use super::metrics::{
     BIND, GONE_FOUR, GONE_ONE, MEMORY_FOUR, MEMORY_ONE, Measurements, Metric, Program, TABLE_FOUR, TABLE_ONE, UNBIND,
 };
-use super::{TIMEOUT, millis};
+use super::usage::resident_kib;
+use super::{TIMEOUT, baseline, millis};
 use crate::events::{event, field};
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net};
+use crate::lab::{Net, node_address, node_host_number, node_ipv4};
 use crate::parts::capture::{Capture, EventKind};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
 
 /// The number of VIPs.
 const VIPS: usize = 10_000;
-/// The number of runs per size.
+/// The number of runs per case.
 const RUNS: u32 = 3;
-/// The host number of the node.
-const NODE: u8 = 120;
-/// The host number of the first router.
-const FIRST_ROUTER: u8 = 201;
+/// The node number of the speaker. It runs on a new host for each measurement, not on one of the lab's nodes.
+const NODE: u8 = 110;
 /// Captures only SYNs, because capturing everything would cost the node more CPU than advertising the routes.
 const SYN_FILTER: &str = "tcp port 179 and tcp[tcpflags] & tcp-syn != 0";
+/// The nftables table that rejects the node's BGP connections.
+const GATE: &str =
+    "table inet gate { chain output { type filter hook output priority 0; tcp dport 179 reject with tcp reset; }; }";
 
-/// A number of routers, and the metrics for it.
-struct Size {
+/// A number of routers, and the metrics under which its results are recorded.
+struct Case {
     routers: u8,
-    table: &'static Metric,
+    advertisement: &'static Metric,
     withdrawal: &'static Metric,
     memory: &'static Metric,
 }
 
-const SIZES: [Size; 2] = [
-    Size { routers: 1, table: &TABLE_ONE, withdrawal: &GONE_ONE, memory: &MEMORY_ONE },
-    Size { routers: 4, table: &TABLE_FOUR, withdrawal: &GONE_FOUR, memory: &MEMORY_FOUR },
+const CASES: [Case; 2] = [
+    Case { routers: 1, advertisement: &TABLE_ONE, withdrawal: &GONE_ONE, memory: &MEMORY_ONE },
+    Case { routers: 4, advertisement: &TABLE_FOUR, withdrawal: &GONE_FOUR, memory: &MEMORY_FOUR },
 ];
 
-/// The hosts of the node and its routers, with a capture of the node's connection attempts.
-struct Fixture {
+/// The hosts for one measurement, with a capture of the node's connection attempts.
+struct Fixture<'a> {
+    case: &'a Case,
     node: Host,
-    routers: Vec<Host>,
+    router_hosts: Vec<Host>,
     capture: Capture,
 }
 
 pub(super) fn measure(site: &mut Site, results: &mut Measurements) -> Result<()> {
     // The devices of deleted hosts linger for a moment, so each fixture uses new host names.
-    let mut names = (0_u32..).map(|number| format!("t{number}"));
-    let mut fixture = |size: &Size| Fixture::build(site, &names.next().unwrap_or_default(), size.routers);
+    let mut fixture_count = 0;
     for run in 1..=RUNS {
-        for size in &SIZES {
-            println!("  run {run} of {RUNS}, {} routers", size.routers);
-            fixture(size)?.vipcast(site, size, results)?;
-            fixture(size)?.gobgpd(size, results)?;
+        for case in &CASES {
+            println!("  run {run} of {RUNS}, {} routers", case.routers);
+            for program in [Program::Vipcast, Program::Gobgpd] {
+                let fixture = Fixture::build(site, &format!("t{fixture_count}"), case)?;
+                fixture_count += 1;
+                match program {
+                    Program::Vipcast => fixture.measure_vipcast(site, results)?,
+                    Program::Gobgpd => fixture.measure_gobgpd(results)?,
+                }
+            }
         }
     }
     Ok(())
@@ -70,60 +80,26 @@ fn vips() -> Vec<Ipv4Addr> {
     (first..).take(VIPS).map(Ipv4Addr::from).collect()
 }
 
-fn address(index: u8) -> IpAddr {
-    IpAddr::V4(Net::Data.v4(FIRST_ROUTER + index))
-}
-
-impl Fixture {
-    fn build(site: &Site, name: &str, routers: u8) -> Result<Self> {
-        let node = site.lab.host(name, &[(Net::Data, NODE)])?;
-        let router = |index| site.lab.host(&format!("{name}r{index}"), &[(Net::Data, FIRST_ROUTER + index)]);
-        let routers = (0..routers).map(router);
+impl<'a> Fixture<'a> {
+    fn build(site: &Site, name: &str, case: &'a Case) -> Result<Self> {
+        let node = site.lab.host(name, &[(Net::Data, node_host_number(NODE))])?;
         let capture = Capture::with_filter(&node, Net::Data, SYN_FILTER)?;
-        Ok(Self { routers: routers.collect::<Result<_>>()?, capture, node })
+        let mut router_hosts = Vec::new();
+        for collector in Collector::first(case.routers) {
+            router_hosts.push(collector.create_host(&site.lab, &format!("{name}r"))?);
+        }
+        Ok(Self { case, node, router_hosts, capture })
     }
 
-    /// Starts the routers. Also returns the longest time in milliseconds from the node's SYN to a router's full table.
-    fn start_routers(&self) -> Result<(Vec<Router>, f64)> {
-        let neighbors = vec![Neighbor::new(IpAddr::V4(Net::Data.v4(NODE)))];
-        // Block connections until all routers run, so that no measurement includes another router's startup.
-        self.node.nft(
-            "table inet gate { chain output { type filter hook output priority 0; \
-             tcp dport 179 reject with tcp reset; }; }",
-        )?;
-        let mut routers = Vec::new();
-        for (index, host) in (0..).zip(&self.routers) {
-            let router_id = Net::Data.v4(FIRST_ROUTER + index);
-            let conf = Conf {
-                router_id,
-                hold: 90,
-                no_kernel_routes: true,
-                neighbors: neighbors.clone(),
-                ..Conf::new(Kind::Bird)
-            };
-            routers.push(Router::start(Kind::Bird, host, conf)?);
-        }
-        self.node.nft("delete table inet gate")?;
-
-        let full_at = wait_route_count(&routers, VIPS)?;
-        let events = self.capture.events()?;
-        let mut longest = 0.0_f64;
-        for (index, full_at) in (0..).zip(full_at) {
-            // Earlier attempts were rejected, so the last SYN started the session.
-            let mut syns = events.iter().filter(|event| event.what == EventKind::Syn);
-            let syn = syns.rfind(|event| event.to == address(index) && event.at < full_at);
-            longest = longest.max(millis(syn.context("the node did not connect")?.at, full_at));
-        }
-        Ok((routers, longest))
+    fn collectors(&self) -> impl Iterator<Item = Collector> {
+        Collector::first(self.case.routers)
     }
 
-    fn vipcast(&self, site: &Site, size: &Size, results: &mut Measurements) -> Result<()> {
-        let list = vips().iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        // Node N has the host number 10 + N.
-        let mut spec = site.spec(NODE - 10, &[]).flag("address", list).flag("bgpHoldTimer", 90);
-        for index in 0..size.routers {
-            spec = spec.plain_peer(address(index), Kind::Bird.asn());
-        }
+    /// Measures how long vipcast takes to bind, advertise, withdraw and unbind the VIPs.
+    fn measure_vipcast(&self, site: &Site, results: &mut Measurements) -> Result<()> {
+        let addresses: Vec<String> = vips().iter().map(ToString::to_string).collect();
+        let spec = site.spec(NODE, &[]).flag("address", addresses.join(","));
+        let spec = collector::add_peers(spec, self.case.routers);
 
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -135,49 +111,72 @@ impl Fixture {
         })?;
         results.add(&BIND, Program::Vipcast, millis(start, clock::now()));
 
-        let (routers, table) = self.start_routers()?;
-        results.add(size.table, Program::Vipcast, table);
-        results.add(size.memory, Program::Vipcast, kib(vipcast.resident_kib()?)?);
+        let routers = self.start_routers()?;
+        results.add(self.case.advertisement, Program::Vipcast, self.millis_until_full(&routers)?);
+        results.add(self.case.memory, Program::Vipcast, resident_kib(&vipcast)?);
 
         let signalled = clock::now();
         vipcast.term()?;
-        let withdrawn = wait_route_count(&routers, 0)?;
-        results.add(size.withdrawal, Program::Vipcast, millis_until_last(signalled, &withdrawn));
+        results.add(self.case.withdrawal, Program::Vipcast, millis_until_empty(&routers, signalled)?);
 
         let status = vipcast.wait_exit(TIMEOUT)?;
         results.add(&UNBIND, Program::Vipcast, millis(signalled, clock::now()));
         ensure!(status.success(), "vipcast exited with {status}");
-        self.wait_bound(0)
+        self.wait_unbound()
     }
 
-    fn wait_bound(&self, count: usize) -> Result<()> {
-        wait::until(&format!("{count} addresses on the node"), TIMEOUT, || {
-            let bound = self.node.addresses("lo")?.into_iter().filter(|address| !address.is_loopback()).count();
-            ensure!(bound == count, "{bound} are bound");
-            Ok(())
-        })
-    }
-
-    /// Measures gobgpd in place of vipcast. It loads the routes before the routers start, and deletes them on command.
-    fn gobgpd(&self, size: &Size, results: &mut Measurements) -> Result<()> {
-        let asn = Kind::Bird.asn();
-        let neighbor = |index| Neighbor { asn, dial: true, ..Neighbor::new(address(index)) };
-        let neighbors = (0..size.routers).map(neighbor).collect();
-        let id = Net::Data.v4(NODE);
-        let conf = Conf { asn: NODE_AS, router_id: id, hold: 90, neighbors, ..Conf::new(Kind::Gobgpd) };
+    /// Measures how long gobgpd takes to advertise the same routes, and to withdraw them on command.
+    fn measure_gobgpd(&self, results: &mut Measurements) -> Result<()> {
+        let peers: Vec<IpAddr> = self.collectors().map(Collector::address).collect();
+        let conf = Conf { hold: collector::HOLD, ..baseline::conf(NODE, &peers, Kind::Bird.asn()) };
         let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
-        speaker.originate_all(id, &vips())?;
+        speaker.originate_all(node_ipv4(NODE), &vips())?;
 
-        let (routers, table) = self.start_routers()?;
-        results.add(size.table, Program::Gobgpd, table);
-        let memory = speaker.processes().first().context("gobgpd is not running")?.resident_kib()?;
-        results.add(size.memory, Program::Gobgpd, kib(memory)?);
+        let routers = self.start_routers()?;
+        results.add(self.case.advertisement, Program::Gobgpd, self.millis_until_full(&routers)?);
+        let memory = resident_kib(speaker.processes().first().context("gobgpd is not running")?)?;
+        results.add(self.case.memory, Program::Gobgpd, memory);
 
         let start = clock::now();
         speaker.delete_all()?;
-        let withdrawn = wait_route_count(&routers, 0)?;
-        results.add(size.withdrawal, Program::Gobgpd, millis_until_last(start, &withdrawn));
+        results.add(self.case.withdrawal, Program::Gobgpd, millis_until_empty(&routers, start)?);
         speaker.stop()
+    }
+
+    fn start_routers(&self) -> Result<Vec<Router>> {
+        // Block connections until all routers run, so that no measurement includes another router's startup.
+        self.node.nft(GATE)?;
+        let mut routers = Vec::new();
+        for (collector, host) in self.collectors().zip(&self.router_hosts) {
+            routers.push(collector.start(host, &[node_address(NODE)])?);
+        }
+        self.node.nft("delete table inet gate")?;
+        Ok(routers)
+    }
+
+    /// Waits until all routers have all routes. Returns the longest time from the node's SYN to a router's full table.
+    fn millis_until_full(&self, routers: &[Router]) -> Result<f64> {
+        let full_times = wait_route_count(routers, VIPS)?;
+        let mut syns = self.capture.events()?;
+        syns.retain(|event| event.what == EventKind::Syn);
+
+        let mut longest = 0.0_f64;
+        for (collector, full_at) in self.collectors().zip(full_times) {
+            // Earlier attempts were rejected, so the last SYN started the session.
+            let syn = syns.iter().rfind(|syn| syn.to == collector.address() && syn.at < full_at);
+            let syn = syn.context("the node did not connect")?;
+            longest = longest.max(millis(syn.at, full_at));
+        }
+        Ok(longest)
+    }
+
+    fn wait_unbound(&self) -> Result<()> {
+        wait::until("0 addresses on the node", TIMEOUT, || {
+            let addresses = self.node.addresses("lo")?;
+            let bound = addresses.iter().filter(|address| !address.is_loopback()).count();
+            ensure!(bound == 0, "{bound} are bound");
+            Ok(())
+        })
     }
 }
 
@@ -193,20 +192,19 @@ fn count_logged_bindings(vipcast: &Process) -> Result<usize> {
     Ok(bound)
 }
 
-fn kib(value: u64) -> Result<f64> {
-    Ok(f64::from(u32::try_from(value)?))
-}
-
-fn millis_until_last(from: Duration, times: &[Duration]) -> f64 {
-    times.iter().map(|at| millis(from, *at)).fold(0.0, f64::max)
+/// Waits until no router has a route, and returns the time from `from` until the last table was empty.
+fn millis_until_empty(routers: &[Router], from: Duration) -> Result<f64> {
+    let empty_times = wait_route_count(routers, 0)?;
+    let last = empty_times.into_iter().max().unwrap_or(from);
+    Ok(millis(from, last))
 }
 
 /// Waits until every router has this many routes, and returns the time at which each reached that number.
 fn wait_route_count(routers: &[Router], count: usize) -> Result<Vec<Duration>> {
     let mut reached: Vec<Option<Duration>> = vec![None; routers.len()];
     wait::until(&format!("{count} routes"), TIMEOUT, || {
-        for (router, reached) in routers.iter().zip(&mut reached).filter(|(_, reached)| reached.is_none()) {
-            if router.count()? == count {
+        for (router, reached) in routers.iter().zip(&mut reached) {
+            if reached.is_none() && router.count()? == count {
                 *reached = Some(clock::now());
             }
         }

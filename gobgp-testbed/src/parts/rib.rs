@@ -10,8 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use super::gobgpd::{NEXT_HOP, attribute};
 use super::router::{Kind, Router};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::{clock, paths, wait};
 
 /// A prefix that is added and deleted until the monitor reports it, which proves that the monitor is ready.
@@ -27,7 +29,7 @@ pub struct Change {
     /// The next hop of the new path, or of the withdrawn one.
     pub next_hop: Option<IpAddr>,
     /// Whether the prefix was withdrawn.
-    pub gone: bool,
+    pub is_withdrawal: bool,
 }
 
 /// A running `gobgp monitor global rib`.
@@ -51,7 +53,7 @@ impl Rib {
         let changes = Arc::default();
         let output = child.stdout.take().context("gobgp monitor has no output")?;
         let rib = Self { child, changes: Arc::clone(&changes) };
-        thread::spawn(move || read(output, &changes));
+        thread::spawn(move || record_changes(output, &changes));
 
         rib.wait_ready(router.host())?;
         Ok(rib)
@@ -62,7 +64,7 @@ impl Rib {
         wait::until("gobgp monitor to report changes", Duration::from_secs(10), || {
             host.exec(&gobgp, &["global", "rib", "add", MARKER])?;
             host.exec(&gobgp, &["global", "rib", "del", MARKER])?;
-            let seen = self.changes().iter().any(|change| change.prefix == MARKER && change.gone);
+            let seen = self.changes().iter().any(|change| change.prefix == MARKER && change.is_withdrawal);
             ensure!(seen, "no update yet");
             Ok(())
         })
@@ -99,7 +101,8 @@ impl Drop for Rib {
     }
 }
 
-fn read(output: impl Read, changes: &Mutex<Vec<Change>>) {
+/// Timestamps each line of the monitor as it arrives, until the monitor exits.
+fn record_changes(output: impl Read, changes: &Mutex<Vec<Change>>) {
     for line in BufReader::new(output).lines().map_while(Result::ok) {
         let at = clock::now();
         changes.lock().unwrap_or_else(PoisonError::into_inner).extend(parse(&line, at));
@@ -113,17 +116,9 @@ fn parse(line: &str, at: Duration) -> Vec<Change> {
 }
 
 fn parse_change(path: &Value, at: Duration) -> Option<Change> {
-    /// `NEXT_HOP`'s attribute code.
-    const NEXT_HOP: u64 = 3;
     let prefix = path.pointer("/nlri/prefix")?.as_str()?.to_owned();
-
-    let attributes = path.get("attrs").and_then(Value::as_array).into_iter().flatten();
-    let next_hop = attributes
-        .filter(|attribute| attribute.get("type").and_then(Value::as_u64) == Some(NEXT_HOP))
-        .find_map(|attribute| attribute.get("nexthop")?.as_str()?.parse().ok());
-
-    let gone = path.get("withdrawal").and_then(Value::as_bool).unwrap_or(false);
-    Some(Change { at, prefix, next_hop, gone })
+    let next_hop = attribute(path, NEXT_HOP).text_at("/nexthop").parse().ok();
+    Some(Change { at, prefix, next_hop, is_withdrawal: path.is_true_at("/withdrawal") })
 }
 
 #[cfg(test)]
@@ -138,9 +133,9 @@ mod tests {
                 r#"[{{"Family":0,"nlri":{{"prefix":"10.88.0.40/32"}},"age":1,"best":false,"attrs":[{{"type":1,"value":2}},{{"type":3,"nexthop":"10.77.0.11"}}],"stale":false{end}}}]"#
             )
         };
-        let change = |gone| {
+        let change = |is_withdrawal| {
             let next_hop = Some(IpAddr::from([10, 77, 0, 11]));
-            vec![Change { at, prefix: "10.88.0.40/32".to_owned(), next_hop, gone }]
+            vec![Change { at, prefix: "10.88.0.40/32".to_owned(), next_hop, is_withdrawal }]
         };
         assert_eq!(parse(&line(""), at), change(false));
         assert_eq!(parse(&line(r#","withdrawal":true"#), at), change(true));

@@ -20,20 +20,40 @@ best path changes. The predicted value is the worst case that `vipcast check` pr
 
 ";
 
-/// The tables by program.
-pub(super) fn tables(samples: &[Sample], predicted: &[(String, Outages)]) -> String {
+/// The worst-case outages that `vipcast check` prints for one variant of vipcast.
+pub(super) struct Prediction {
+    pub program: String,
+    pub outages: Outages,
+}
+
+impl Prediction {
+    /// The table cell for a case. It is empty if `vipcast check` has no row for it.
+    fn cell(&self, case: Case) -> String {
+        match self.outages.get(case.predicted_as()) {
+            Some(Some(worst)) => worst.as_millis().to_string(),
+            Some(None) => "unbounded".to_owned(),
+            None => String::new(),
+        }
+    }
+}
+
+/// One table for each program that has samples.
+pub(super) fn tables(samples: &[Sample], predicted: &[Prediction]) -> String {
+    let measured = distinct(samples.iter().map(|sample| sample.program.as_str()));
+    let mut vipcasts: Vec<&str> = predicted.iter().map(|prediction| prediction.program.as_str()).collect();
+    vipcasts.retain(|program| measured.contains(program));
+
     let mut text = String::new();
     // List vipcast's variants first.
-    let known = predicted.iter().map(|(name, _)| name.as_str());
-    let known = known.filter(|name| samples.iter().any(|sample| sample.program == *name));
-    for program in distinct(known.chain(samples.iter().map(|sample| sample.program.as_str()))) {
-        let outages = predicted.iter().find(|(name, _)| name == program).map(|(_, outages)| outages);
-        text += &table(samples, program, outages);
+    for program in distinct(vipcasts.into_iter().chain(measured)) {
+        let prediction = predicted.iter().find(|prediction| prediction.program == program);
+        text += &table(samples, program, prediction);
     }
     text
 }
 
-fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String {
+/// The table of one program, with a row per case and a column per router.
+fn table(samples: &[Sample], program: &str, prediction: Option<&Prediction>) -> String {
     let program_samples = || samples.iter().filter(|sample| sample.program == program);
     let routers = distinct(program_samples().map(|sample| sample.router.as_str()));
     let heading: String = routers.iter().map(|router| format!(" {router} |")).collect();
@@ -43,18 +63,20 @@ fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String
     );
 
     for case in Case::ALL {
-        let summarize = |router: &str| {
-            summary(samples, |sample| sample.program == program && sample.case == case && sample.router == router)
-        };
-        let summaries: Vec<Option<Summary>> = routers.iter().map(|router| summarize(router)).collect();
-        let Some(runs) = summaries.iter().flatten().map(|summary| summary.runs).max() else { continue };
-        let cells: String =
-            summaries.into_iter().map(|summary| format!(" {} |", summary.map(cell).unwrap_or_default())).collect();
+        let mut cells = String::new();
+        let mut runs = 0;
+        for router in &routers {
+            let is_in_cell =
+                |sample: &Sample| sample.program == program && sample.case == case && sample.router == *router;
+            let summary = summary(samples, is_in_cell);
+            let _ = write!(cells, " {} |", summary.map(cell).unwrap_or_default());
+            runs = runs.max(summary.map_or(0, |summary| summary.runs));
+        }
 
-        let predicted = outages.and_then(|outages| outages.get(case.predicted_as()));
-        let predicted =
-            predicted.map(|worst| worst.map_or_else(|| "unbounded".to_owned(), |time| time.as_millis().to_string()));
-        let _ = writeln!(text, "| {case} |{cells} {runs} | {} |", predicted.unwrap_or_default());
+        if runs > 0 {
+            let predicted = prediction.map(|prediction| prediction.cell(case)).unwrap_or_default();
+            let _ = writeln!(text, "| {case} |{cells} {runs} | {predicted} |");
+        }
     }
 
     let stale_replies: usize = program_samples().map(|sample| sample.stale_replies).sum();
@@ -67,13 +89,19 @@ fn table(samples: &[Sample], program: &str, outages: Option<&Outages>) -> String
 }
 
 fn cell(Summary { median, worst, .. }: Summary) -> String {
-    let no_recovery = || format!("> {}", LIMIT.as_millis());
-    let format_time = |time: Option<Duration>| time.map_or_else(no_recovery, millis);
-    format!("{} ({})", format_time(median), format_time(worst))
+    format!("{} ({})", format_outage(median), format_outage(worst))
+}
+
+/// An outage in milliseconds. `None` is a run that did not recover within [`LIMIT`].
+fn format_outage(outage: Option<Duration>) -> String {
+    match outage {
+        Some(time) => millis(time),
+        None => format!("> {}", LIMIT.as_millis()),
+    }
 }
 
 /// Renders the report.
-pub(super) fn document(description: &str, samples: &[Sample], predicted: &[(String, Outages)]) -> String {
+pub(super) fn document(description: &str, samples: &[Sample], predicted: &[Prediction]) -> String {
     let mut text = INTRODUCTION.to_owned();
     let _ = writeln!(text, "{MEASURED}{description}. Every run: [failover.csv](failover.csv).\n");
     text.push_str("![Client outage by case, program and router](failover.svg)\n\n");
@@ -89,7 +117,7 @@ pub(super) fn document(description: &str, samples: &[Sample], predicted: &[(Stri
 const MEASURED: &str = "Measured with ";
 
 /// Regenerates the report and chart from the stored samples.
-pub(super) fn redraw(predicted: &[(String, Outages)]) -> Result<()> {
+pub(super) fn redraw(predicted: &[Prediction]) -> Result<()> {
     let samples = parse(&report::read("failover.csv")?)?;
     let document = report::read("failover.md")?;
     let line = document.lines().find_map(|line| line.strip_prefix(MEASURED));
@@ -98,7 +126,7 @@ pub(super) fn redraw(predicted: &[(String, Outages)]) -> Result<()> {
 }
 
 /// Writes the report, the samples and the chart.
-pub(super) fn write(description: &str, samples: &[Sample], predicted: &[(String, Outages)]) -> Result<()> {
+pub(super) fn write(description: &str, samples: &[Sample], predicted: &[Prediction]) -> Result<()> {
     let files = [
         ("failover.md", document(description, samples, predicted)),
         ("failover.csv", csv(samples)),
@@ -126,7 +154,7 @@ mod tests {
             sample(Case::UplinkSilent, 1, None),
             Sample { stale_replies: 2, moves: 3, ..sample(Case::UplinkSilent, 2, Some(7)) },
         ];
-        let predicted: Outages = [
+        let outages: Outages = [
             ("vipcast killed".to_owned(), Some(Duration::from_millis(5300))),
             ("silent uplink failure, API reachable".to_owned(), None),
         ]
@@ -142,6 +170,6 @@ mod tests {
 Stale replies from the old leader: 2. Most leader changes per failure: 3.
 
 ";
-        assert_eq!(tables(&samples, &[("vipcast".to_owned(), predicted)]), expected);
+        assert_eq!(tables(&samples, &[Prediction { program: "vipcast".to_owned(), outages }]), expected);
     }
 }

@@ -2,38 +2,32 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::LIMIT;
 use super::case::Case;
 use super::routers::{Routers, Topology};
 use super::samples::Sample;
 use super::subject::Subject;
+use super::{LIMIT, OBSERVATION, PHASE, PING_INTERVAL};
 use crate::bench::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net, VIP, node_address};
+use crate::lab::{Cut, Net, VIP, next_node, node_address};
 use crate::parts::api::Lease;
 use crate::parts::kubevip;
-use crate::parts::probe::{Probe, Reply};
+use crate::parts::probe::{Probe, count_stale};
+use crate::parts::rib::{Change, Rib};
 use crate::parts::router::Kind;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
-/// Ping interval.
-const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval for polling the ping results.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Observation time after a failover.
-const OBSERVATION: Duration = Duration::from_secs(1);
-/// Each run injects its fault this much later, to spread the faults over the renewal period of one second.
-const PHASE: Duration = Duration::from_millis(130);
 /// Exceeds the 10 s dwell time, during which a leader does not hand over after repeated moves.
 const DWELL_MARGIN: Duration = Duration::from_secs(11);
 
@@ -42,7 +36,15 @@ pub(super) struct FailoverFixture<'a> {
     cluster: &'a mut Cluster,
     subject: &'a Subject,
     routers: Routers,
+    /// The subject's process on each node.
     speakers: BTreeMap<u8, Process>,
+}
+
+/// A client that pings the VIP.
+struct Client {
+    /// The name of the router in front of it.
+    router: String,
+    probe: Probe,
 }
 
 impl<'a> FailoverFixture<'a> {
@@ -56,24 +58,21 @@ impl<'a> FailoverFixture<'a> {
     }
 
     fn start_speaker(&mut self, number: u8) -> Result<()> {
-        let kubeconfig = self.cluster.kubeconfig(number)?;
-        let home = kubevip::create_home(self.cluster.site.node(number)?, &kubeconfig)?;
-        let mut environment = self.subject.environment(number, &kubeconfig);
-        environment.push(("HOME", home.display().to_string()));
+        let mut environment = kubevip::prepare_node(self.cluster, number)?;
+        environment.extend(self.subject.settings(number));
         if let Routers::Fabric(fabric) = &self.routers {
-            // The later value of a variable takes precedence.
+            // The node's leaves replace the routers of the LAN.
             environment.push(("bgp_peers", fabric.peers(number).join(",")));
         }
 
-        let configure = |command: &mut Command| {
-            command.arg("manager").env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(environment);
-        };
-        let process = self.cluster.site.node(number)?.spawn("speaker", &self.subject.program, configure)?;
+        let node = self.cluster.site.node(number)?;
+        let process = kubevip::start_as("speaker", node, &self.subject.program, environment)?;
         process.set_realtime()?;
         self.speakers.insert(number, process);
         Ok(())
     }
 
+    /// Returns diagnostics for a failed run, and keeps the logs.
     pub(super) fn report(&mut self) -> String {
         let mut logs = String::new();
         for process in self.speakers.values() {
@@ -85,70 +84,71 @@ impl<'a> FailoverFixture<'a> {
 
     /// Fails the leader, waits for a successor, restores the node and waits for convergence.
     pub(super) fn run(&mut self, case: Case, run: u32) -> Result<Vec<Sample>> {
-        let leader = self.settle(case.needs_stable_leader())?;
+        let min_tenure = if case.needs_stable_leader() { DWELL_MARGIN } else { Duration::ZERO };
+        let leader = self.settle(min_tenure)?;
         if self.subject.heartbeats {
             heartbeats::wait_ready(self.speaker(leader)?, Role::Leader, 2, TIMEOUT)?;
         }
         sleep(PHASE * run);
         let transitions_before = self.lease_transitions()?;
-        let probes = self.start_probes(leader)?;
+        let clients = self.start_clients(leader)?;
 
         let from = clock::now();
         self.inject(case, leader)?;
-        let takeovers = self.wait_successor(&probes, leader, from)?;
+        let takeovers = self.wait_successor(&clients, leader, from)?;
         let end = clock::now();
 
         self.heal(case, leader)?;
-        self.settle(false)?;
+        self.settle(Duration::ZERO)?;
         let moves = self.lease_transitions()?.saturating_sub(transitions_before);
 
-        let sample = |router: String, outage, stale_replies| {
-            let program = self.subject.name.clone();
-            Sample { program, case, router, run, outage, stale_replies, moves }
-        };
         let mut samples = Vec::new();
-        for ((router, probe), takeover) in probes.iter().zip(takeovers) {
-            let Some(takeover) = takeover else {
-                samples.push(sample(router.clone(), None, 0));
-                continue;
-            };
-            let outage = probe.longest_gap(from, end)?;
-            let stale = stale_replies(&probe.replies().unwrap_or_default(), leader, takeover);
-            samples.push(sample(router.clone(), Some(outage), stale));
+        for (Client { router, probe }, takeover) in clients.iter().zip(takeovers) {
+            let mut sample = self.unrecovered_sample(case, run, router, moves);
+            if let Some(takeover) = takeover {
+                sample.outage = Some(probe.longest_gap(from, end)?);
+                sample.stale_replies = count_stale(&probe.replies().unwrap_or_default(), leader, takeover);
+            }
+            samples.push(sample);
         }
+        // gobgpd forwards no traffic, so its table stands in for a client.
         if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
-            let moved = rib.wait("the next node's route", from, Duration::ZERO, |change| {
-                change.prefix == PREFIX && !change.gone && change.next_hop != Some(node_address(leader))
-            });
-            samples.push(sample(Kind::Gobgpd.to_string(), moved.ok().map(|change| change.at.saturating_sub(from)), 0));
+            let mut sample = self.unrecovered_sample(case, run, &Kind::Gobgpd.to_string(), moves);
+            sample.outage = time_to_new_path(rib, leader, from);
+            samples.push(sample);
         }
 
-        let outages: Vec<String> =
-            samples.iter().map(|sample| format!("{} {:?}", sample.router, sample.outage)).collect();
-        let stale: usize = samples.iter().map(|sample| sample.stale_replies).sum();
-        println!("  {case}, run {run}: n{leader}; {}; moves {moves}, stale replies {stale}", outages.join(", "));
+        println!("  {case}, run {run}: n{leader}; {}", describe(&samples, moves));
         Ok(samples)
+    }
+
+    /// The sample for a router behind which traffic has not recovered.
+    fn unrecovered_sample(&self, case: Case, run: u32, router: &str, moves: u64) -> Sample {
+        let program = self.subject.name.clone();
+        Sample { program, case, router: router.to_owned(), run, outage: None, stale_replies: 0, moves }
     }
 
     fn lease_transitions(&self) -> Result<u64> {
         Ok(self.cluster.lease()?.context("there is no Lease")?.transitions())
     }
 
-    /// Starts a ping on every client and waits for the leader's replies. Returns each with the name of its router.
-    fn start_probes(&self, leader: u8) -> Result<Vec<(String, Probe)>> {
-        let mut probes = Vec::new();
+    /// Starts a ping on every client and waits for the leader's replies.
+    fn start_clients(&self, leader: u8) -> Result<Vec<Client>> {
+        let mut clients = Vec::new();
         for (router, host) in self.routers.clients(&self.cluster.site) {
-            probes.push((router, Probe::start(&host, IpAddr::V4(VIP), PING_INTERVAL)?));
+            let probe = Probe::start(&host, IpAddr::V4(VIP), PING_INTERVAL)?;
+            clients.push(Client { router, probe });
         }
-        for (_, probe) in &probes {
+        for Client { probe, .. } in &clients {
             probe.set_realtime()?;
             probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
         }
-        Ok(probes)
+        Ok(clients)
     }
 
-    /// Waits until all sessions are up and the leader has the best path. Returns the leader.
-    fn settle(&self, wait_for_dwell: bool) -> Result<u8> {
+    /// Waits until all sessions are up and the leader has the best path and has led for `min_tenure`. Returns the
+    /// leader.
+    fn settle(&self, min_tenure: Duration) -> Result<u8> {
         self.routers.wait_sessions(self.subject)?;
         wait::until("the leader to serve traffic", TIMEOUT, || {
             let lease = self.cluster.lease()?.context("there is no Lease")?;
@@ -156,22 +156,22 @@ impl<'a> FailoverFixture<'a> {
             let leader = leader.with_context(|| format!("the Lease is held by {:?}", lease.holder()))?;
             self.routers.expect_toward(leader, self.subject)?;
             let tenure = clock::wall().saturating_sub(lease.time("acquireTime")?);
-            ensure!(!wait_for_dwell || tenure >= DWELL_MARGIN, "n{leader} has held the lease for {tenure:?}");
+            ensure!(tenure >= min_tenure, "n{leader} has held the lease for {tenure:?}");
             Ok(leader)
         })
     }
 
     /// Waits up to [`LIMIT`] until another node holds the Lease and has replied to every client. Returns the time of
     /// that first reply for each client.
-    fn wait_successor(&self, probes: &[(String, Probe)], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
+    fn wait_successor(&self, clients: &[Client], leader: u8, from: Duration) -> Result<Vec<Option<Duration>>> {
         // The leader's own API server may be unreachable.
-        let api = self.cluster.api(leader % 3 + 1)?;
+        let api = self.cluster.api(next_node(leader))?;
         let old_holder = format!("n{leader}");
         let has_new_holder = |lease: Lease| !lease.holder().is_empty() && lease.holder() != old_holder;
         loop {
             sleep(POLL_INTERVAL);
             let mut takeovers = Vec::new();
-            for (_, probe) in probes {
+            for Client { probe, .. } in clients {
                 takeovers.push(probe.first_takeover_reply(leader, from)?.map(|reply| reply.received));
             }
 
@@ -212,7 +212,7 @@ impl<'a> FailoverFixture<'a> {
                 self.cluster.server(leader)?.kill();
                 Ok(())
             }
-            Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, false),
+            Case::NoCarrier => self.cluster.site.lab.drop_carrier(&node, Net::Data),
             Case::UplinkSilent => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
             Case::AddressLost => self.cluster.site.lab.remove_address(&node, leader),
             Case::LeafUplink => self.routers.cut_uplink(&self.cluster.site, leader),
@@ -246,32 +246,24 @@ impl<'a> FailoverFixture<'a> {
                 server.wait_ready(TIMEOUT)?;
                 self.start_speaker(leader)
             }
-            Case::NoCarrier => self.cluster.site.lab.carrier(&node, Net::Data, true),
+            Case::NoCarrier => self.cluster.site.lab.restore_carrier(&node, Net::Data),
             Case::AddressLost => self.cluster.site.lab.restore_address(&node, leader),
         }
     }
 }
 
-/// The number of replies from `node` that arrived after `since`.
-fn stale_replies(replies: &[Reply], node: u8, since: Duration) -> usize {
-    replies.iter().filter(|reply| reply.received > since && reply.node == Some(node)).count()
+/// The time from `from` until gobgpd's best path led to a node other than `leader`, if it ever did.
+fn time_to_new_path(rib: &Rib, leader: u8, from: Duration) -> Option<Duration> {
+    let is_new_path = |change: &Change| {
+        change.prefix == PREFIX && !change.is_withdrawal && change.next_hop != Some(node_address(leader))
+    };
+    let change = rib.wait("the next node's route", from, Duration::ZERO, is_new_path).ok()?;
+    Some(change.at.saturating_sub(from))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stale_replies_count_from_first_reply_of_successor() {
-        let at = |millis, node| {
-            let time = Duration::from_millis(millis);
-            Reply { sent: time, received: time, node: Some(node) }
-        };
-        let replies = [at(100, 1), at(110, 2), at(400, 1), at(410, 2)];
-        let stale_replies = |node, since| stale_replies(&replies, node, Duration::from_millis(since));
-        assert_eq!(
-            [stale_replies(1, 50), stale_replies(1, 110), stale_replies(1, 400), stale_replies(3, 0)],
-            [2, 1, 0, 0]
-        );
-    }
+/// The samples of one failure, for the progress output.
+fn describe(samples: &[Sample], moves: u64) -> String {
+    let outages: Vec<String> = samples.iter().map(|sample| format!("{} {:?}", sample.router, sample.outage)).collect();
+    let stale: usize = samples.iter().map(|sample| sample.stale_replies).sum();
+    format!("{}; moves {moves}, stale replies {stale}", outages.join(", "))
 }

@@ -10,8 +10,12 @@ use super::samples::{Sample, distinct, summary};
 const SHORTEST_MS: f64 = 1.0;
 /// Decades on the axis. Runs that never recovered are drawn at its end, 100 s.
 const DECADES: u32 = 5;
+const AXIS_LABELS: [&str; DECADES as usize + 1] = ["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"];
+/// The width of the row labels. This and all other lengths are in pixels.
 const LEFT: f64 = 330.0;
+/// The length of the axis.
 const WIDTH: f64 = 560.0;
+/// The vertical position of the first row.
 const TOP: f64 = 34.0;
 const ROW_HEIGHT: f64 = 17.0;
 /// The vertical space between two cases.
@@ -29,7 +33,7 @@ struct Row<'a> {
 
 /// Renders the chart.
 pub(super) fn svg(samples: &[Sample]) -> String {
-    let (rows, height) = rows(samples);
+    let (rows, height) = lay_out_rows(samples);
     let bottom = height + 26.0;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{:.0}\" height=\"{:.0}\" font-family=\"sans-serif\" \
@@ -38,11 +42,12 @@ pub(super) fn svg(samples: &[Sample]) -> String {
         bottom + 14.0,
     );
 
-    axis(&mut text, height);
+    draw_axis(&mut text, height);
     let programs = distinct(samples.iter().map(|sample| sample.program.as_str()));
     for row in &rows {
         let index = programs.iter().position(|program| *program == row.program).unwrap_or_default();
-        draw(&mut text, row, COLORS.get(index % COLORS.len()).copied().unwrap_or("black"), samples);
+        let color = COLORS.get(index % COLORS.len()).copied().unwrap_or("black");
+        draw_row(&mut text, row, color, samples);
     }
 
     let _ = writeln!(
@@ -54,7 +59,7 @@ pub(super) fn svg(samples: &[Sample]) -> String {
 }
 
 /// Lays out the rows, and returns them with their total height.
-fn rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
+fn lay_out_rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
     let mut rows = Vec::new();
     let mut y = TOP;
     for case in Case::ALL {
@@ -72,11 +77,10 @@ fn rows(samples: &[Sample]) -> (Vec<Row<'_>>, f64) {
     (rows, y)
 }
 
-fn axis(text: &mut String, height: f64) {
-    for decade in 0..=DECADES {
+/// Draws a labelled grid line for each decade.
+fn draw_axis(text: &mut String, height: f64) {
+    for (decade, label) in (0_u32..).zip(AXIS_LABELS) {
         let x = LEFT + WIDTH * f64::from(decade) / f64::from(DECADES);
-        let label =
-            ["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"].get(decade as usize).copied().unwrap_or_default();
         let _ = writeln!(
             text,
             "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{height:.1}\" stroke=\"#dddddd\"/>\
@@ -95,7 +99,8 @@ fn position(outage: Option<Duration>) -> f64 {
     LEFT + WIDTH * share
 }
 
-fn draw(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
+/// Draws a row's label, a dot for each run and a bar at the median.
+fn draw_row(text: &mut String, row: &Row<'_>, color: &str, samples: &[Sample]) {
     let Row { case, program, router, y } = row;
     let is_in_row = |sample: &Sample| sample.case == *case && sample.program == *program && sample.router == *router;
     let _ = writeln!(

@@ -16,6 +16,9 @@ use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::scenarios::bfd::FAST;
 use crate::site::{PREFIX, Site};
 
+/// The host number of the client behind FRR.
+const FRR_CLIENT_HOST: u8 = 11;
+
 /// How the nodes are connected to the routers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topology {
@@ -25,6 +28,7 @@ pub(super) enum Topology {
     Fabric,
 }
 
+/// The running routers of a [`Topology`].
 pub(super) enum Routers {
     Lan {
         routers: Vec<Rc<Router>>,
@@ -58,7 +62,7 @@ impl Routers {
 
         let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
         let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
-        let frr_client = site.lab.host("client-frr", &[(Net::Client, 11)])?;
+        let frr_client = site.lab.host("client-frr", &[(Net::Client, FRR_CLIENT_HOST)])?;
         frr_client.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
         Ok(Self::Lan { routers, rib, frr_client })
     }
@@ -102,9 +106,15 @@ impl Routers {
         for node in 1..=3 {
             for (router, address) in self.peers_of(node) {
                 let paths = router.paths(PREFIX)?;
-                let is_best = paths.iter().find(|path| path.next_hop == address).map(|path| path.best);
-                let expected = if node == leader { Some(true) } else { subject.standby.then_some(false) };
-                ensure!(is_best == expected, "n{leader} holds the lease, {} has {paths:?}", router.host().name());
+                let path = paths.iter().find(|path| path.next_hop == address);
+                let is_expected = if node == leader {
+                    path.is_some_and(|path| path.best)
+                } else if subject.standby {
+                    path.is_some_and(|path| !path.best)
+                } else {
+                    path.is_none()
+                };
+                ensure!(is_expected, "n{leader} holds the lease, {} has {paths:?}", router.host().name());
             }
         }
         match self {

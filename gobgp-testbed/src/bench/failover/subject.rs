@@ -5,15 +5,20 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::lab::{NODE_AS, Net, VIP};
+use crate::parts::client_go::Timing;
+use crate::parts::kubevip::{self, Environment, variable};
 use crate::parts::outages::{self, Outages};
 use crate::parts::router::Kind;
 use crate::paths;
 
 /// The hold time on both sides, in seconds.
 pub(super) const HOLD: u16 = 9;
+/// Follows a peer's address and AS in `bgp_peers`: no password, and not multihop.
+const PLAIN_PEER_OPTIONS: &str = "::false";
+/// The same with port 179 and BFD at 50 ms × 3.
+const BFD_PEER_OPTIONS: &str = ":::179::true;50;50;3";
 
-/// A program that accepts kube-vip's environment variables.
+/// A program under test. It accepts kube-vip's environment variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Subject {
     /// The name in the reports.
@@ -29,52 +34,41 @@ impl Subject {
     /// vipcast with and without standby routes.
     pub(super) fn vipcasts() -> Result<Vec<Self>> {
         let program = paths::vipcast()?;
-        let variant =
-            |name: &str, standby| Self { name: name.to_owned(), program: program.clone(), standby, heartbeats: true };
-        Ok(vec![variant("vipcast", false), variant("vipcast with standby", true)])
+        let plain = Self { name: "vipcast".to_owned(), program, standby: false, heartbeats: true };
+        let with_standby = Self { name: "vipcast with standby".to_owned(), standby: true, ..plain.clone() };
+        Ok(vec![plain, with_standby])
     }
 
-    /// The routers that it peers with.
+    /// The routers that it peers with. The testbed has no BFD for gobgpd.
     pub(super) fn routers(&self) -> &'static [Kind] {
         if self.standby { &[Kind::Bird, Kind::Frr] } else { &[Kind::Gobgpd, Kind::Bird, Kind::Frr] }
     }
 
-    /// The kube-vip environment variables for this node.
-    pub(super) fn environment(&self, number: u8, kubeconfig: &Path) -> Vec<(&'static str, String)> {
-        let bfd = if self.standby { ":::179::true;50;50;3" } else { "::false" };
-        let peer = |router: &Kind| format!("{}:{}{bfd}", router.address(), router.asn());
+    /// The variables for announcing the VIP from this node, in addition to [`kubevip::control_plane_variables`].
+    pub(super) fn settings(&self, number: u8) -> Environment {
+        let options = if self.standby { BFD_PEER_OPTIONS } else { PLAIN_PEER_OPTIONS };
+        let peer = |router: &Kind| format!("{}:{}{options}", router.address(), router.asn());
         let peers: Vec<String> = self.routers().iter().map(peer).collect();
-        let mut environment = vec![
-            ("vip_arp", "false".to_owned()),
-            ("cp_enable", "true".to_owned()),
-            ("bgp_enable", "true".to_owned()),
-            ("address", VIP.to_string()),
-            ("port", "6443".to_owned()),
-            ("vip_interface", "lo".to_owned()),
-            ("vip_subnet", "32".to_owned()),
-            ("vip_nodename", format!("n{number}")),
-            ("bgp_as", NODE_AS.to_string()),
-            ("bgp_routerid", Net::Data.v4(10 + number).to_string()),
-            ("bgp_peers", peers.join(",")),
-            ("bgp_hold_time", HOLD.to_string()),
-            ("bgp_keepalive_interval", (HOLD / 3).to_string()),
-            ("vip_leaderelection", "true".to_owned()),
-            ("vip_leaseduration", "5".to_owned()),
-            ("vip_renewdeadline", "3".to_owned()),
-            ("vip_retryperiod", "1".to_owned()),
-            ("cp_namespace", "kube-system".to_owned()),
-            ("k8s_config_file", kubeconfig.display().to_string()),
-        ];
+
+        let mut environment = kubevip::bgp_variables(number, &peers.join(","));
+        environment.extend(kubevip::lease_variables(Timing::FAST));
+        environment.extend([
+            variable("vip_arp", "false"),
+            variable("bgp_hold_time", HOLD),
+            variable("bgp_keepalive_interval", HOLD / 3),
+        ]);
         if self.standby {
-            environment.push(("bgp_standby", "true".to_owned()));
+            environment.push(variable("bgp_standby", "true"));
         }
         environment
     }
 
     /// The outages that `vipcast check` predicts for this configuration.
     pub(super) fn outages(&self) -> Result<Outages> {
+        let mut environment = kubevip::control_plane_variables(1, Path::new("/etc/kubernetes/admin.conf"));
+        environment.extend(self.settings(1));
+
         let mut command = Command::new(&self.program);
-        let environment = self.environment(1, Path::new("/etc/kubernetes/admin.conf"));
         let output = command.args(["check", "--offline"]).env_clear().envs(environment).output()?;
         let stdout = String::from_utf8(output.stdout)?;
         ensure!(output.status.code() != Some(1), "vipcast check exited with {}:\n{stdout}", output.status);

@@ -1,4 +1,6 @@
 //! Measures one node that owns all Service addresses in ARP mode, and their failover to a second node.
+//!
+//! An [`Observer`] on the LAN records the gratuitous ARP, and sends requests to find out which node answers.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -7,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, fleet, print_row, resident_megabytes};
-use crate::bench::idle::{Meter, watch_for};
+use super::api_meter::{ApiMeter, describe_idle};
+use super::{Options, Program, START_LIMIT, fleet, print_row};
+use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
 use crate::bench::{TIMEOUT, millis};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
@@ -29,9 +32,9 @@ const WINDOW: Duration = Duration::from_secs(15);
 const OBSERVER_HOST: u8 = 70;
 /// All addresses are requested this many times.
 const SWEEPS: usize = 5;
-/// The number of failovers of vipcast. Those of its peers take too long to repeat.
+/// The number of failovers of vipcast. Those of the other programs take too long to repeat.
 const FAILOVERS: usize = 3;
-/// How long a peer gets to join the other node.
+/// How long kube-vip or MetalLB gets to start on the second node.
 const JOIN_TIME: Duration = Duration::from_secs(5);
 /// How long a failover may take.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
@@ -51,17 +54,17 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
 
         let addresses: Vec<Ipv4Addr> = (0..size).map(arp::address).collect();
         for program in options.programs() {
-            let row = Row { cluster, observer: &observer, program, addresses: &addresses };
-            let result = row.measure();
-            row.clean_up()?;
+            let trial = Trial { cluster, observer: &observer, program, addresses: &addresses };
+            let result = trial.measure();
+            trial.clean_up()?;
             print_row(cluster, program, size, result)?;
         }
     }
     Ok(())
 }
 
-/// One program at one size.
-struct Row<'a> {
+/// The measurement of one program with one number of Services. Each step returns its part of the printed result.
+struct Trial<'a> {
     cluster: &'a Cluster,
     observer: &'a Observer,
     program: Program,
@@ -74,29 +77,31 @@ struct Speaker {
     process: Process,
 }
 
-impl Row<'_> {
+impl Trial<'_> {
     fn measure(&self) -> Result<String> {
         let (mut owner, start) = self.measure_start()?;
-        let at_rest = self.measure_rest(&owner)?;
+        let idle = self.measure_idle(&owner)?;
 
         let mut failovers = Vec::new();
         let count = if self.program == Program::Vipcast { FAILOVERS } else { 1 };
         for _ in 0..count {
-            let successor = self.start(if owner.node == 1 { 2 } else { 1 })?;
+            let other_node = if owner.node == 1 { 2 } else { 1 };
+            let successor = self.start(other_node)?;
             let failover = self.measure_failover(&owner, &successor);
-            failovers.push(failover.with_context(|| format!("{start}; {at_rest}; the failover failed"))?);
+            failovers.push(failover.with_context(|| format!("{start}; {idle}; the failover failed"))?);
             owner = successor;
         }
-        Ok(format!("{start}; {at_rest}; power loss: {}", failovers.join(", ")))
+        Ok(format!("{start}; {idle}; power loss: {}", failovers.join(", ")))
     }
 
+    /// Starts the program on n1, and measures the time and CPU that it takes to announce all addresses.
     fn measure_start(&self) -> Result<(Speaker, String)> {
         let mut api_meter = ApiMeter::new(&self.cluster.servers)?;
         // Discard earlier packets.
         self.observer.received()?;
         let started = clock::now();
         let owner = self.start(1)?;
-        let mut meter = Meter::new(&owner.process)?;
+        let mut meter = CpuMeter::new(&owner.process)?;
 
         let announced = match self.observer.wait_announced(owner.node, self.addresses, START_LIMIT) {
             Ok((_, last)) => millis(started, last) / 1000.0,
@@ -106,12 +111,13 @@ impl Row<'_> {
                 bail!("did not converge in {} s: {error:#}; {megabytes:.1} MB", START_LIMIT.as_secs());
             }
         };
-        let rest = describe_rest(started, api_meter.wait_idle(started + START_LIMIT)?);
+        let api_idle = describe_idle(started, api_meter.wait_idle(started + START_LIMIT)?);
         let api_cpu = api_meter.total()?.as_secs_f64();
         let cpu = meter.read()?.as_secs_f64();
         self.wait_statuses()?;
 
-        let text = format!("announced after {announced:.2} s, {rest}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s");
+        let text =
+            format!("announced after {announced:.2} s, {api_idle}, CPU {cpu:.2} s, API servers' CPU {api_cpu:.1} s");
         Ok((owner, text))
     }
 
@@ -126,10 +132,10 @@ impl Row<'_> {
         })
     }
 
-    fn measure_rest(&self, owner: &Speaker) -> Result<String> {
-        self.wait_repeats()?;
-        let (rate, cpu) = self.observer.rate_during(|| watch_for(&[&owner.process], WINDOW))?;
-        let cpu: f64 = cpu.into_iter().sum();
+    /// Measures the owner's CPU, memory and ARP traffic, and the most requests that it left unanswered in one sweep.
+    fn measure_idle(&self, owner: &Speaker) -> Result<String> {
+        self.wait_announcements_end()?;
+        let (rate, cpu) = self.observer.rate_during(|| cpu_percent(&owner.process, WINDOW))?;
         let megabytes = resident_megabytes(&owner.process)?;
 
         let mut unanswered = 0;
@@ -141,7 +147,7 @@ impl Row<'_> {
     }
 
     /// Waits until the first announcements have been repeated. kube-vip repeats them forever.
-    fn wait_repeats(&self) -> Result<()> {
+    fn wait_announcements_end(&self) -> Result<()> {
         const MAX_IDLE_RATE: f64 = 15.0;
         const INTERVAL: Duration = Duration::from_millis(1200);
 
@@ -159,6 +165,7 @@ impl Row<'_> {
         })
     }
 
+    /// Requests all addresses, and returns those for which this speaker replied.
     fn answered_by(&self, speaker: &Speaker) -> Result<Vec<Ipv4Addr>> {
         let mut replies = self.observer.sweep(self.addresses)?;
         Ok(Vec::from_iter(replies.remove(&speaker.node).unwrap_or_default()))
@@ -186,7 +193,7 @@ impl Row<'_> {
         Ok(format!("{} moved in {:.0} to {:.0} ms", moved.len(), millis(failed, first), millis(failed, last)))
     }
 
-    /// Waits until the second node is ready to take over, and the cluster is at rest.
+    /// Waits until the second node is ready to take over, and the cluster is idle.
     fn wait_joined(&self, owner: &Speaker) -> Result<()> {
         if self.program == Program::Vipcast {
             heartbeats::wait_ready(&owner.process, Role::ServiceOwner, 1, TIMEOUT)?;
@@ -194,7 +201,7 @@ impl Row<'_> {
             sleep(JOIN_TIME);
         }
         ApiMeter::new(&self.cluster.servers)?.wait_idle(clock::now() + FAILOVER_LIMIT)?;
-        self.wait_repeats()
+        self.wait_announcements_end()
     }
 
     fn start(&self, number: u8) -> Result<Speaker> {
@@ -216,7 +223,7 @@ impl Row<'_> {
         Ok(Speaker { node: number, process })
     }
 
-    /// Removes what the killed processes have left, so that the next row starts without an owner.
+    /// Removes what the killed processes have left, so that the next trial starts without an owner.
     fn clean_up(&self) -> Result<()> {
         self.cluster.site.lab.heal_all()?;
         self.cluster.delete_all(LEASES)?;
@@ -233,6 +240,7 @@ impl Row<'_> {
         })
     }
 
+    /// Unbinds the Service addresses, which a killed kube-vip leaves bound.
     fn remove_addresses(&self, number: u8) -> Result<()> {
         let node = self.cluster.site.node(number)?;
         let netmask = Ipv4Addr::new(255, 255, 255, 0);

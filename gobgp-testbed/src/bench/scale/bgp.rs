@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
 
-use super::fleet::{self, METALLB};
-use super::{ApiMeter, Options, Program, START_LIMIT, describe_rest, nodes, print_row, resident_megabytes};
+use super::api_meter::{ApiMeter, describe_idle};
+use super::{Options, Program, START_LIMIT, fleet, nodes, print_row};
 use crate::bench::TIMEOUT;
-use crate::bench::idle::{Meter, watch_for};
+use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
 use crate::cluster::Cluster;
 use crate::lab::NODE_AS;
 use crate::parts::api::Api;
@@ -23,6 +23,8 @@ const SIZES: [u32; 2] = [500, 5000];
 const WINDOW: Duration = Duration::from_secs(10);
 /// The minimum interval between route changes. No two of them share a batch.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(150);
+/// The number of the Service whose route changes.
+const CHANGING_SERVICE: u32 = 0;
 /// How long a program gets to release the memory of its first lists.
 const SETTLE: Duration = Duration::from_secs(3);
 
@@ -38,29 +40,32 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
         created = size;
 
         for program in options.programs() {
-            let result = measure_row(cluster, &bird, program, size);
+            let result = measure_program(cluster, &bird, program, size);
             print_row(cluster, program, size, result)?;
             wait_routes(&bird, 0, TIMEOUT)?;
-            fleet::set_endpoint(&api, 0, true)?;
+            // A failed measurement may have left the endpoint removed.
+            fleet::set_endpoint(&api, CHANGING_SERVICE, true)?;
         }
     }
     Ok(())
 }
 
+/// Creates MetalLB's objects, with a BGP session to BIRD in place of layer 2 mode.
 fn prepare_metallb(cluster: &Cluster, bird: &Router) -> Result<()> {
     let api = cluster.api(1)?;
     fleet::prepare_metallb(cluster)?;
-    api.delete(&format!("{METALLB}/l2advertisements/lan"))?;
+    api.delete(&format!("{}/lan", metallb::collection("l2advertisements")))?;
 
     let metadata = json!({"name": "bird"});
     let spec = json!({"myASN": NODE_AS, "peerASN": bird.asn(), "peerAddress": bird.kind().address()});
     let peer = json!({"apiVersion": "metallb.io/v1beta2", "kind": "BGPPeer", "metadata": metadata, "spec": spec});
-    api.create(&format!("{}/bgppeers", METALLB.replace("v1beta1", "v1beta2")), &peer)?;
+    api.create(&format!("/apis/metallb.io/v1beta2/namespaces/{}/bgppeers", metallb::NAMESPACE), &peer)?;
     let advertisement = json!({"apiVersion": "metallb.io/v1beta1", "kind": "BGPAdvertisement", "metadata": metadata});
-    api.create(&format!("{METALLB}/bgpadvertisements"), &advertisement)
+    api.create(&metallb::collection("bgpadvertisements"), &advertisement)
 }
 
-fn measure_row(cluster: &Cluster, bird: &Router, program: Program, size: u32) -> Result<String> {
+/// Measures the start, the idle cost and the cost of a route change, and returns the line to print.
+fn measure_program(cluster: &Cluster, bird: &Router, program: Program, size: u32) -> Result<String> {
     let started = clock::now();
     let process = start(cluster, bird, program)?;
     if wait_routes(bird, size, START_LIMIT).is_err() {
@@ -68,18 +73,17 @@ fn measure_row(cluster: &Cluster, bird: &Router, program: Program, size: u32) ->
         let megabytes = resident_megabytes(&process)?;
         bail!("did not converge in {} s: {} routes, {megabytes:.1} MB", START_LIMIT.as_secs(), bird.count()?);
     }
-    let start = clock::since(started).as_secs_f64();
+    let start_seconds = clock::since(started).as_secs_f64();
     let idle_at = ApiMeter::new(&cluster.servers)?.wait_idle(started + START_LIMIT)?;
-    let rest = describe_rest(started, idle_at);
+    let api_idle = describe_idle(started, idle_at);
     sleep(SETTLE);
 
-    let idle_percent: f64 = watch_for(&[&process], WINDOW)?.into_iter().sum();
+    let idle_percent = cpu_percent(&process, WINDOW)?;
     let changes = change_routes(&cluster.api(1)?, bird, &process, size)?;
-    let idle_seconds = changes.elapsed.as_secs_f64() * idle_percent / 100.0;
-    let per_change = (changes.cpu.as_secs_f64() - idle_seconds) * 1000.0 / f64::from(changes.count);
+    let per_change = changes.cpu_millis_each(idle_percent);
     let megabytes = resident_megabytes(&process)?;
     Ok(format!(
-        "all routes after {start:.2} s, {rest}; idle CPU {idle_percent:.2} %; {per_change:.2} ms per route \
+        "all routes after {start_seconds:.2} s, {api_idle}; idle CPU {idle_percent:.2} %; {per_change:.2} ms per route \
          ({} changes); {megabytes:.1} MB",
         changes.count
     ))
@@ -92,15 +96,23 @@ struct Changes {
     cpu: Duration,
 }
 
+impl Changes {
+    /// The CPU time of one change, without what the process would have used while idle.
+    fn cpu_millis_each(&self, idle_percent: f64) -> f64 {
+        let idle_seconds = self.elapsed.as_secs_f64() * idle_percent / 100.0;
+        (self.cpu.as_secs_f64() - idle_seconds) * 1000.0 / f64::from(self.count)
+    }
+}
+
 /// Withdraws and advertises one route for a [`WINDOW`]. Each change reaches BIRD before the next.
 fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Result<Changes> {
     let start = clock::now();
-    let mut meter = Meter::new(process)?;
+    let mut meter = CpuMeter::new(process)?;
     let mut changes = Changes { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
     while changes.elapsed < WINDOW {
         for exists in [false, true] {
             let from = clock::now();
-            fleet::set_endpoint(api, 0, exists)?;
+            fleet::set_endpoint(api, CHANGING_SERVICE, exists)?;
             sleep(CHANGE_INTERVAL.saturating_sub(clock::since(from)));
             wait_routes(bird, if exists { size } else { size - 1 }, WINDOW)?;
             changes.count += 1;
@@ -119,11 +131,11 @@ fn wait_routes(bird: &Router, expected: u32, within: Duration) -> Result<()> {
     })
 }
 
-/// No program updates the Services.
+/// Starts a program on n1. None of them updates the Services, whose status is already written.
 fn start(cluster: &Cluster, bird: &Router, program: Program) -> Result<Process> {
     match program {
         Program::Vipcast => {
-            let spec = nodes::with_bgp(nodes::spec(cluster, 1)?);
+            let spec = nodes::with_bgp(nodes::services_spec(cluster, 1)?);
             spec.switch("disableServiceUpdates").start(cluster.site.node(1)?)
         }
         Program::KubeVip => {

@@ -13,8 +13,6 @@ use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES, SLICES};
 use crate::parts::{arp, metallb};
 
-/// The API path of MetalLB's objects.
-pub(super) const METALLB: &str = "/apis/metallb.io/v1beta1/namespaces/metallb-system";
 /// The number of concurrent requests.
 const CONCURRENCY: &str = "12";
 
@@ -30,12 +28,12 @@ fn name(number: u32) -> String {
 
 /// Creates the Services with these numbers, each with the address [`arp::address`] and a ready endpoint.
 pub(super) fn create(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
-    send(cluster, numbers.flat_map(|number| [service(number), slice(number)]))
+    send(cluster, numbers.flat_map(|number| [service_request(number), slice_request(number)]))
 }
 
 /// Writes their status, as MetalLB's controller would.
 pub(super) fn write_statuses(cluster: &Cluster, numbers: Range<u32>) -> Result<()> {
-    send(cluster, numbers.map(status))
+    send(cluster, numbers.map(status_request))
 }
 
 /// Adds or removes the only endpoint of a Service. kube-vip ignores readiness with the traffic policy `Cluster`.
@@ -50,10 +48,10 @@ pub(super) fn prepare_metallb(cluster: &Cluster) -> Result<()> {
     metallb::prepare(cluster, lan::vip())?;
     api.delete(&format!("{SERVICES}/web"))?;
     let pool = json!({"spec": {"addresses": [format!("{}/16", Net::Data.v4(0))]}});
-    api.merge(&format!("{METALLB}/ipaddresspools/lan"), &pool)
+    api.merge(&format!("{}/lan", metallb::collection("ipaddresspools")), &pool)
 }
 
-fn service(number: u32) -> Request {
+fn service_request(number: u32) -> Request {
     let name = name(number);
     let body = json!({
         "apiVersion": "v1", "kind": "Service",
@@ -66,7 +64,7 @@ fn service(number: u32) -> Request {
     Request { method: "POST", path: SERVICES.to_owned(), body }
 }
 
-fn slice(number: u32) -> Request {
+fn slice_request(number: u32) -> Request {
     let name = name(number);
     let body = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
@@ -80,7 +78,7 @@ fn endpoints() -> Value {
     json!([{"addresses": ["10.244.0.1"], "nodeName": "n3", "conditions": {"ready": true, "serving": true}}])
 }
 
-fn status(number: u32) -> Request {
+fn status_request(number: u32) -> Request {
     let body = json!({"status": {"loadBalancer": {"ingress": [{"ip": arp::address(number)}]}}});
     Request { method: "PATCH", path: format!("{SERVICES}/{}/status", name(number)), body }
 }
@@ -90,7 +88,7 @@ fn send(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()
     // Each API server uses only one core.
     let apis = [cluster.api(1)?, cluster.api(2)?, cluster.api(3)?];
     let assigned = requests.zip(apis.iter().cycle());
-    let transfers: Vec<String> = assigned.map(|(request, api)| transfer(api, &request)).collect();
+    let transfers: Vec<String> = assigned.map(|(request, api)| curl_config(api, &request)).collect();
     if transfers.is_empty() {
         return Ok(());
     }
@@ -104,7 +102,7 @@ fn send(cluster: &Cluster, requests: impl Iterator<Item = Request>) -> Result<()
 }
 
 /// One request in curl's configuration format, which quotes values as JSON does.
-fn transfer(api: &Api, Request { method, path, body }: &Request) -> String {
+fn curl_config(api: &Api, Request { method, path, body }: &Request) -> String {
     let content_type = if *method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let options = [
         ("url", format!("{}{path}", api.server)),

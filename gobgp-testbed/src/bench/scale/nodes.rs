@@ -1,4 +1,7 @@
 //! Measures the load on the API servers by the number of Services and of nodes, and failover among many nodes.
+//!
+//! With `--servicesElection`, one node, the *coordinator*, assigns each Service an owner. In a large cluster, an owner
+//! chooses its successors from a small group of nodes, its *cell*. See docs/design/placement.md and failover.md.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -7,8 +10,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Options;
-use crate::bench::TIMEOUT;
-use crate::bench::idle::RequestCounts;
+use crate::bench::usage::RequestCounts;
+use crate::bench::{TIMEOUT, service_address};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
@@ -24,20 +27,21 @@ use crate::{clock, wait};
 const IDLE_WINDOW: Duration = Duration::from_secs(12);
 /// How long new processes get to form their cells and finish their first requests.
 const SETTLE: Duration = Duration::from_secs(8);
+/// The numbers of Services on three nodes, in ascending order.
+const LOCAL_SERVICE_COUNTS: [usize; 2] = [10, 100];
+/// The number of Services in the large cluster.
+const ELECTED_SERVICES: usize = 100;
 /// The number of nodes in the large cluster.
 const NODE_COUNT: u8 = 50;
-/// The host number of the first of them.
+/// The host number of its first node.
 const FIRST_HOST: u8 = 100;
 /// One node in this many loses power.
 const FAILURE_STRIDE: usize = 10;
 /// The JSON pointer to the annotation that names a Service's owner.
 const VIP_HOST: &str = "/metadata/annotations/kube-vip.io~1vipHost";
 
-fn service_address(number: usize) -> String {
-    format!("10.90.{}.{}", number / 250, number % 250 + 1)
-}
-
-fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
+/// Creates a Service with this `externalTrafficPolicy` and a ready endpoint on `node`.
+fn create_service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service> {
     let address = service_address(number);
     let spec = json!({"externalTrafficPolicy": policy});
     let service = Service::create(api, &format!("web-{number}"), &[(ADDRESSES, &address)], &spec)?;
@@ -45,7 +49,8 @@ fn service(api: &Api, number: usize, policy: &str, node: &str) -> Result<Service
     Ok(service)
 }
 
-pub(super) fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+/// The flags of a node that serves only Services, without a mode.
+pub(super) fn services_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
     let kubeconfig = cluster.kubeconfig(number)?;
     Ok(Spec::manager()
         .switch("services")
@@ -53,7 +58,7 @@ pub(super) fn spec(cluster: &Cluster, number: u8) -> Result<Spec> {
         .flag("k8sConfigPath", kubeconfig.display()))
 }
 
-fn elected(spec: Spec) -> Spec {
+fn with_arp_election(spec: Spec) -> Spec {
     spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
 }
 
@@ -69,6 +74,7 @@ fn metric(cluster: &Cluster, parts: &[&str]) -> Result<f64> {
 /// The load on the API servers, per second.
 #[derive(Clone, Copy)]
 struct ApiLoad {
+    /// Requests of all kinds.
     calls: f64,
     /// Delivered Lease watch events.
     events: f64,
@@ -82,18 +88,17 @@ impl ApiLoad {
 }
 
 fn measure_idle(cluster: &Cluster) -> Result<ApiLoad> {
-    let event_count = || metric(cluster, &["apiserver_watch_events_total{", "\"leases\""]);
     let requests_before = RequestCounts::now(cluster)?;
-    let events_before = event_count()?;
+    let events_before = lease_watch_events(cluster)?;
     let from = clock::now();
 
     sleep(IDLE_WINDOW);
-    let events = (event_count()? - events_before) / clock::since(from).as_secs_f64();
+    let events = (lease_watch_events(cluster)? - events_before) / clock::since(from).as_secs_f64();
     Ok(ApiLoad { calls: requests_before.per_second(cluster)?, events })
 }
 
 /// Waits until every Service has an owner.
-fn wait_hosts(services: &[Service]) -> Result<()> {
+fn wait_owners(services: &[Service]) -> Result<()> {
     for service in services {
         wait::until(&format!("a node to serve {}", service.name), TIMEOUT, || {
             let has_owner = service.object()?.pointer(VIP_HOST).is_some();
@@ -102,6 +107,14 @@ fn wait_hosts(services: &[Service]) -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+fn lease_watch_events(cluster: &Cluster) -> Result<f64> {
+    metric(cluster, &["apiserver_watch_events_total{", "\"leases\""])
+}
+
+fn service_status_writes(cluster: &Cluster) -> Result<f64> {
+    metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""])
 }
 
 fn open_watches(cluster: &Cluster) -> Result<f64> {
@@ -114,21 +127,21 @@ fn count_connections(cluster: &Cluster, number: u8) -> Result<usize> {
     Ok(sockets.lines().filter(|line| line.contains("\"vipcast\"")).count())
 }
 
-/// Elected Services with policy Local on three nodes.
-pub(super) fn local(cluster: &mut Cluster, _: &Options) -> Result<()> {
+/// Measures the idle API load of three nodes with elected Services of policy Local.
+pub(super) fn measure_local_services(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let api = cluster.api(1)?;
     let baseline = measure_idle(cluster)?;
     let baseline_watches = open_watches(cluster)?;
     for number in 1..=3 {
-        cluster.site.vipcast(number, &elected(spec(cluster, number)?))?;
+        cluster.site.vipcast(number, &with_arp_election(services_spec(cluster, number)?))?;
     }
 
     let mut services = Vec::new();
-    for count in [10, 100] {
+    for count in LOCAL_SERVICE_COUNTS {
         for number in services.len()..count {
-            services.push(service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
+            services.push(create_service(&api, number, "Local", &format!("n{}", number % 3 + 1))?);
         }
-        wait_hosts(&services)?;
+        wait_owners(&services)?;
 
         let calls = measure_idle(cluster)?.above(baseline).calls;
         let watches = open_watches(cluster)? - baseline_watches;
@@ -153,37 +166,42 @@ fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
     Ok(hosts)
 }
 
-fn start_on(host: &Host, spec: &Spec) -> Result<Process> {
-    // The API servers share two cores with all of these processes.
-    sleep(Duration::from_millis(200));
-    spec.clone().flag("nodeName", host.name()).start(host)
+/// Starts vipcast on each host, under that host's node name.
+fn start_on_all(hosts: &[Host], spec: &Spec) -> Result<Vec<Process>> {
+    let mut processes = Vec::new();
+    for host in hosts {
+        // The API servers share two cores with all of these processes.
+        sleep(Duration::from_millis(200));
+        processes.push(spec.clone().flag("nodeName", host.name()).start(host)?);
+    }
+    Ok(processes)
 }
 
-/// One process per node, with an election and 100 Services.
-pub(super) fn nodes(cluster: &mut Cluster, _: &Options) -> Result<()> {
+/// Measures the idle API load of [`NODE_COUNT`] nodes with elected Services, and the failover of some owners.
+pub(super) fn measure_elected(cluster: &mut Cluster, _: &Options) -> Result<()> {
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
     let api = cluster.api(1)?;
-    let spec = elected(spec(cluster, 1)?);
+    let spec = with_arp_election(services_spec(cluster, 1)?);
 
     let mut services = Vec::new();
-    for number in 0..100 {
+    for number in 0..ELECTED_SERVICES {
         let node = format!("w{}", number % hosts.len());
-        services.push(service(&api, number, "Local", &node)?);
+        services.push(create_service(&api, number, "Local", &node)?);
     }
 
-    let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
-    wait_hosts(&services)?;
+    let processes = start_on_all(&hosts, &spec)?;
+    wait_owners(&services)?;
     sleep(SETTLE);
 
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
-    let monitored = processes.iter().filter(|it| heartbeats::has_successor(it, Role::ServiceOwner)).count();
+    let monitored = processes.iter().filter(|process| heartbeats::has_successor(process, Role::ServiceOwner)).count();
     println!(
         "{} nodes that all serve: {calls:.0} API calls/s, {events:.0} watch events/s, {monitored} with a successor",
         hosts.len()
     );
 
-    // Node N owns Service N.
+    // Node N owns Service N, because it has its only endpoint.
     let owners = services.iter().zip(&hosts).zip(&processes);
     for ((service, host), process) in owners.skip(FAILURE_STRIDE).step_by(FAILURE_STRIDE) {
         let elapsed = fail_owner(cluster, service, host, process)?;
@@ -212,23 +230,22 @@ fn fail_owner(cluster: &Cluster, service: &Service, host: &Host, process: &Proce
     Ok(clock::since(failed))
 }
 
-/// One process per node, without an election.
-pub(super) fn ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
+/// Measures the idle API load of [`NODE_COUNT`] nodes without an election, and their writes for a new Service.
+pub(super) fn measure_ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
     const NEW_SERVICES: u8 = 20;
+    const FIRST_NEW_SERVICE: usize = 100;
 
     let baseline = measure_idle(cluster)?;
     let hosts = add_nodes(cluster)?;
     let api = cluster.api(1)?;
-    let spec = with_bgp(spec(cluster, 1)?);
-    let processes = hosts.iter().map(|host| start_on(host, &spec)).collect::<Result<Vec<_>>>()?;
+    let spec = with_bgp(services_spec(cluster, 1)?);
+    let processes = start_on_all(&hosts, &spec)?;
     sleep(SETTLE);
     let ApiLoad { calls, events } = measure_idle(cluster)?.above(baseline);
 
-    let status_writes =
-        || metric(cluster, &["apiserver_request_total{", "\"services\"", "subresource=\"status\"", "\"PUT\""]);
-    let before = status_writes()?;
-    for number in (100..).take(usize::from(NEW_SERVICES)) {
-        let created = service(&api, number, "Cluster", "w0")?;
+    let before = service_status_writes(cluster)?;
+    for number in (FIRST_NEW_SERVICE..).take(usize::from(NEW_SERVICES)) {
+        let created = create_service(&api, number, "Cluster", "w0")?;
         created.wait_status(&[&service_address(number)], TIMEOUT)?;
         sleep(Duration::from_millis(500));
     }
@@ -236,7 +253,7 @@ pub(super) fn ecmp(cluster: &mut Cluster, _: &Options) -> Result<()> {
         process.alive()?;
     }
 
-    let writes = (status_writes()? - before) / f64::from(NEW_SERVICES);
+    let writes = (service_status_writes(cluster)? - before) / f64::from(NEW_SERVICES);
     println!(
         "{NODE_COUNT} nodes with ECMP: {calls:.0} API calls/s, {events:.0} watch events/s, \
          {writes:.2} status writes per new Service"

@@ -1,0 +1,15 @@
+//! The baseline of the BGP benchmarks: gobgpd on a node, in place of vipcast.
+
+use std::net::IpAddr;
+
+use crate::lab::{NODE_AS, node_ipv4};
+use crate::parts::router::{Conf, Kind, Neighbor};
+
+/// The MED with which gobgpd originates the VIP.
+pub(super) const MED: u32 = 7;
+
+/// The configuration for gobgpd on node `number`. Like vipcast, it connects to its peers, which are all in `peer_as`.
+pub(super) fn conf(number: u8, peers: &[IpAddr], peer_as: u32) -> Conf {
+    let neighbors = peers.iter().map(|peer| Neighbor { asn: peer_as, dial: true, ..Neighbor::new(*peer) }).collect();
+    Conf { asn: NODE_AS, router_id: node_ipv4(number), neighbors, ..Conf::new(Kind::Gobgpd) }
+}
