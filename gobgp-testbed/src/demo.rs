@@ -1,11 +1,12 @@
 //! The demo: three nodes, one VIP and one failover.
 
+mod timeline;
+
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -17,23 +18,24 @@ use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::{Spec, socket};
 use crate::process::Process;
-use crate::site::{PREFIX, Site, check_tools, step};
+use crate::site::{Site, check_tools, step};
 use crate::{clock, paths};
+use timeline::Timeline;
 
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the demo observes a stable cluster.
 const OBSERVATION: Duration = Duration::from_secs(3);
-/// The shortest gap in the client's ping that is reported as an outage.
-const MIN_OUTAGE: Duration = Duration::from_millis(100);
+const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for the VIP to come up or move.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `testbed demo`.
 #[derive(Debug, Default)]
 struct Options {
+    /// Elect the leader with a Lease instead of the member election.
     kubernetes: bool,
+    /// Put each node in its own rack.
     fabric: bool,
+    /// Leave the nodes running at the end.
     keep: bool,
 }
 
@@ -154,7 +156,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
     println!("creating three nodes, {servers}{routers} and a client in network namespaces");
     let mut backend = Backend::build(&options)?;
     let network = Network::start(backend.site(), &options)?;
-    let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
+    let probe = Probe::start(&backend.site().lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
 
     println!("\n  time s  event");
     let mut timeline = Timeline::new(network, probe);
@@ -165,18 +167,29 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         timeline.print("start", &format!("vipcast on n{number}"));
     }
 
-    let leader = timeline.watch_until_served(&backend, None)?;
+    let next = show_failover(&mut timeline, &backend, &vipcasts)?;
+    if options.keep {
+        leave_running(backend, timeline, vipcasts, next);
+    } else {
+        println!("cleaning up");
+    }
+    Ok(())
+}
+
+/// Waits until the VIP is served, kills the leader and reports the failover. Returns the new leader.
+fn show_failover(timeline: &mut Timeline, backend: &Backend, vipcasts: &[Rc<Process>]) -> Result<u8> {
+    let leader = timeline.watch_until_served(backend, None)?;
     let process = vipcasts.get(usize::from(leader) - 1).context("the leader is not a known node")?;
     let successors = heartbeats::wait_ready(process, Role::Leader, 2, TIMEOUT)?;
     let successors = successors.join(" and ");
     timeline.print("ready", &format!("n{leader} exchanges heartbeats with its successors, {successors}"));
-    timeline.watch(&backend, OBSERVATION)?;
+    timeline.watch(backend, OBSERVATION)?;
 
     timeline.print("kill -9", &format!("vipcast on the leader, n{leader}"));
     let killed = clock::now();
     process.kill();
-    let next = timeline.watch_until_served(&backend, Some(leader))?;
-    timeline.watch(&backend, OBSERVATION)?;
+    let next = timeline.watch_until_served(backend, Some(leader))?;
+    timeline.watch(backend, OBSERVATION)?;
 
     let outage = timeline.probe.longest_gap(killed, clock::now())?;
     let failover = timeline.probe.wait_reply(next, killed, TIMEOUT)?.saturating_sub(killed);
@@ -185,13 +198,7 @@ pub fn run(arguments: &[&str]) -> Result<()> {
         failover.as_secs_f64(),
         outage.as_secs_f64()
     );
-
-    if options.keep {
-        leave_running(backend, timeline, vipcasts, next);
-    } else {
-        println!("cleaning up");
-    }
-    Ok(())
+    Ok(next)
 }
 
 /// Prints commands for inspecting the demo, and leaves it running.
@@ -216,119 +223,5 @@ fn vipcast_path() -> String {
     match paths::vipcast() {
         Ok(path) => path.display().to_string(),
         Err(_) => "vipcast".to_owned(),
-    }
-}
-
-/// Prints state changes as they occur.
-struct Timeline {
-    start: Duration,
-    network: Network,
-    probe: Probe,
-    lease: String,
-    route: String,
-    server: Option<u8>,
-    /// The number of replies processed so far.
-    replies_seen: usize,
-}
-
-impl Timeline {
-    fn new(network: Network, probe: Probe) -> Self {
-        Self {
-            start: clock::now(),
-            network,
-            probe,
-            lease: String::new(),
-            route: String::new(),
-            server: None,
-            replies_seen: 0,
-        }
-    }
-
-    fn print(&self, actor: &str, message: &str) {
-        self.print_at(clock::now(), actor, message);
-    }
-
-    fn print_at(&self, when: Duration, actor: &str, message: &str) {
-        println!("{:8.2}  {actor:8} {message}", when.saturating_sub(self.start).as_secs_f64());
-    }
-
-    /// Polls the lease, the router's table and the client's ping once.
-    fn poll(&mut self, backend: &Backend) -> Result<()> {
-        let lease = backend.holder()?;
-        if lease != self.lease {
-            let message = if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") };
-            self.print("lease", &message);
-            self.lease = lease;
-        }
-
-        let route = match self.network.router().best(PREFIX)? {
-            None => String::new(),
-            Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
-        };
-        if route != self.route {
-            let change = if route.is_empty() { "withdrawn" } else { &route };
-            self.print(self.network.router().host().name(), &format!("{PREFIX} {change}"));
-            self.route = route;
-        }
-
-        self.poll_ping()
-    }
-
-    fn poll_ping(&mut self) -> Result<()> {
-        let replies = self.probe.replies()?;
-        for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
-            let [before, after] = pair else { continue };
-            let gap = after.received.saturating_sub(before.received);
-            if gap >= MIN_OUTAGE {
-                self.print_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
-            }
-        }
-        self.replies_seen = replies.len();
-
-        let Some(last) = replies.last() else { return Ok(()) };
-        if let Some(node) = last.node
-            && last.node != self.server
-        {
-            // Report the time of the new node's first reply, not the time of this poll.
-            let first = replies.iter().rposition(|reply| reply.node != last.node).map_or(0, |before| before + 1);
-            let first = replies.get(first).unwrap_or(last);
-            self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
-            self.server = last.node;
-        }
-        Ok(())
-    }
-
-    fn watch(&mut self, backend: &Backend, duration: Duration) -> Result<()> {
-        let start = clock::now();
-        while clock::since(start) < duration {
-            self.poll(backend)?;
-            sleep(POLL_INTERVAL);
-        }
-        Ok(())
-    }
-
-    /// Polls until the lease, the router and the client agree on a node other than `before`.
-    fn watch_until_served(&mut self, backend: &Backend, before: Option<u8>) -> Result<u8> {
-        let start = clock::now();
-        loop {
-            self.poll(backend)?;
-            if let Some(node) = self.server
-                && Some(node) != before
-            {
-                let routed = self.route.starts_with(&format!("via {} ", self.network.next_hop(node)));
-                if routed && self.lease == format!("n{node}") {
-                    return Ok(node);
-                }
-            }
-
-            ensure!(
-                clock::since(start) < TIMEOUT,
-                "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
-                self.lease,
-                self.route,
-                self.server
-            );
-            sleep(POLL_INTERVAL);
-        }
     }
 }

@@ -3,14 +3,17 @@
 //! Messages are prose and may change between releases, so scenarios do not match on them. A unit test checks that every
 //! event name and field key used with this module exists, because a misspelled negative assertion would always pass.
 
+mod fields;
+
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
 use crate::process::Process;
 use crate::wait;
+
+pub use fields::field;
 
 /// Selects the log lines with this `event` value. Pass a string literal, so that the unit test can check it.
 #[must_use]
@@ -25,6 +28,7 @@ pub struct Pattern {
     conditions: Vec<Condition>,
 }
 
+/// A condition of a [`Pattern`]. Where a variant has two values, the first is the key of a field.
 #[derive(Debug, Clone)]
 enum Condition {
     Equals(&'static str, String),
@@ -175,59 +179,6 @@ impl Process {
         let nodes = self.logged(&event("candidates_changed")).last().and_then(|line| field(line, "nodes"));
         nodes.unwrap_or_default().split_terminator(',').map(str::to_owned).collect()
     }
-}
-
-/// Returns a field of a log line, without quotes. `timestamp`, `level` and `message` count as fields in both formats.
-#[must_use]
-pub fn field(line: &str, key: &str) -> Option<String> {
-    if line.starts_with('{') {
-        let object: Value = serde_json::from_str(line).ok()?;
-        return match object.get(key)? {
-            Value::String(text) => Some(text.clone()),
-            other => Some(other.to_string()),
-        };
-    }
-
-    // Search from the end: the message comes first and may contain something that looks like a field.
-    let (_, value) = text_fields(line)?.into_iter().rfind(|(name, _)| *name == key)?;
-    Some(value)
-}
-
-/// Parses `TIMESTAMP LEVEL TARGET: MESSAGE key=value key="value"`.
-fn text_fields(line: &str) -> Option<Vec<(&str, String)>> {
-    let (timestamp, rest) = line.split_once(' ')?;
-    let (level, rest) = rest.trim_start().split_once(' ')?;
-    let (message, mut rest) = unquoted(rest.split_once(": ")?.1);
-
-    let mut fields = vec![("timestamp", timestamp.to_owned()), ("level", level.to_owned()), ("message", message)];
-    while let Some((key, text)) = next_key(rest) {
-        let (value, tail) = quoted(text).unwrap_or_else(|| unquoted(text));
-        fields.push((key, value));
-        rest = tail;
-    }
-    Some(fields)
-}
-
-/// Splits a leading ` key=` off `text`.
-fn next_key(text: &str) -> Option<(&str, &str)> {
-    let (key, rest) = text.strip_prefix(' ')?.split_once('=')?;
-    let is_key = !key.is_empty() && key.chars().all(|c| c.is_ascii_lowercase() || c == '_');
-    is_key.then_some((key, rest))
-}
-
-/// Splits off a value that extends to the next key. It may contain spaces.
-fn unquoted(text: &str) -> (String, &str) {
-    let mut splits = text.match_indices(' ').map(|(index, _)| text.split_at(index));
-    let (value, rest) = splits.find(|(_, rest)| next_key(rest).is_some()).unwrap_or((text, ""));
-    (value.to_owned(), rest)
-}
-
-/// Splits off a value that is enclosed in quotes as a whole. Rust's common escapes are the same as JSON's.
-fn quoted(text: &str) -> Option<(String, &str)> {
-    let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
-    let value = strings.next()?.ok()?;
-    let rest = text.get(strings.byte_offset()..)?;
-    (rest.is_empty() || next_key(rest).is_some()).then_some((value, rest))
 }
 
 #[cfg(test)]

@@ -70,14 +70,14 @@ impl Fabric {
             site.add_node()?;
         }
 
-        let spine = setup::spine(site, &layout)?;
+        let spine = setup::start_spine(site, &layout)?;
         let mut leaves = Vec::new();
         for leaf in layout.leaves() {
-            leaves.push((leaf, setup::leaf(site, &layout, leaf)?));
+            leaves.push((leaf, setup::start_leaf(site, &layout, leaf)?));
         }
         let fabric = Self { spine, layout, leaves, nodes: site.lab.nodes.clone() };
         for node in layout.nodes() {
-            setup::node(site, &layout, node)?;
+            setup::attach_node(site, &layout, node)?;
         }
 
         fabric.wait_uplinks().context(SetupFailed)?;
@@ -122,6 +122,7 @@ impl Fabric {
     #[must_use]
     pub fn peers(&self, node: u8) -> Vec<String> {
         let layout = &self.layout;
+        // The fields are address, AS, password and multihop. BFD follows after two more, which stay empty.
         let bfd = layout.bfd.map(|Bfd { tx, rx, multiplier }| format!(":::true;{rx};{tx};{multiplier}"));
         let bfd = bfd.unwrap_or_default();
         let peer = |leaf: Leaf| format!("{}:{}::false{bfd}", layout.link(node, leaf).gateway, leaf.asn());
@@ -238,7 +239,7 @@ impl Fabric {
         wait::until(&format!("leaves and spine to forward to n{node}"), within, || self.expect_all_toward(node))
     }
 
-    /// Asserts that a node's leaf still has its route, even if it is not the best path.
+    /// Asserts that a node's leaf has its route, and that `best` says whether that is the best path.
     ///
     /// # Errors
     /// If the route is missing.
@@ -270,6 +271,7 @@ fn best_path_via(router: &Router, next_hop: IpAddr) -> Result<Path> {
 
 impl Drop for Fabric {
     fn drop(&mut self) {
+        // Later scenarios reuse the nodes, so undo the routes of `setup::attach_node`.
         for (node, number) in self.nodes.iter().zip(1..) {
             if self.layout.attachment == Attachment::SharedLan {
                 let _ = node.ip(&format!("route replace default via {}", Net::Data.v4(Kind::Bird.number())));

@@ -1,4 +1,7 @@
 //! Reads from vipcast's log whether a leader is ready for an early takeover.
+//!
+//! A leader exchanges heartbeats with up to two *successors*. If the heartbeats stop, one of them takes over early,
+//! without waiting for the lease to expire. A scenario that measures this must first wait until they are named.
 
 use std::time::Duration;
 
@@ -23,8 +26,10 @@ pub enum Role {
 }
 
 impl Role {
-    fn has(self, lease: &str) -> bool {
+    /// Whether the Lease with this name belongs to the role.
+    fn uses_lease(self, lease: &str) -> bool {
         match self {
+            // All Leases for Services have this in their names, including the member Leases.
             Self::Leader => !lease.contains("svcs-lock"),
             Self::ServiceOwner => lease.contains("-member."),
         }
@@ -55,7 +60,7 @@ fn successors(log: &str, role: Role) -> Result<Vec<String>> {
     let reports = [event("fast_failover_ready"), event("fast_failover_unavailable"), event("lease_lost")];
     let latest = log.lines().rfind(|line| {
         let is_report = reports.iter().any(|report| report.matches(line));
-        is_report && field(line, "lease").is_some_and(|name| role.has(&name))
+        is_report && field(line, "lease").is_some_and(|name| role.uses_lease(&name))
     });
     let line = latest.context("nothing was reported")?;
     let [ready, ..] = &reports;

@@ -1,5 +1,6 @@
 //! Tests every router with every session type and writes the matrix to `docs/interop.md`.
 //!
+//! A *cell* of the matrix is one combination of session settings, and has its own vipcast process.
 //! All sessions of one router run concurrently, each with its own source address and VIPs:
 //!
 //! ```text
@@ -10,15 +11,13 @@
 mod cell;
 mod document;
 
-use std::net::IpAddr;
-use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Lab, Net};
+use crate::lab::{Lab, MIDDLE, Net};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::site::check_tools;
@@ -28,8 +27,12 @@ use document::CellResult;
 
 /// The routers in the matrix.
 const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
-/// The host number of the router between the data network and the far network.
-const MIDDLE: u8 = 9;
+/// The host number of `near` and of `distant`, each on its own network.
+const VIPCAST_HOST: u8 = 99;
+/// The hold time that the router offers, in seconds.
+const ROUTER_HOLD: u16 = 90;
+/// How many instances stop at once. Their last update is short-lived, and polling the router is slow.
+const SHUTDOWN_BATCH: usize = 8;
 /// Timeout for establishing all sessions of one router.
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long they must stay up: more than twice the hold time of 9 s.
@@ -57,37 +60,38 @@ pub fn run(names: &[&str]) -> Result<()> {
 
     let mut lab = Lab::build()?;
     let mut tables = Vec::new();
+    let mut failed = 0;
     for kind in selected {
         println!("{kind}: {} sessions", cells().len());
         let results = test_router(&lab, kind).inspect_err(|_| lab.run.keep_logs())?;
         let table = document::table(kind, &document::version(kind)?, &results);
         println!("{table}");
-        if results.iter().any(|(_, result)| result.is_failure()) {
+        tables.push(table);
+
+        failed += results.iter().filter(|(_, result)| result.is_failure()).count();
+        if failed > 0 {
             lab.run.keep_logs();
         }
-        tables.push((table, results));
     }
 
     if names.is_empty() {
-        document::write(tables.iter().map(|(table, _)| table.as_str()))?;
+        document::write(tables.iter().map(String::as_str))?;
     }
-    let results = tables.iter().flat_map(|(_, results)| results);
-    let failed = results.filter(|(_, result)| result.is_failure()).count();
     ensure!(failed == 0, "{failed} cells had an unexpected result; logs in {}", lab.run.dir().display());
     Ok(())
 }
 
-/// One vipcast instance and its expected result.
+/// The running test of one cell.
 struct Trial {
     cell: Cell,
-    process: Rc<Process>,
+    process: Process,
     /// The first failure.
     failure: Option<String>,
 }
 
 impl Trial {
-    /// Records a failure, unless there is an earlier one.
-    fn check(&mut self, step: &str, result: Result<()>) {
+    /// Records the result of a step. Only the first failure is kept.
+    fn record(&mut self, step: &str, result: Result<()>) {
         if let (None, Err(error)) = (&self.failure, result) {
             self.failure = Some(format!("{step}: {error:#}"));
         }
@@ -97,8 +101,8 @@ impl Trial {
 /// Tests all session types of one router concurrently.
 fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
-    let near = lab.host("near", &[(Net::Data, 99)])?;
-    let distant = lab.host("distant", &[(Net::Far, 99)])?;
+    let near = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
+    let distant = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
     default_via(&distant, Net::Far)?;
     default_via(&near, Net::Data)?;
     let host = lab.host(&kind.to_string(), &[(Net::Data, kind.number())])?;
@@ -106,13 +110,13 @@ fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
 
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
-    let router = Router::start(kind, &host, Conf { hold: 90, neighbors, ..Conf::new(kind) })?;
+    let router = Router::start(kind, &host, Conf { hold: ROUTER_HOLD, neighbors, ..Conf::new(kind) })?;
 
     let mut trials = Vec::new();
     for cell in cells {
         let node = if cell.multihop { &distant } else { &near };
         cell.add_addresses(node)?;
-        let process = Rc::new(cell.vipcast(kind).start_as(&format!("vipcast-{}", cell.index), node)?);
+        let process = cell.spec(kind).start_as(&format!("vipcast-{}", cell.index), node)?;
         trials.push(Trial { cell, process, failure: None });
     }
 
@@ -124,6 +128,7 @@ fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
     Ok(trials.into_iter().map(|trial| (trial.cell, CellResult::of(trial.cell, trial.failure))).collect())
 }
 
+/// Routes a host on this network through `middle`.
 fn default_via(host: &Host, net: Net) -> Result<()> {
     host.ip(&format!("route replace default via {}", net.v4(MIDDLE)))?;
     host.ip(&format!("-6 route replace default via {}", net.v6(MIDDLE))).map(drop)
@@ -136,7 +141,7 @@ fn expect_routes(router: &Router, trials: &mut [Trial]) {
         let remaining = ESTABLISH_TIMEOUT.saturating_sub(clock::since(start));
         for prefix in trial.cell.prefixes() {
             let learned = wait::until("the route", remaining, || trial.cell.expect_route(router, &prefix));
-            trial.check("route advertised", learned);
+            trial.record("route advertised", learned);
         }
     }
 }
@@ -151,10 +156,10 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
 
         let established = trial.process.logged(&event("session_state").field("to", "Established")).len();
         if established != usize::from(can_establish) {
-            trial.check("session stable", Err(anyhow!("the session was established {established} times")));
+            trial.record("session stable", Err(anyhow!("the session was established {established} times")));
         }
         if !can_establish && !output.contains(MD5_TIMEOUT_MESSAGE) {
-            trial.check("timeout logged", Err(anyhow!("the expected log line is missing")));
+            trial.record("timeout logged", Err(anyhow!("the expected log line is missing")));
         }
     }
     Ok(())
@@ -162,8 +167,7 @@ fn expect_stable(trials: &mut [Trial]) -> Result<()> {
 
 /// After SIGTERM, each instance updates its routes, withdraws them and exits.
 fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()> {
-    // Stop a few at a time, because the update is short-lived and polling is slow.
-    for batch in trials.chunks_mut(8) {
+    for batch in trials.chunks_mut(SHUTDOWN_BATCH) {
         for trial in batch.iter() {
             trial.process.term()?;
         }
@@ -174,16 +178,16 @@ fn expect_graceful_shutdown(router: &Router, trials: &mut [Trial]) -> Result<()>
                 let remaining = GRACEFUL_SHUTDOWN_DELAY.saturating_sub(clock::since(signalled));
                 let updated =
                     wait::until("the updated route", remaining, || trial.cell.expect_updated_route(router, &prefix));
-                trial.check("route updated", updated);
+                trial.record("route updated", updated);
             }
         }
 
         for trial in batch.iter_mut() {
             let exited = expect_clean_exit(&trial.process);
-            trial.check("clean exit", exited);
+            trial.record("clean exit", exited);
             for prefix in trial.cell.prefixes() {
                 let withdrawn = router.wait_gone(&prefix, None, Duration::from_secs(5));
-                trial.check("route withdrawn", withdrawn);
+                trial.record("route withdrawn", withdrawn);
             }
         }
     }
@@ -194,9 +198,4 @@ fn expect_clean_exit(vipcast: &Process) -> Result<()> {
     let status = vipcast.wait_exit(GRACEFUL_SHUTDOWN_DELAY + Duration::from_secs(10))?;
     ensure!(status.success(), "vipcast exited with {status}");
     Ok(())
-}
-
-/// Formats an address as an argument for `ip`.
-fn with_length(address: IpAddr) -> String {
-    format!("{address}/{}", if address.is_ipv4() { 24 } else { 64 })
 }

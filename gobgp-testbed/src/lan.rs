@@ -4,14 +4,13 @@
 //! which answers ARP requests for as long as the address is bound.
 
 mod address_monitor;
+mod failover;
 mod failure;
 mod speaker;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
-use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -19,9 +18,8 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
-use crate::lab::{Cut, Net};
-use crate::parts::apiserver::ApiServer;
-use crate::parts::etcd::Etcd;
+use crate::lab::Net;
+use crate::parts::kubevip::Environment;
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::parts::{keepalived, kubevip, metallb};
@@ -29,6 +27,7 @@ use crate::process::Process;
 use crate::{clock, wait};
 
 pub use address_monitor::AddressMonitor;
+pub use failover::Impact;
 pub use failure::Failure;
 pub use speaker::Speaker;
 
@@ -40,12 +39,6 @@ const NEIGHBOR_HOST: u8 = 70;
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the probes continue after a failover.
-const OBSERVATION: Duration = Duration::from_secs(1);
-/// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
-const DWELL_MARGIN: Duration = Duration::from_secs(11);
-/// How long a frozen leader stays frozen, at least.
-const FREEZE_DURATION: Duration = Duration::from_secs(12);
 
 /// The VIP, an address in the nodes' subnet.
 #[must_use]
@@ -59,41 +52,18 @@ pub fn vip6() -> IpAddr {
     IpAddr::V6(Net::Data.v6(VIP_HOST))
 }
 
-/// The measured impact of a failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Impact {
-    /// The longest outage for a neighbor on the LAN.
-    pub near: Duration,
-    /// The longest outage for a client behind a router.
-    pub far: Duration,
-    /// The number of lost pings, for both clients together.
-    pub lost: usize,
-    /// The duration of dual ownership.
-    pub dual_owned: Duration,
-    /// The number of pings that the old leader answered after another node's first reply.
-    pub stale_replies: usize,
-}
-
-impl fmt::Display for Impact {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { near, far, lost, dual_owned, stale_replies } = self;
-        write!(
-            f,
-            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {dual_owned:.1?}; \
-             stale replies {stale_replies}"
-        )
-    }
-}
-
 /// The nodes and the clients that ping the VIP.
 #[derive(Debug)]
 pub struct Lan<'a> {
     cluster: &'a mut Cluster,
     speaker: Speaker,
-    extra_env: Vec<(&'static str, String)>,
+    extra_env: Environment,
+    /// The speaker's process on each node.
     speakers: BTreeMap<u8, Process>,
+    /// The client on the nodes' own network.
     neighbor: Host,
     monitor: AddressMonitor,
+    /// Runs only for a speaker that does not bind the address; see [`start_arp_flusher`].
     _arp_flusher: Option<Process>,
 }
 
@@ -102,7 +72,8 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If a program fails to start.
-    pub fn start(cluster: &'a mut Cluster, speaker: Speaker, extra_env: Vec<(&'static str, String)>) -> Result<Self> {
+    pub fn start(cluster: &'a mut Cluster, speaker: Speaker, extra_env: Environment) -> Result<Self> {
+        // The gateway for the routed client. It only forwards, so BIRD itself does not run.
         cluster.site.router_host(Kind::Bird)?;
         let neighbor = cluster.site.host("neighbour", NEIGHBOR_HOST)?;
         let _arp_flusher = if speaker.binds() {
@@ -133,7 +104,7 @@ impl<'a> Lan<'a> {
     ///
     /// # Errors
     /// If there is no such node.
-    pub fn environment(&self, number: u8) -> Result<Vec<(&'static str, String)>> {
+    pub fn environment(&self, number: u8) -> Result<Environment> {
         let mut environment = kubevip::arp_environment(self.cluster, number)?;
         let socket = self.cluster.site.node(number)?.file("vipcast.sock");
         environment.push(("control_socket", socket.display().to_string()));
@@ -159,6 +130,7 @@ impl<'a> Lan<'a> {
             Speaker::Keepalived(interval) => keepalived::start(node, number, vip(), interval)?,
             Speaker::Metallb => metallb::start(self.cluster, number, vip())?,
         };
+        // Real-time scheduling is best effort.
         let _ = process.set_realtime();
         self.speakers.insert(number, process);
         Ok(())
@@ -206,7 +178,8 @@ impl<'a> Lan<'a> {
         Ok(reply.received.saturating_sub(from))
     }
 
-    /// Waits until exactly one node has the address, and returns it. With a Lease, that must be the holder.
+    /// Waits until exactly one node has the address, and returns it. With a Lease, that must be the holder,
+    /// and for at least `min_tenure`.
     ///
     /// # Errors
     /// If the wait times out.
@@ -250,8 +223,10 @@ impl<'a> Lan<'a> {
             let since = clock::now().saturating_sub(STABLE_FOR);
             let first = probe.replies()?.first().context("no reply")?.sent;
             let nodes = probe.replies_by_node(since)?;
-            match nodes.keys().collect::<Vec<_>>()[..] {
-                [Some(node)] if first < since => Ok(*node),
+            let responders: Vec<Option<u8>> = nodes.keys().copied().collect();
+            let covers_window = first < since;
+            match responders[..] {
+                [Some(node)] if covers_window => Ok(node),
                 _ => bail!("replies by node: {nodes:?}"),
             }
         })
@@ -274,137 +249,6 @@ impl<'a> Lan<'a> {
             Ok(())
         })
     }
-
-    /// Injects a fault on the leader, measures the impact and waits for recovery.
-    ///
-    /// # Errors
-    /// If the cluster does not converge.
-    pub fn fail(&mut self, failure: Failure) -> Result<Impact> {
-        let holder = self.settle(if failure.needs_stable_holder() { DWELL_MARGIN } else { Duration::ZERO })?;
-        if failure == Failure::EtcdLeaderLost {
-            self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
-        }
-        self.wait_others(holder)?;
-
-        let near = self.start_probe(vip())?;
-        let far = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
-        for probe in [&near, &far] {
-            probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
-        }
-
-        let from = clock::now();
-        self.inject(failure, holder)?;
-        let takeover = wait::until("a reply from another node", TIMEOUT, || {
-            near.first_takeover_reply(holder, from)?.context("no other node replied")
-        })?;
-        if failure == Failure::Frozen {
-            sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
-        }
-        sleep(OBSERVATION);
-
-        self.heal(failure, holder)?;
-        if matches!(self.speaker, Speaker::Other(_)) {
-            self.clean_up_kube_vip(holder)?;
-        }
-        self.settle(Duration::ZERO)?;
-        sleep(OBSERVATION);
-
-        let end = clock::now();
-        Ok(Impact {
-            near: near.longest_gap(from, end)?,
-            far: far.longest_gap(from, end)?,
-            lost: near.lost(from)? + far.lost(from)?,
-            dual_owned: self.monitor.dual_owned(from.min(takeover.received))?,
-            stale_replies: count_stale_replies(&near, holder, from)? + count_stale_replies(&far, holder, from)?,
-        })
-    }
-
-    fn inject(&mut self, failure: Failure, holder: u8) -> Result<()> {
-        let node = self.cluster.site.node(holder)?.clone();
-        match failure {
-            Failure::Stopped => self.speaker(holder)?.term(),
-            Failure::Killed => {
-                self.speaker(holder)?.kill();
-                Ok(())
-            }
-            Failure::Frozen => self.speaker(holder)?.freeze(),
-            Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
-            Failure::NoCarrier => self.cluster.site.lab.drop_carrier(&node, Net::Data),
-            Failure::ServerDead => self.server(holder)?.process()?.freeze(),
-            Failure::ServerKilled => self.server(holder).map(|server| server.kill()),
-            Failure::SilentLink => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
-            Failure::AddressLost => self.cluster.site.lab.remove_address(&node, holder),
-            // The etcd member keeps running without links, which its peers cannot distinguish from its death.
-            Failure::PowerLoss | Failure::EtcdLeaderLost => {
-                self.speaker(holder)?.freeze()?;
-                self.cluster.site.lab.power_off(&node)?;
-                self.speaker(holder)?.kill();
-                self.server(holder)?.kill();
-                Ok(())
-            }
-        }
-    }
-
-    fn heal(&mut self, failure: Failure, holder: u8) -> Result<()> {
-        let node = self.cluster.site.node(holder)?.clone();
-        match failure {
-            Failure::Stopped => {
-                self.speaker(holder)?.wait_exit(TIMEOUT)?;
-                self.start_speaker(holder)
-            }
-            Failure::Killed => self.start_speaker(holder),
-            Failure::Frozen => self.speaker(holder)?.thaw(),
-            Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
-            Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
-            Failure::NoCarrier => self.cluster.site.lab.restore_carrier(&node, Net::Data),
-            Failure::ServerDead => self.server(holder)?.process()?.thaw(),
-            Failure::ServerKilled => self.server(holder)?.restart(),
-            Failure::PowerLoss | Failure::EtcdLeaderLost => {
-                self.cluster.site.lab.power_on(&node, holder)?;
-                if failure == Failure::EtcdLeaderLost {
-                    self.stacked_etcd()?.wait_healthy(TIMEOUT)?;
-                }
-                let server = self.server(holder)?;
-                server.restart()?;
-                server.wait_ready(TIMEOUT)?;
-                self.start_speaker(holder)
-            }
-        }
-    }
-
-    /// Acts as the kubelet and the operator for kube-vip, which exits when it loses the lease and leaves its address
-    /// bound when it is killed.
-    fn clean_up_kube_vip(&mut self, holder: u8) -> Result<()> {
-        sleep(OBSERVATION);
-        for number in 1..=3 {
-            if self.speaker(number)?.exited()?.is_some() {
-                self.start_speaker(number)?;
-            }
-        }
-
-        if self.cluster.wait_leader(TIMEOUT)? != holder {
-            let address = format!("{}/32 dev {}", vip(), Net::Data.device());
-            // The address is usually already unbound.
-            let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));
-        }
-        Ok(())
-    }
-
-    fn stacked_etcd(&self) -> Result<&Etcd> {
-        self.cluster.stacked.as_ref().context("etcd does not run on the nodes")
-    }
-
-    fn server(&mut self, number: u8) -> Result<&mut ApiServer> {
-        let index = usize::from(number).saturating_sub(1);
-        self.cluster.servers.get_mut(index).with_context(|| format!("no API server on n{number}"))
-    }
-}
-
-/// Counts the replies of the old leader that arrived after the takeover.
-fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
-    let takeover = probe.first_takeover_reply(old_leader, from)?.context("no other node replied")?.received;
-    let replies = probe.replies()?;
-    Ok(replies.iter().filter(|reply| reply.received > takeover && reply.node == Some(old_leader)).count())
 }
 
 /// Makes a neighbor resolve the address repeatedly. With a cached entry, a node would keep answering pings even if

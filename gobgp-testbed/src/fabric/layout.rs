@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use crate::lab::{NODE_AS, Net, Uplink, Wiring};
+use crate::lab::{NODE_AS, Net, Uplink, Wiring, node_host_number};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::Kind;
 
@@ -101,6 +101,7 @@ impl Leaf {
         Self { rack, side: Side::A }
     }
 
+    /// The L of the address plan.
     pub(super) const fn number(self) -> u8 {
         match self.side {
             Side::A => self.rack,
@@ -187,13 +188,13 @@ impl Layout {
         match self.attachment {
             Attachment::SharedLan => Uplink {
                 segment: Net::Data.bridge(),
-                address: Net::Data.v4(10 + node),
+                address: Net::Data.v4(node_host_number(node)),
                 prefix: 24,
                 gateway: Net::Data.v4(leaf.host_number()),
             },
             Attachment::RackSubnet => Uplink {
                 segment: format!("rack{}", leaf.rack),
-                address: Ipv4Addr::new(10, 82, leaf.rack, 10 + node),
+                address: Ipv4Addr::new(10, 82, leaf.rack, node_host_number(node)),
                 prefix: 24,
                 gateway: Ipv4Addr::new(10, 82, leaf.rack, 1),
             },
@@ -216,10 +217,11 @@ impl Layout {
     pub(super) fn loopback(&self, node: u8) -> Option<Ipv4Addr> {
         match self.attachment {
             Attachment::SharedLan | Attachment::RackSubnet => None,
-            Attachment::DualHomed(_) => Some(Ipv4Addr::new(10, 84, 0, 10 + node)),
+            Attachment::DualHomed(_) => Some(Ipv4Addr::new(10, 84, 0, node_host_number(node))),
         }
     }
 
+    /// A node's links and addresses.
     pub(super) fn wiring(&self, node: u8) -> Wiring {
         let uplinks = self.leaves_in(self.rack_of(node)).into_iter().map(|leaf| self.link(node, leaf)).collect();
         Wiring { uplinks, loopback: self.loopback(node) }

@@ -20,7 +20,7 @@ const SPINE: u8 = 9;
 const KEEPALIVE: u16 = 2;
 
 /// Starts the spine, with a link for each leaf, and routes the client through it.
-pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
+pub(super) fn start_spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
     let host = site.lab.forwarding_host("spine", &[(Net::Client, SPINE)])?;
     let mut neighbors = Vec::new();
     for leaf in layout.leaves() {
@@ -33,6 +33,7 @@ pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
         neighbors.push(transit(leaf.uplink_address(), leaf.asn()));
     }
 
+    // A dual-homed node's address is reachable through both leaves of its rack.
     for node in layout.nodes() {
         let Some(address) = layout.loopback(node) else { continue };
         let leaves = layout.leaves_in(layout.rack_of(node));
@@ -46,7 +47,7 @@ pub(super) fn spine(site: &mut Site, layout: &Layout) -> Result<Rc<Router>> {
 }
 
 /// Starts a leaf, with links to the spine and for its nodes.
-pub(super) fn leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Router>> {
+pub(super) fn start_leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Router>> {
     let host = if layout.attachment == Attachment::SharedLan {
         site.lab.forwarding_host(&leaf.name(), &[(Net::Data, leaf.host_number())])?
     } else {
@@ -65,17 +66,20 @@ pub(super) fn leaf(site: &mut Site, layout: &Layout, leaf: Leaf) -> Result<Rc<Ro
         let asn = layout.external_as(node);
         neighbors.push(Neighbor { asn, bfd: layout.bfd, ..Neighbor::new(address.into()) });
         if layout.host_router == Some(HostRouter::BesideVipcast) {
+            // The host router peers from the node address, which is on `lo` and not on the link.
             neighbors.push(Neighbor { asn, multihop: Some(2), ..Neighbor::new(layout.node_address(node).into()) });
         }
     }
     site.router_on(&host, layout.kind, conf(layout, leaf.asn(), Net::Data.v4(leaf.host_number()), neighbors))
 }
 
+/// Connects a leaf to the links of its nodes. Nodes that share a subnet share one link.
 fn add_downlinks(site: &Site, layout: &Layout, leaf: Leaf, host: &Host) -> Result<()> {
     let mut connected = BTreeSet::new();
     for node in layout.nodes_in(leaf.rack) {
         let link = layout.link(node, leaf);
-        if connected.insert(link.segment.clone()) {
+        let is_new_segment = connected.insert(link.segment.clone());
+        if is_new_segment {
             site.lab.connect(host, &link.segment, &link.segment)?;
             host.ip(&format!("address add {}/{} dev {}", link.gateway, link.prefix, link.segment))?;
         }
@@ -87,7 +91,7 @@ fn add_downlinks(site: &Site, layout: &Layout, leaf: Leaf, host: &Host) -> Resul
 }
 
 /// Routes a node through its leaves, and starts its host router.
-pub(super) fn node(site: &mut Site, layout: &Layout, number: u8) -> Result<()> {
+pub(super) fn attach_node(site: &mut Site, layout: &Layout, number: u8) -> Result<()> {
     let host = site.node(number)?.clone();
     if layout.attachment == Attachment::SharedLan {
         let link = layout.link(number, Leaf::first(layout.rack_of(number)));

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Result, ensure};
 
-use super::{GRACEFUL_SHUTDOWN_DELAY, with_length};
+use super::GRACEFUL_SHUTDOWN_DELAY;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::router::{Kind, Neighbor, Router};
@@ -15,12 +15,17 @@ const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
 /// The host number of the first vipcast instance. Lower numbers belong to the lab's hosts.
 const FIRST_HOST: u8 = 100;
+/// The router's hop limit for a multihop session.
+const MULTIHOP_TTL: u8 = 5;
+/// The well-known community of RFC 8326.
+const GRACEFUL_SHUTDOWN: &str = "65535:0";
 
 /// The TCP-MD5 configuration of both ends of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Md5 {
     None,
     Matching,
+    /// Both ends have a key, but not the same.
     Wrong,
     VipcastOnly,
     RouterOnly,
@@ -53,8 +58,11 @@ impl Md5 {
 pub(super) struct Cell {
     /// Unique among the sessions of one router.
     pub(super) index: u8,
+    /// Whether the session runs over IPv6. It carries routes of both families either way.
     pub(super) v6: bool,
+    /// Whether the session is iBGP.
     pub(super) internal: bool,
+    /// Whether vipcast is two hops from the router.
     pub(super) multihop: bool,
     pub(super) md5: Md5,
     /// The hold time that vipcast offers, in seconds.
@@ -63,11 +71,13 @@ pub(super) struct Cell {
 
 /// The hold times of the matrix.
 pub(super) const HOLD_TIMES: [u16; 4] = [3, 9, 90, 0];
+/// The hold time of the sessions with mismatched keys.
+const MISMATCH_HOLD: u16 = 9;
 
 /// All sessions of one router, row by row. Matching keys are tested with every hold time, mismatched keys with one.
 pub(super) fn cells() -> Vec<Cell> {
     let matching = [Md5::None, Md5::Matching].into_iter().flat_map(|md5| HOLD_TIMES.map(|hold| (md5, hold)));
-    let mismatched = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, 9));
+    let mismatched = [Md5::Wrong, Md5::VipcastOnly, Md5::RouterOnly].map(|md5| (md5, MISMATCH_HOLD));
     let columns: Vec<(Md5, u16)> = matching.chain(mismatched).collect();
 
     let mut cells = Vec::new();
@@ -90,17 +100,17 @@ impl Cell {
         if self.multihop { Net::Far } else { Net::Data }
     }
 
-    fn v4(self) -> Ipv4Addr {
+    fn ipv4_address(self) -> Ipv4Addr {
         self.net().v4(FIRST_HOST + self.index)
     }
 
-    fn v6(self) -> Ipv6Addr {
+    fn ipv6_address(self) -> Ipv6Addr {
         self.net().v6(FIRST_HOST + self.index)
     }
 
     /// vipcast's address in the session.
     pub(super) fn address(self) -> IpAddr {
-        if self.v6 { self.v6().into() } else { self.v4().into() }
+        if self.v6 { self.ipv6_address().into() } else { self.ipv4_address().into() }
     }
 
     fn vips(self) -> [IpAddr; 2] {
@@ -112,6 +122,7 @@ impl Cell {
         self.vips().map(|vip| format!("{vip}/{}", if vip.is_ipv4() { 32 } else { 128 }))
     }
 
+    /// vipcast's AS.
     fn asn(self, kind: Kind) -> u32 {
         if self.internal { kind.asn() } else { NODE_AS }
     }
@@ -121,7 +132,7 @@ impl Cell {
         Neighbor {
             asn: self.asn(kind),
             password: self.md5.router_password(),
-            multihop: self.multihop.then_some(5),
+            multihop: self.multihop.then_some(MULTIHOP_TTL),
             ..Neighbor::new(self.address())
         }
     }
@@ -129,14 +140,15 @@ impl Cell {
     /// Adds the cell's source addresses to the host.
     pub(super) fn add_addresses(self, host: &Host) -> Result<()> {
         let device = self.net().device();
-        host.ip(&format!("address add {} dev {device}", with_length(self.v4().into())))?;
-        host.ip(&format!("address add {} dev {device} nodad", with_length(self.v6().into()))).map(drop)
+        host.ip(&format!("address add {}/24 dev {device}", self.ipv4_address()))?;
+        host.ip(&format!("address add {}/64 dev {device} nodad", self.ipv6_address())).map(drop)
     }
 
     /// vipcast's command line.
-    pub(super) fn vipcast(self, kind: Kind) -> Spec {
-        let router = if self.v6 { Net::Data.v6(kind.number()).into() } else { kind.address() };
+    pub(super) fn spec(self, kind: Kind) -> Spec {
+        let router = if self.v6 { kind.address6() } else { kind.address() };
         let [v4, v6] = self.vips();
+        // Only eBGP sessions are limited to one hop by default.
         let multihop = self.multihop && !self.internal;
         Spec::manager()
             .switch("bgp")
@@ -168,7 +180,7 @@ impl Cell {
     pub(super) fn expect_updated_route(self, router: &Router, prefix: &str) -> Result<()> {
         let paths = router.paths(prefix)?;
         let path = paths.first().ok_or_else(|| Fatal("the route was withdrawn without an update".to_owned()))?;
-        ensure!(path.communities.iter().any(|community| community == "65535:0"), "{path:?}");
+        ensure!(path.communities.contains(GRACEFUL_SHUTDOWN), "{path:?}");
         Ok(())
     }
 }

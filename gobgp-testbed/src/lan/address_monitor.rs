@@ -14,7 +14,9 @@ use crate::process::Process;
 
 /// Runs `ip monitor address` on every node.
 #[derive(Debug)]
-pub struct AddressMonitor(Vec<Process>);
+pub struct AddressMonitor {
+    processes: Vec<Process>,
+}
 
 impl AddressMonitor {
     /// Starts the monitors.
@@ -22,7 +24,8 @@ impl AddressMonitor {
     /// # Errors
     /// If `ip` cannot be started.
     pub fn watch(lab: &Lab) -> Result<Self> {
-        lab.nodes.iter().map(watch).collect::<Result<_>>().map(Self)
+        let processes = lab.nodes.iter().map(start_monitor).collect::<Result<_>>()?;
+        Ok(Self { processes })
     }
 
     /// How long two nodes had the VIP at the same time, since `from`.
@@ -39,7 +42,7 @@ impl AddressMonitor {
     /// If a monitor has exited.
     pub fn dual_owned_for(&self, address: IpAddr, from: Duration) -> Result<Duration> {
         let mut spans_by_node = Vec::new();
-        for monitor in &self.0 {
+        for monitor in &self.processes {
             monitor.alive()?;
             spans_by_node.push(parse_spans(&monitor.output(), &address.to_string())?);
         }
@@ -55,7 +58,7 @@ struct Span {
     end: Option<Duration>,
 }
 
-fn watch(node: &Host) -> Result<Process> {
+fn start_monitor(node: &Host) -> Result<Process> {
     node.spawn("addresses", Path::new("/sbin/ip"), |command| {
         command.env("TZ", "UTC").args(["-ts", "-o", "monitor", "address"]);
     })

@@ -1,0 +1,151 @@
+//! The demo's output: one timestamped line for each change of the lease, the route or the node that answers the client.
+
+use std::net::IpAddr;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::{Backend, Network, TIMEOUT};
+use crate::clock;
+use crate::lab::VIP;
+use crate::parts::probe::Probe;
+use crate::site::PREFIX;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The shortest gap in the client's ping that is reported as an outage.
+const MIN_OUTAGE: Duration = Duration::from_millis(100);
+
+/// Prints state changes as they occur.
+pub(super) struct Timeline {
+    start: Duration,
+    pub network: Network,
+    /// The client's ping.
+    pub probe: Probe,
+    /// The lease holder that was printed last. Empty if there is none.
+    lease: String,
+    /// The description of the best path that was printed last. Empty if there is none.
+    route: String,
+    /// The next hop of that path.
+    next_hop: Option<IpAddr>,
+    /// The node that last answered the client.
+    server: Option<u8>,
+    /// The number of replies processed so far.
+    replies_seen: usize,
+}
+
+impl Timeline {
+    pub(super) fn new(network: Network, probe: Probe) -> Self {
+        Self {
+            start: clock::now(),
+            network,
+            probe,
+            lease: String::new(),
+            route: String::new(),
+            next_hop: None,
+            server: None,
+            replies_seen: 0,
+        }
+    }
+
+    pub(super) fn print(&self, actor: &str, message: &str) {
+        self.print_at(clock::now(), actor, message);
+    }
+
+    fn print_at(&self, when: Duration, actor: &str, message: &str) {
+        println!("{:8.2}  {actor:8} {message}", when.saturating_sub(self.start).as_secs_f64());
+    }
+
+    /// Polls the lease, the router's table and the client's ping once.
+    fn poll(&mut self, backend: &Backend) -> Result<()> {
+        self.poll_lease(backend)?;
+        self.poll_route()?;
+        self.poll_ping()
+    }
+
+    fn poll_lease(&mut self, backend: &Backend) -> Result<()> {
+        let lease = backend.holder()?;
+        if lease != self.lease {
+            let message = if lease.is_empty() { "no holder".to_owned() } else { format!("held by {lease}") };
+            self.print("lease", &message);
+            self.lease = lease;
+        }
+        Ok(())
+    }
+
+    fn poll_route(&mut self) -> Result<()> {
+        let best = self.network.router().best(PREFIX)?;
+        self.next_hop = best.as_ref().map(|path| path.next_hop);
+
+        let route = match best {
+            None => String::new(),
+            Some(path) => format!("via {} AS path {:?} MED {:?}", path.next_hop, path.as_path, path.med.unwrap_or(0)),
+        };
+        if route != self.route {
+            let change = if route.is_empty() { "withdrawn" } else { &route };
+            self.print(self.network.router().host().name(), &format!("{PREFIX} {change}"));
+            self.route = route;
+        }
+        Ok(())
+    }
+
+    fn poll_ping(&mut self) -> Result<()> {
+        let replies = self.probe.replies()?;
+        // Start with the pair that ends at the first new reply.
+        for pair in replies.windows(2).skip(self.replies_seen.saturating_sub(1)) {
+            let [before, after] = pair else { continue };
+            let gap = after.received.saturating_sub(before.received);
+            if gap >= MIN_OUTAGE {
+                self.print_at(after.received, "client", &format!("outage of {:.2} s ended", gap.as_secs_f64()));
+            }
+        }
+        self.replies_seen = replies.len();
+
+        let Some(last) = replies.last() else { return Ok(()) };
+        if let Some(node) = last.node
+            && last.node != self.server
+        {
+            // Report the time of the new node's first reply, not the time of this poll.
+            let first = replies.iter().rposition(|reply| reply.node != last.node).map_or(0, |before| before + 1);
+            let first = replies.get(first).unwrap_or(last);
+            self.print_at(first.received, "client", &format!("ping {VIP}: reply from n{node}"));
+            self.server = last.node;
+        }
+        Ok(())
+    }
+
+    /// Polls for this long.
+    pub(super) fn watch(&mut self, backend: &Backend, duration: Duration) -> Result<()> {
+        let start = clock::now();
+        while clock::since(start) < duration {
+            self.poll(backend)?;
+            sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Polls until the lease, the router and the client agree on a node other than `before`.
+    pub(super) fn watch_until_served(&mut self, backend: &Backend, before: Option<u8>) -> Result<u8> {
+        let start = clock::now();
+        loop {
+            self.poll(backend)?;
+            if let Some(node) = self.server
+                && Some(node) != before
+            {
+                let routed = self.next_hop == Some(self.network.next_hop(node));
+                if routed && self.lease == format!("n{node}") {
+                    return Ok(node);
+                }
+            }
+
+            ensure!(
+                clock::since(start) < TIMEOUT,
+                "the VIP is not served after {TIMEOUT:?}; lease {:?}, route {:?}, ping {:?}",
+                self.lease,
+                self.route,
+                self.server
+            );
+            sleep(POLL_INTERVAL);
+        }
+    }
+}

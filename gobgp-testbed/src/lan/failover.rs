@@ -1,0 +1,175 @@
+//! Fails the leader of an ARP cluster, restores it, and measures the impact on the clients.
+
+use std::fmt;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::{Failure, Lan, PING_INTERVAL, Speaker, TIMEOUT, vip};
+use crate::lab::{Cut, Net};
+use crate::parts::etcd::Etcd;
+use crate::parts::probe::{Probe, count_stale};
+use crate::{clock, wait};
+
+/// How long the probes continue after a failover.
+const OBSERVATION: Duration = Duration::from_secs(1);
+/// After repeated moves, an unhealthy leader hands over only when it has led for 10 s.
+const DWELL_MARGIN: Duration = Duration::from_secs(11);
+/// How long a frozen leader stays frozen, at least.
+const FREEZE_DURATION: Duration = Duration::from_secs(12);
+
+/// The measured impact of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Impact {
+    /// The longest outage for a neighbor on the LAN.
+    pub near: Duration,
+    /// The longest outage for a client behind a router.
+    pub far: Duration,
+    /// The number of lost pings, for both clients together.
+    pub lost: usize,
+    /// The duration of dual ownership.
+    pub dual_owned: Duration,
+    /// The number of pings that the old leader answered after another node's first reply.
+    pub stale_replies: usize,
+}
+
+impl fmt::Display for Impact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { near, far, lost, dual_owned, stale_replies } = self;
+        write!(
+            f,
+            "outage {near:.1?} on the LAN, {far:.1?} behind the router; lost {lost}; dual ownership {dual_owned:.1?}; \
+             stale replies {stale_replies}"
+        )
+    }
+}
+
+impl Lan<'_> {
+    /// Injects a fault on the leader, measures the impact and waits for recovery.
+    ///
+    /// # Errors
+    /// If the cluster does not converge.
+    pub fn fail(&mut self, failure: Failure) -> Result<Impact> {
+        let min_tenure = if failure.needs_stable_holder() { DWELL_MARGIN } else { Duration::ZERO };
+        let holder = self.settle(min_tenure)?;
+        if failure == Failure::EtcdLeaderLost {
+            self.stacked_etcd()?.move_leader(usize::from(holder) - 1)?;
+        }
+        self.wait_others(holder)?;
+
+        let near = self.start_probe(vip())?;
+        let far = Probe::start(&self.cluster.site.lab.client, vip(), PING_INTERVAL)?;
+        for probe in [&near, &far] {
+            probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+        }
+
+        let from = clock::now();
+        self.inject(failure, holder)?;
+        let takeover = wait::until("a reply from another node", TIMEOUT, || {
+            near.first_takeover_reply(holder, from)?.context("no other node replied")
+        })?;
+        if failure == Failure::Frozen {
+            sleep(FREEZE_DURATION.saturating_sub(clock::since(from)));
+        }
+        sleep(OBSERVATION);
+
+        self.heal(failure, holder)?;
+        if matches!(self.speaker, Speaker::Other(_)) {
+            self.clean_up_kube_vip(holder)?;
+        }
+        self.settle(Duration::ZERO)?;
+        sleep(OBSERVATION);
+
+        let end = clock::now();
+        Ok(Impact {
+            near: near.longest_gap(from, end)?,
+            far: far.longest_gap(from, end)?,
+            lost: near.lost(from)? + far.lost(from)?,
+            dual_owned: self.monitor.dual_owned(from.min(takeover.received))?,
+            stale_replies: count_stale_replies(&near, holder, from)? + count_stale_replies(&far, holder, from)?,
+        })
+    }
+
+    fn inject(&mut self, failure: Failure, holder: u8) -> Result<()> {
+        let node = self.cluster.site.node(holder)?.clone();
+        match failure {
+            Failure::Stopped => self.speaker(holder)?.term(),
+            Failure::Killed => {
+                self.speaker(holder)?.kill();
+                Ok(())
+            }
+            Failure::Frozen => self.speaker(holder)?.freeze(),
+            Failure::ApiLost => self.cluster.site.lab.cut(&node, Net::Management, Cut::Both),
+            Failure::NoCarrier => self.cluster.site.lab.drop_carrier(&node, Net::Data),
+            Failure::ServerDead => self.cluster.server(holder)?.process()?.freeze(),
+            Failure::ServerKilled => self.cluster.server(holder).map(|server| server.kill()),
+            Failure::SilentLink => self.cluster.site.lab.cut(&node, Net::Data, Cut::Both),
+            Failure::AddressLost => self.cluster.site.lab.remove_address(&node, holder),
+            // The etcd member keeps running without links, which its peers cannot distinguish from its death.
+            Failure::PowerLoss | Failure::EtcdLeaderLost => {
+                // Freeze first, so that the speaker does not observe the links going down one by one.
+                self.speaker(holder)?.freeze()?;
+                self.cluster.site.lab.power_off(&node)?;
+                self.speaker(holder)?.kill();
+                self.cluster.server(holder)?.kill();
+                Ok(())
+            }
+        }
+    }
+
+    fn heal(&mut self, failure: Failure, holder: u8) -> Result<()> {
+        let node = self.cluster.site.node(holder)?.clone();
+        match failure {
+            Failure::Stopped => {
+                self.speaker(holder)?.wait_exit(TIMEOUT)?;
+                self.start_speaker(holder)
+            }
+            Failure::Killed => self.start_speaker(holder),
+            Failure::Frozen => self.speaker(holder)?.thaw(),
+            Failure::ApiLost | Failure::SilentLink => self.cluster.site.lab.heal_all(),
+            Failure::AddressLost => self.cluster.site.lab.restore_address(&node, holder),
+            Failure::NoCarrier => self.cluster.site.lab.restore_carrier(&node, Net::Data),
+            Failure::ServerDead => self.cluster.server(holder)?.process()?.thaw(),
+            Failure::ServerKilled => self.cluster.server(holder)?.restart(),
+            Failure::PowerLoss | Failure::EtcdLeaderLost => {
+                self.cluster.site.lab.power_on(&node, holder)?;
+                if failure == Failure::EtcdLeaderLost {
+                    self.stacked_etcd()?.wait_healthy(TIMEOUT)?;
+                }
+                let server = self.cluster.server(holder)?;
+                server.restart()?;
+                server.wait_ready(TIMEOUT)?;
+                self.start_speaker(holder)
+            }
+        }
+    }
+
+    /// Acts as the kubelet and the operator for kube-vip, which exits when it loses the lease and leaves its address
+    /// bound when it is killed.
+    fn clean_up_kube_vip(&mut self, holder: u8) -> Result<()> {
+        sleep(OBSERVATION);
+        for number in 1..=3 {
+            if self.speaker(number)?.exited()?.is_some() {
+                self.start_speaker(number)?;
+            }
+        }
+
+        if self.cluster.wait_leader(TIMEOUT)? != holder {
+            let address = format!("{}/32 dev {}", vip(), Net::Data.device());
+            // The address is usually already unbound.
+            let _ = self.cluster.site.node(holder)?.ip(&format!("address del {address}"));
+        }
+        Ok(())
+    }
+
+    fn stacked_etcd(&self) -> Result<&Etcd> {
+        self.cluster.stacked.as_ref().context("etcd does not run on the nodes")
+    }
+}
+
+/// Counts the replies of the old leader that arrived after the first takeover since `from`.
+fn count_stale_replies(probe: &Probe, old_leader: u8, from: Duration) -> Result<usize> {
+    let takeover = probe.first_takeover_reply(old_leader, from)?.context("no other node replied")?;
+    Ok(count_stale(&probe.replies()?, old_leader, takeover.received))
+}
