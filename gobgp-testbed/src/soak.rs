@@ -1,4 +1,8 @@
 //! The soak test: seeded random faults on a three-node cluster, with a continuous check of ownership and moves.
+//!
+//! The test runs in *rounds*. Each injects one or two faults from the `plan`, heals them and waits for recovery.
+//! Meanwhile the `network` samples which nodes answer for each address. A *finding* is a violation in these samples:
+//! dual ownership for too long, or a move to another node that has no cause among the faults.
 
 mod cause;
 mod dual_ownership;
@@ -17,7 +21,7 @@ use crate::site::{Site, check_tools};
 use dual_ownership::Impact;
 use fixture::SoakFixture;
 use options::Options;
-use plan::Plan;
+use plan::{Plan, Round};
 
 /// Runs `soak MINUTES [--mode arp|bgp] [--seed N]`.
 ///
@@ -27,7 +31,7 @@ use plan::Plan;
 pub fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments, clock::wall().as_secs())?;
     check_tools()?;
-    println!("{options}; vip_preserve_on_leadership_loss={}", options.preserves());
+    println!("{options}; vip_preserve_on_leadership_loss={}", options.preserves_vip());
 
     let mut cluster = Cluster::start(Site::build()?)?;
     let result = run_on(&mut cluster, options);
@@ -60,37 +64,34 @@ fn run_rounds(fixture: &mut SoakFixture<'_>, options: Options, summary: &mut Sum
     let mut owners = fixture.wait_served(clock::now())?;
 
     let start = clock::now();
-    let mut from = start;
+    let mut unchecked_since = start;
     while clock::since(start) < options.duration {
         let round = plan.next_round(&owners);
         let heading = format!("{} owners {owners:?}; {round}", timestamp()?);
         println!("{heading}");
-        for step in &round.steps {
-            *summary.faults.entry(step.action.kind()).or_default() += 1;
-        }
+        summary.count_faults(&round);
 
         let injected = fixture.inject(&round)?;
         let healed = clock::now();
         let served = fixture.wait_served(healed);
-        let samples = fixture.network.samples(from)?;
-        from = clock::now();
+        let samples = fixture.network.samples(unchecked_since)?;
+        unchecked_since = clock::now();
 
         let result = dual_ownership::check_round(&round, &samples, healed, &addresses);
         let moves = cause::moves(&samples, &addresses, &owners);
         println!("    {}, {} moves", result.impact, moves.len());
 
-        let mut findings = result.findings;
-        let unjustified = moves.iter().filter(|moved| !moved.has_cause(&injected));
-        findings.extend(unjustified.map(|moved| format!("{moved} without a cause")));
-        for finding in findings {
-            println!("    FINDING: {finding}");
-            summary.findings.push(format!("{heading}: {finding}"));
+        for finding in &result.findings {
+            summary.report_finding(&heading, finding);
+        }
+        for moved in moves.iter().filter(|moved| !moved.has_cause(&injected)) {
+            summary.report_finding(&heading, &format!("{moved} without a cause"));
         }
 
         // The findings are recorded even if the cluster did not recover.
         owners = served?;
         summary.impacts.push(result.impact);
-        fixture.network.forget(&fixture.cluster.site)?;
+        fixture.network.restart_probes(&fixture.cluster.site)?;
     }
     Ok(())
 }
@@ -101,16 +102,30 @@ fn timestamp() -> Result<String> {
     Ok(jiff::Timestamp::from_second(seconds)?.to_string())
 }
 
+/// The results of all rounds so far.
 #[derive(Default)]
 struct Summary {
     /// How often each kind of fault was injected.
     faults: BTreeMap<&'static str, usize>,
+    /// One for each completed round.
     impacts: Vec<Impact>,
     /// Dual ownership and moves without a cause, each with its round.
     findings: Vec<String>,
 }
 
 impl Summary {
+    fn count_faults(&mut self, round: &Round) {
+        for step in &round.steps {
+            *self.faults.entry(step.action.kind()).or_default() += 1;
+        }
+    }
+
+    /// Prints a finding, and keeps it with the heading of its round.
+    fn report_finding(&mut self, heading: &str, finding: &str) {
+        println!("    FINDING: {finding}");
+        self.findings.push(format!("{heading}: {finding}"));
+    }
+
     fn print(&self) {
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         println!("\n{} rounds completed; faults: {}", self.impacts.len(), faults.join(", "));

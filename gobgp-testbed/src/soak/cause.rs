@@ -12,21 +12,23 @@ use super::plan::Action;
 use crate::nodes::Fault;
 use crate::parts::responders::Sample;
 
+/// The shortest fault of the data path that the other nodes can detect.
 /// Successors take over five heartbeat intervals after the last heartbeat, which can precede the fault by one.
-const DETECTION: Duration = Duration::from_millis(400);
+const DETECTION_TIME: Duration = Duration::from_millis(400);
+/// The same for a node that cannot reach the API.
 /// A lease outlasts an API latency of 2 s, and TCP backs off for up to twice the duration of a fault.
-const API_DETECTION: Duration = Duration::from_millis(1400);
+const API_DETECTION_TIME: Duration = Duration::from_millis(1400);
 /// A node counts as the owner after it alone has sent this many replies in a row. Fewer can be late ones.
-const REPLIES: usize = 5;
+const MIN_OWNER_REPLIES: usize = 5;
 
 /// A fault and how long it really lasted, including the commands that injected and healed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Injected {
+pub(super) struct InjectedFault {
     pub(super) action: Action,
-    pub(super) lasted: Duration,
+    pub(super) duration: Duration,
 }
 
-/// What an address leads to.
+/// What an address is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     ControlPlane,
@@ -54,37 +56,41 @@ impl fmt::Display for Move {
 
 impl Move {
     /// Whether these faults justify that the address left its owner.
-    pub(super) fn has_cause(&self, faults: &[Injected]) -> bool {
+    pub(super) fn has_cause(&self, faults: &[InjectedFault]) -> bool {
         faults.iter().any(|fault| self.is_caused_by(*fault)) || is_isolated(self.from, faults)
     }
 
-    fn is_caused_by(&self, Injected { action, lasted }: Injected) -> bool {
+    fn is_caused_by(&self, InjectedFault { action, duration }: InjectedFault) -> bool {
         match action {
             Action::RollingRestart => true,
-            Action::Node(node, fault) => node == self.from && detection(fault).is_some_and(|time| lasted >= time),
-            Action::UplinkLoss(node) => node == self.from && lasted >= DETECTION,
+            Action::Node(node, fault) => {
+                node == self.from && min_duration_for_move(fault).is_some_and(|time| duration >= time)
+            }
+            Action::UplinkLoss(node) => node == self.from && duration >= DETECTION_TIME,
             Action::LeafRestart(node) => node == self.from,
+            // The control-plane VIP leads to the node's own API server. A Service address does not.
             Action::ApiRestart(node) => node == self.from && self.purpose == Purpose::ControlPlane,
-            // kube-proxy's rules keep working while it is away.
+            // kube-proxy's rules keep working while it restarts. The other faults affect all nodes alike.
             Action::ProxyRestart(_) | Action::RouterRestart | Action::Blackout | Action::EtcdStall => false,
         }
     }
 }
 
 /// How long a fault of the owner must last to justify a move, if it ever does.
-const fn detection(fault: Fault) -> Option<Duration> {
+const fn min_duration_for_move(fault: Fault) -> Option<Duration> {
     match fault {
         Fault::Killed | Fault::PowerLoss | Fault::AddressLost => Some(Duration::ZERO),
-        Fault::Frozen | Fault::SilentLink(_) | Fault::CutOff => Some(DETECTION),
-        Fault::ApiLost => Some(API_DETECTION),
+        Fault::Frozen | Fault::SilentLink(_) | Fault::CutOff => Some(DETECTION_TIME),
+        Fault::ApiLost => Some(API_DETECTION_TIME),
+        // One partition leaves the owner a working path; see `is_isolated` for two.
         Fault::PartitionedFrom(_) => None,
     }
 }
 
 /// Whether a node was partitioned from both others. They cannot tell that clients still reach it.
-fn is_isolated(node: u8, faults: &[Injected]) -> bool {
+fn is_isolated(node: u8, faults: &[InjectedFault]) -> bool {
     let mut lost_peers = BTreeSet::new();
-    for fault in faults.iter().filter(|fault| fault.lasted >= DETECTION) {
+    for fault in faults.iter().filter(|fault| fault.duration >= DETECTION_TIME) {
         let Action::Node(one, Fault::PartitionedFrom(other)) = fault.action else { continue };
         if one == node {
             lost_peers.insert(other);
@@ -112,7 +118,7 @@ pub(super) fn moves(samples: &[Sample], addresses: &[Ipv4Addr], owners: &[u8]) -
     moves
 }
 
-/// The node of each run of at least [`REPLIES`] replies from one node alone.
+/// The node of each run of at least [`MIN_OWNER_REPLIES`] replies from one node alone.
 fn sole_responders(samples: &[Sample], address: Ipv4Addr) -> Vec<u8> {
     let answered = samples.iter().filter(|sample| sample.address == address && !sample.nodes.is_empty());
     let replies: Vec<&BTreeSet<u8>> = answered.map(|sample| &sample.nodes).collect();
@@ -120,7 +126,7 @@ fn sole_responders(samples: &[Sample], address: Ipv4Addr) -> Vec<u8> {
     let mut responders: Vec<u8> = Vec::new();
     for run in replies.chunk_by(|one, next| one == next) {
         let Some(nodes) = run.first() else { continue };
-        if run.len() >= REPLIES && nodes.len() == 1 {
+        if run.len() >= MIN_OWNER_REPLIES && nodes.len() == 1 {
             responders.extend(nodes.first());
         }
     }
@@ -172,8 +178,8 @@ mod tests {
             (&[partition(1, 3), partition(2, 1)], 9000, [true, true]),
         ];
         for (actions, millis, expected) in cases {
-            let lasted = Duration::from_millis(millis);
-            let faults: Vec<Injected> = actions.iter().map(|&action| Injected { action, lasted }).collect();
+            let duration = Duration::from_millis(millis);
+            let faults: Vec<InjectedFault> = actions.iter().map(|&action| InjectedFault { action, duration }).collect();
             let result = |purpose| Move { address: ADDRESS, purpose, from: 1, to: 2 }.has_cause(&faults);
             assert_eq!([Purpose::ControlPlane, Purpose::Service].map(result), expected, "{faults:?}");
         }

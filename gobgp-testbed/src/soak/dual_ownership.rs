@@ -41,6 +41,7 @@ impl fmt::Display for Impact {
 #[derive(Debug, Default)]
 pub(super) struct RoundResult {
     pub(super) impact: Impact,
+    /// One line for each address that had two owners for too long.
     pub(super) findings: Vec<String>,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct RoundResult {
 pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, addresses: &[Ipv4Addr]) -> RoundResult {
     let are_partitioned =
         |sample: &Sample| sample.at < healed && round.steps.iter().any(|step| separates(step, sample));
-    let limit = limit(round);
+    let limit = overlap_limit(round);
 
     let mut result = RoundResult::default();
     for &address in addresses {
@@ -68,14 +69,14 @@ pub(super) fn check_round(round: &Round, samples: &[Sample], healed: Duration, a
 
 /// Whether this step partitions exactly the nodes that answered in this sample.
 fn separates(step: &Step, sample: &Sample) -> bool {
-    match step.action {
-        Action::Node(one, Fault::PartitionedFrom(other)) => sample.nodes == BTreeSet::from([one, other]),
-        _ => false,
-    }
+    let Action::Node(one, Fault::PartitionedFrom(other)) = step.action else { return false };
+    sample.nodes == BTreeSet::from([one, other])
 }
 
+/// How long two nodes may answer for one address in this round.
+///
 /// Two faults can partition the LAN during an API outage, and a dead process leaves its address to the kernel.
-fn limit(round: &Round) -> Duration {
+fn overlap_limit(round: &Round) -> Duration {
     let stops_process = |step: &Step| matches!(step.action, Action::Node(_, Fault::Killed | Fault::Frozen));
     let may_overlap_longer = round.steps.len() > 1 || round.steps.iter().any(stops_process);
     if may_overlap_longer { MAX_LATE_OVERLAP } else { MAX_HANDOVER_OVERLAP }

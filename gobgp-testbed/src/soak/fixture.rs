@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::cause::Injected;
+use super::cause::InjectedFault;
 use super::dual_ownership;
 use super::network::Network;
 use super::options::Options;
@@ -39,8 +39,10 @@ const SPREADING: Duration = Duration::from_secs(30);
 pub(super) struct SoakFixture<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) network: Network,
+    /// The control-plane VIP, and then the Services. Every list of owners has the same order.
     addresses: [Ipv4Addr; 4],
     nodes: Nodes,
+    /// kube-proxy, by node.
     proxies: BTreeMap<u8, Process>,
 }
 
@@ -55,6 +57,7 @@ impl<'a> SoakFixture<'a> {
         Ok(fixture)
     }
 
+    /// Creates a Node object, and starts kube-proxy and then vipcast on that node.
     fn start_node(&mut self, node: u8, options: Options) -> Result<()> {
         let addresses = json!([{"type": "InternalIP", "address": self.network.node_address(node)}]);
         let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -68,9 +71,14 @@ impl<'a> SoakFixture<'a> {
         let [control_plane_vip, ..] = self.addresses;
         let spec = self.network.spec(self.cluster, node)?.flag("address", control_plane_vip);
         let spec = spec.switch("services").switch("servicesElection");
-        self.nodes.start(&mut self.cluster.site, node, spec.env("vip_preserve_on_leadership_loss", options.preserves()))
+        self.nodes.start(
+            &mut self.cluster.site,
+            node,
+            spec.env("vip_preserve_on_leadership_loss", options.preserves_vip()),
+        )
     }
 
+    /// Creates the Services, and waits until they have spread over the nodes.
     fn create_services(&self) -> Result<()> {
         for vipcast in self.nodes.all() {
             vipcast.wait_log(&event("placement_active"), RECOVERY)?;
@@ -100,7 +108,7 @@ impl<'a> SoakFixture<'a> {
     }
 
     /// Injects the round's faults one after the other, then heals them all.
-    pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<Injected>> {
+    pub(super) fn inject(&mut self, round: &Round) -> Result<Vec<InjectedFault>> {
         let mut started = Vec::new();
         for &Step { action, duration } in &round.steps {
             started.push((action, clock::now()));
@@ -111,7 +119,7 @@ impl<'a> SoakFixture<'a> {
         let mut injected = Vec::new();
         for (action, start) in started {
             self.heal(action)?;
-            injected.push(Injected { action, lasted: clock::since(start) });
+            injected.push(InjectedFault { action, duration: clock::since(start) });
         }
         Ok(injected)
     }
@@ -148,6 +156,7 @@ impl<'a> SoakFixture<'a> {
         }
     }
 
+    /// Restarts vipcast on one node after the other, with this pause after each.
     fn restart_all(&mut self, pause: Duration) -> Result<()> {
         for number in 1..=3 {
             self.nodes.vipcast(number)?.terminate(RECOVERY)?;
@@ -189,12 +198,13 @@ impl<'a> SoakFixture<'a> {
         }
 
         let owners = wait::until("one owner for every address", RECOVERY, || self.owners())?;
-        wait::until("the network to lead to the owners", self.network.convergence(), || {
+        wait::until("the network to lead to the owners", self.network.convergence_timeout(), || {
             self.network.expect_converged(&owners)
         })?;
         Ok(owners)
     }
 
+    /// The owner of each address. Fails unless each has had exactly one for [`STABLE_FOR`].
     fn owners(&self) -> Result<Vec<u8>> {
         self.nodes.all().try_for_each(Process::alive)?;
         let samples = self.network.samples(clock::now().saturating_sub(STABLE_FOR))?;

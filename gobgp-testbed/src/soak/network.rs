@@ -11,17 +11,20 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::fabric::{Fabric, Layout};
 use crate::host::Host;
-use crate::lab::Net;
+use crate::lab::{Net, node_ipv4};
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, Sample};
 use crate::parts::router::Kind;
 use crate::parts::vipcast::Spec;
 use crate::site::Site;
 
+/// The host number of the LAN client whose ARP cache is checked.
+const NEIGHBOR_HOST: u8 = 70;
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// A longer gap between two replies is an outage.
 const GAP: Duration = Duration::from_millis(100);
 
+/// The network around the nodes: a LAN in ARP mode, and a routed fabric in BGP mode.
 pub(super) enum Network {
     /// An observer on the data network records who answers its ARP requests.
     Lan { responders: Responders, gateway: Host, neighbor: Host },
@@ -35,9 +38,11 @@ impl Network {
             Mode::Arp => Self::Lan {
                 gateway: site.router_host(Kind::Bird)?,
                 responders: Responders::watch(site, mode.addresses().to_vec())?,
-                neighbor: site.host("neighbour", 70)?,
+                neighbor: site.host("neighbour", NEIGHBOR_HOST)?,
             },
-            Mode::Bgp => Self::Routed { fabric: Fabric::start(site, Layout::THREE_RACKS)?, probes: probes(site)? },
+            Mode::Bgp => {
+                Self::Routed { fabric: Fabric::start(site, Layout::THREE_RACKS)?, probes: start_probes(site)? }
+            }
         })
     }
 
@@ -55,7 +60,7 @@ impl Network {
     /// A node's address on the data path.
     pub(super) fn node_address(&self, node: u8) -> Ipv4Addr {
         match self {
-            Self::Lan { .. } => Net::Data.v4(10 + node),
+            Self::Lan { .. } => node_ipv4(node),
             Self::Routed { fabric, .. } => fabric.layout.node_address(node),
         }
     }
@@ -99,17 +104,17 @@ impl Network {
         }
     }
 
-    /// Restarts the probes, because reading one takes longer the longer it has run.
-    pub(super) fn forget(&mut self, site: &Site) -> Result<()> {
-        if let Self::Routed { probes: running, .. } = self {
-            running.clear();
-            *running = probes(site)?;
+    /// Restarts the probes, because reading one takes longer the longer it has run. Their samples are lost.
+    pub(super) fn restart_probes(&mut self, site: &Site) -> Result<()> {
+        if let Self::Routed { probes, .. } = self {
+            probes.clear();
+            *probes = start_probes(site)?;
         }
         Ok(())
     }
 
     /// How long the network may take to follow the owners.
-    pub(super) const fn convergence(&self) -> Duration {
+    pub(super) const fn convergence_timeout(&self) -> Duration {
         match self {
             // Shorter than the time after which a client's kernel replaces a stale ARP entry by itself.
             Self::Lan { .. } => Duration::from_secs(10),
@@ -134,7 +139,8 @@ impl Network {
     }
 }
 
-fn probes(site: &Site) -> Result<Vec<Probe>> {
+/// Starts a ping from the client to each address.
+fn start_probes(site: &Site) -> Result<Vec<Probe>> {
     Mode::Bgp
         .addresses()
         .into_iter()

@@ -37,8 +37,9 @@ pub(super) struct Options {
 impl Options {
     pub(super) fn parse(arguments: &[&str], default_seed: u64) -> Result<Self> {
         let (minutes, rest) = arguments.split_first().context("soak takes MINUTES [--mode arp|bgp] [--seed N]")?;
-        let count = minutes.parse::<u32>().ok().filter(|count| *count > 0);
-        let count = count.with_context(|| format!("MINUTES must be a whole number of at least 1, got {minutes:?}"))?;
+        let Ok(count @ 1..) = minutes.parse::<u32>() else {
+            bail!("MINUTES must be a whole number of at least 1, got {minutes:?}")
+        };
         let mut options = Self { duration: Duration::from_secs(60) * count, mode: Mode::Arp, seed: default_seed };
         for pair in rest.chunks(2) {
             match pair {
@@ -53,8 +54,8 @@ impl Options {
         Ok(options)
     }
 
-    /// Whether the control-plane VIP stays up without the API, which only ARP mode supports.
-    pub(super) fn preserves(self) -> bool {
+    /// Whether the control-plane VIP stays up without the API, which only ARP mode supports. Odd seeds turn it on.
+    pub(super) fn preserves_vip(self) -> bool {
         self.mode == Mode::Arp && self.seed % 2 == 1
     }
 }

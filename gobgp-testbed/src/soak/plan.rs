@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::options::Mode;
-use crate::lab::Cut;
+use crate::lab::{Cut, next_node};
 use crate::nodes::Fault;
 use crate::random::Random;
 
@@ -19,6 +19,7 @@ const DURATIONS: [u64; 6] = [200, 400, 1000, 2500, 4500, 9000];
 pub(super) enum Action {
     /// A fault on the node with this number.
     Node(u8, Fault),
+    /// Freezes etcd.
     EtcdStall,
     /// Stops and starts each node in turn.
     RollingRestart,
@@ -113,8 +114,8 @@ impl Plan {
         // Three in four rounds target the owner of the chosen address.
         let owner = self.pick(owners).unwrap_or(1);
         let node = if self.random.below(4) == 0 { next_node(owner) } else { owner };
-        let first = self.fault(node);
-        let second = self.fault(next_node(node));
+        let first = self.node_fault(node);
+        let second = self.node_fault(next_node(node));
 
         // The width of each range is the weight of that kind of round.
         let actions = match self.random.below(18) {
@@ -126,14 +127,15 @@ impl Plan {
             8 | 9 => vec![first, second],
             10 => vec![Action::RouterRestart],
             11 => vec![Action::Blackout],
-            12..=16 => vec![self.infrastructure(node)],
-            _ => vec![second, self.infrastructure(node)],
+            12..=16 => vec![self.infrastructure_fault(node)],
+            _ => vec![second, self.infrastructure_fault(node)],
         };
         let steps = actions.into_iter().map(|action| Step { action, duration: self.duration() }).collect();
         Round { steps }
     }
 
-    fn fault(&mut self, node: u8) -> Action {
+    /// A fault of the node itself.
+    fn node_fault(&mut self, node: u8) -> Action {
         let faults = [
             Fault::Killed,
             Fault::Frozen,
@@ -150,7 +152,7 @@ impl Plan {
     }
 
     /// A fault of a program or router on which a node depends.
-    fn infrastructure(&mut self, node: u8) -> Action {
+    fn infrastructure_fault(&mut self, node: u8) -> Action {
         let mut actions = vec![Action::ApiRestart(node), Action::ProxyRestart(node)];
         if self.mode == Mode::Bgp {
             actions.extend([Action::LeafRestart(node), Action::UplinkLoss(node)]);
@@ -167,10 +169,6 @@ impl Plan {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> Option<T> {
         choices.get(self.random.index(choices.len())).copied()
     }
-}
-
-const fn next_node(node: u8) -> u8 {
-    node % 3 + 1
 }
 
 #[cfg(test)]
