@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches};
 
-use super::control::wants_json;
+use super::control::{status_command, wants_json};
 use super::{fail, print, report};
 use crate::base::text::escape_json;
 use crate::commands::cluster::{self, Address, ClusterReader, Overview, Query, Source};
@@ -90,7 +90,7 @@ pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
         return;
     }
 
-    let status_index = args.iter().position(|arg| arg == "status");
+    let status_index = find_status_command(args);
     let runs_status = status_index == Some(1) || args.get(1).is_none_or(|arg| is_status_flag(arg));
     if !runs_status {
         return;
@@ -101,6 +101,32 @@ pub(super) fn adapt_plugin(args: &mut Vec<OsString>) {
         args.remove(index);
     }
     args.splice(1..1, ["status".into(), format!("--{CLUSTER}").into()]);
+}
+
+/// The index of the subcommand `status`. A flag's value may be the same word, as in `-n status`.
+fn find_status_command(args: &[OsString]) -> Option<usize> {
+    let mut is_value = false;
+    for (index, arg) in args.iter().enumerate() {
+        if arg == "status" && !is_value {
+            return Some(index);
+        }
+        is_value = takes_next_argument(&arg.to_string_lossy());
+    }
+    None
+}
+
+/// Whether `arg` is a flag of `status` whose value is the next argument.
+fn takes_next_argument(arg: &str) -> bool {
+    let status = status_command();
+    let mut value_flags = status.get_arguments().filter(|flag| flag.get_action().takes_values());
+    if let Some(name) = arg.strip_prefix("--") {
+        return value_flags.any(|flag| flag.get_long() == Some(name));
+    }
+
+    // In a group of shorthands such as `-wn`, the first one with a value takes the rest of the group, if there is any.
+    let Some(group) = arg.strip_prefix('-') else { return false };
+    let shorthands: Vec<char> = value_flags.filter_map(Arg::get_short).collect();
+    group.split_once(shorthands.as_slice()).is_some_and(|(_, rest)| rest.is_empty())
 }
 
 /// Every flag of the plugin belongs to `status`, except those that print the version.
@@ -237,6 +263,22 @@ mod tests {
         }
         assert!(matches!(parsed("kubectl-vipcast"), Ok(Some(_))));
         assert_eq!(["vipcast status", "kubectl-vipcast version"].map(parsed), [Ok(None), Ok(None)]);
+    }
+
+    #[test]
+    fn a_flag_value_is_not_the_subcommand() {
+        for (plugin, flags) in [
+            ("-n status", "-n status"),
+            ("-wn status", "-w -n status"),
+            ("--context status", "--context status"),
+            ("--context status status -n status", "--context status -n status"),
+            ("--namespace=lb status", "-n lb"),
+            ("-ns status", "-n s"),
+            ("--json status", "--json"),
+        ] {
+            let expected = parsed(&format!("vipcast status --cluster {flags}")).unwrap();
+            assert_eq!(parsed(&format!("kubectl-vipcast {plugin}")), Ok(expected), "{plugin}");
+        }
     }
 
     #[test]

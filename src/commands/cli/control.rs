@@ -53,7 +53,7 @@ pub(super) fn commands() -> [Clap; 4] {
     [status_command(), drain_command(), undrain, log_command()].map(|command| command.after_help(EXIT_STATUS_HELP))
 }
 
-fn status_command() -> Clap {
+pub(super) fn status_command() -> Clap {
     let json = Arg::new("json").long("json").action(ArgAction::SetTrue).help("print the full status as JSON");
     let output = Arg::new("output")
         .short('o')
