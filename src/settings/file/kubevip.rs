@@ -102,7 +102,8 @@ fn option(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOp
     let place = file.place(value);
     match &value.value {
         Value::Scalar { text, quoted } if !quoted && is_go_zero_value(spec, text) => {}
-        Value::Scalar { text, quoted } => options.set(spec, normalize_bool(spec, text, *quoted), place),
+        Value::Scalar { text, .. } if spec.kind == Kind::Switch => options.set(spec, normalize_bool(text), place),
+        Value::Scalar { text, .. } => options.set(spec, text, place),
         Value::List(items) if spec.kind.is_list() => {
             for item in items {
                 match &item.value {
@@ -124,11 +125,13 @@ fn is_go_zero_value(spec: &Spec, text: &str) -> bool {
     text == "0" && matches!(spec.value, "PORT" | "AS" | "SECONDS" | "CHECKS" | "NUMBER")
 }
 
-/// Normalizes the unquoted booleans of YAML 1.1, which kube-vip's parser accepts.
-fn normalize_bool<'a>(spec: &Spec, text: &'a str, quoted: bool) -> &'a str {
-    if spec.kind != Kind::Switch || quoted {
-        return text;
-    }
+/// Parses a boolean in any spelling of Go or YAML 1.1.
+fn parse_bool(text: &str) -> Option<bool> {
+    go_bool(normalize_bool(text))
+}
+
+/// Translates the booleans of YAML 1.1, which kube-vip's parser accepts, to those of flags. Other text is unchanged.
+fn normalize_bool(text: &str) -> &str {
     match text {
         "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "y" | "Y" => "true",
         "no" | "No" | "NO" | "off" | "Off" | "OFF" | "n" | "N" => "false",
@@ -159,7 +162,7 @@ fn text<'a>(node: &'a Node, name: &str) -> &'a str {
 /// In all kube-vip versions, `singleNode: true` disables both Raft and any configured lease.
 fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     let Some((text, node)) = scalar(root, "singleNode") else { return };
-    if go_bool(normalize_bool(&LEADER_ELECTION, text, false)) != Some(true) {
+    if parse_bool(text) != Some(true) {
         return;
     }
 

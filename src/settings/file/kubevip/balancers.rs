@@ -1,11 +1,11 @@
 //! Converts the load balancers of kube-vip's file formats.
 
-use super::{keys, normalize_bool, option, scalar, section, text, value};
+use super::{keys, option, parse_bool, scalar, section, text, value};
 use crate::settings::file::FileOptions;
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
-use crate::settings::options::{LB_BACKEND_PORT, LB_BIND, LOAD_BALANCERS};
-use crate::settings::scalar::{go_bool, host_port};
+use crate::settings::options::{LB_BACKEND_PORT, LOAD_BALANCERS};
+use crate::settings::scalar::host_port;
 
 /// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
 /// one.
@@ -55,7 +55,7 @@ pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
 
 fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bool {
     let Some((text, node)) = scalar(balancer, "bindToVip") else { return false };
-    let is_on = go_bool(normalize_bool(&LB_BIND, text, false));
+    let is_on = parse_bool(text);
     if is_on.is_none() {
         options.error(&file.place(node), "is not a boolean; expected true or false");
     }

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use secrecy::SecretString;
 
 use super::keys::{self, PEER};
-use super::{scalar, section, text};
+use super::{normalize_bool, parse_bool, scalar, section, text};
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::Node;
 use crate::settings::file::{FileOptions, FilePeer, Place};
 use crate::settings::mpbgp::{MpBgp, MpBgpError};
 use crate::settings::options::PEER_ADDRESS;
 use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
-use crate::settings::scalar::{decimal, go_bool, is_interface_name};
+use crate::settings::scalar::{decimal, is_interface_name};
 use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, bfd, password_rules};
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
@@ -51,7 +51,7 @@ pub(super) fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Opt
     }
 
     let asn = reader.asn(host.as_ref());
-    let multihop = reader.read("multiHop", go_bool, "expected true or false").unwrap_or_default();
+    let multihop = reader.read("multiHop", parse_bool, "expected true or false").unwrap_or_default();
     let password = reader.password();
     let mpbgp = reader.mpbgp();
     let bfd = reader.bfd();
@@ -150,6 +150,7 @@ impl PeerReader<'_> {
     /// Joins the BFD keys in the syntax of `--bgppeers`, so that one parser validates both.
     fn bfd(&mut self) -> Option<BfdSettings> {
         let (enabled, node) = scalar(self.node, "bfdEnabled")?;
+        let enabled = normalize_bool(enabled);
         let keys = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"];
         // Zero is Go's value for an unset field.
         let timers = keys.map(|key| text(self.node, key).trim_start_matches('0')).join(";");

@@ -56,6 +56,32 @@ fn keys_are_case_insensitive() {
 }
 
 #[test]
+fn every_boolean_has_the_spellings_of_yaml_1_1() {
+    let on = ["true", "y", "Y", "yes", "Yes", "YES", "on", "On", "ON", "'yes'"];
+    let off = ["false", "n", "N", "no", "No", "NO", "off", "Off", "OFF", "'no'"];
+    for (spellings, expected) in [(on, true), (off, false)] {
+        for word in spellings {
+            let text = format!(
+                "enableBGP: true\nvip: 10.88.0.40\nenableNodeLabeling: {word}\n\
+                 bgpConfig: {{peers: [{{address: 10.0.0.1, as: 65001, multiHop: {word}, bfdEnabled: {word}}}]}}\n\
+                 bgpPeerConfig: {{address: 10.0.0.2, as: 65001, multiHop: {word}}}\n\
+                 loadBalancers: [{{port: 8443, bindToVip: {word}}}]\n"
+            );
+            let (config, _) = good("/f.yaml", &text);
+            let [listed, single] = config.bgp.peers.as_slice() else { panic!("{word}") };
+            let switches = [
+                config.labels_node,
+                listed.hops == Hops::Multihop,
+                listed.bfd.is_some(),
+                single.hops == Hops::Multihop,
+                config.balancers[0].at_vips,
+            ];
+            assert_eq!(switches, [expected; 5], "{word}");
+        }
+    }
+}
+
+#[test]
 fn v0_3_and_current_files_are_converted() {
     let text = "enableBGP: true\nenableControlPane: true\nvipCidr: '32'\naddress: 10.88.0.40\nport: 8443\nnamespace: ha\n\
                 enableLeaderElection: true\nleaseDuration: 15\nrenewDeadline: 10\nretryPeriod: 2\nleaseName: lock\n\
