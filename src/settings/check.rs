@@ -34,7 +34,7 @@ mod sources;
 mod timings;
 mod vips;
 
-pub(super) use vips::quote_redacted;
+pub(super) use vips::{control_plane_vip, quote_redacted};
 pub(crate) use vips::{is_name, is_valid_vip, vip as virtual_ip};
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Validates the VIP addresses and host names.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use super::reader::Reader;
 use crate::base::vip::Vip;
@@ -73,7 +73,7 @@ fn read_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
 /// Whether `address` is a configured VIP.
 pub(super) fn is_configured(reader: &Reader<'_>, address: IpAddr) -> bool {
     let given = [&ADDRESS, &VIP].map(|spec| reader.text(spec).unwrap_or_default());
-    given.into_iter().flat_map(listed).any(|entry| vip(entry) == Ok(Vip::new(address)))
+    given.into_iter().flat_map(listed).any(|entry| control_plane_vip(entry) == Ok(Vip::new(address)))
 }
 
 /// The control-plane VIPs that another process manages. Services must not use them.
@@ -81,7 +81,7 @@ pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
     let mut addresses = Vec::new();
     for spec in [&ADDRESS, &VIP] {
         for entry in reader.text(spec).into_iter().flat_map(listed) {
-            match vip(entry) {
+            match control_plane_vip(entry) {
                 Ok(vip) => addresses.push(vip.address()),
                 // Do not quote the value, which may be a peer with a password.
                 Err(_) => reader.warn(
@@ -107,8 +107,12 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], 
     let mut seen = BTreeSet::new();
     let mut is_valid = true;
     for entry in entries {
-        match control_plane_vip(reader, spec, entry) {
+        match control_plane_vip(entry) {
             Ok(vip) => {
+                if is_ipv4_link_local(vip.address()) {
+                    let text = format!("{entry:?} is a link-local address; only clients on the same link can reach it");
+                    reader.warn(spec, text);
+                }
                 let is_new = seen.insert(vip);
                 if is_new {
                     vips.push(vip);
@@ -132,15 +136,14 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String], 
     Some(vips)
 }
 
-/// Like [`vip`], but accepts an IPv4 link-local address with a warning. Services cannot use such an address.
-fn control_plane_vip(reader: &mut Reader<'_>, spec: &'static Spec, entry: &str) -> Result<Vip, VipError> {
-    if let Ok(address) = entry.parse::<Ipv4Addr>()
-        && address.is_link_local()
-    {
-        reader.warn(spec, format!("{entry:?} is a link-local address; only clients on the same link can reach it"));
-        return Ok(Vip::new(address.into()));
-    }
-    vip(entry)
+/// Like [`vip`], but also accepts an IPv4 link-local address, which Services cannot use.
+pub(in crate::settings) fn control_plane_vip(entry: &str) -> Result<Vip, VipError> {
+    let address = host_address(entry)?;
+    if is_ipv4_link_local(address) { Ok(Vip::new(address)) } else { routable_vip(address) }
+}
+
+const fn is_ipv4_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V4(v4) if v4.is_link_local())
 }
 
 /// Parses an address that has brackets or a port.
@@ -207,8 +210,13 @@ pub(crate) enum VipError {
     NotRoutable(&'static str),
 }
 
-/// Parses an address, optionally with the prefix length of a host route.
+/// Parses a routable address, optionally with the prefix length of a host route.
 pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
+    routable_vip(host_address(entry)?)
+}
+
+/// Parses `ADDRESS`, `IPV4/32` or `IPV6/128`.
+fn host_address(entry: &str) -> Result<IpAddr, VipError> {
     let (address, mask) = match entry.split_once('/') {
         Some((address, mask)) => (address, Some(mask)),
         None => (entry, None),
@@ -223,7 +231,10 @@ pub(crate) fn vip(entry: &str) -> Result<Vip, VipError> {
     if mask.is_some_and(|mask| mask != host_mask) {
         return Err(VipError::Subnet(ip, host_mask));
     }
+    Ok(ip)
+}
 
+fn routable_vip(ip: IpAddr) -> Result<Vip, VipError> {
     match special_purpose(ip) {
         Some(class) => Err(VipError::NotRoutable(class)),
         None => Ok(Vip::new(ip)),

@@ -143,7 +143,7 @@ fn convert_vip(node: &Node, file: &Source, options: &mut FileOptions) {
         return;
     }
 
-    let vip = match check::virtual_ip(text(address)) {
+    let vip = match check::control_plane_vip(text(address)) {
         Ok(vip) => vip,
         Err(reason) => {
             let shown = check::quote_redacted(text(address));

@@ -104,3 +104,30 @@ fn offline_checks_accept_a_provider_file() {
         assert_eq!(check(&raw, Command::Manager, &HostFacts::elsewhere(&raw)).unwrap().warnings, []);
     }
 }
+
+#[test]
+fn a_link_local_vip_is_a_vip_for_every_rule() {
+    const ADDRESS: (&str, &str) = ("address", "169.254.7.7");
+    let expected = vec![std::net::IpAddr::from([169, 254, 7, 7])];
+
+    assert_eq!(config(&[("address", "169.254.7.7/32")], &[]).vip_addresses(), expected);
+    let text = "apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [169.254.7.7]\narp: {}\n";
+    let from_file = raw(&[], &[]).with_file(File::parse("c.yaml", text).unwrap().options_for("node-1", None));
+    assert_eq!(check(&from_file, Command::Manager, &facts()).unwrap().config.vip_addresses(), expected);
+
+    assert_eq!(
+        errors(&[ADDRESS, ("loadBalancers", "8443;backends=169.254.7.7:6443")], &[]),
+        ["--loadBalancers (load_balancers): port 8443 has the backend 169.254.7.7:6443, which is a VIP; use the \
+          servers' own addresses"]
+    );
+    let etcd =
+        [ADDRESS, ("leaderElection", "true"), ("leaderElectionType", "etcd"), ("etcdEndpoints", "169.254.7.7:2379")];
+    assert_eq!(
+        errors(&etcd, &[]),
+        ["--etcdEndpoints: 169.254.7.7 is the VIP, which is unreachable until a leader is elected; use etcd's own \
+          addresses"]
+    );
+
+    let services_only = config(&[ADDRESS, ("controlplane", "false"), ("services", "true")], &[]);
+    assert_eq!(services_only.services.unwrap().reserved, expected);
+}
