@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::BfdSettings;
+use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool};
 
 /// The valid intervals, in milliseconds.
@@ -32,12 +33,11 @@ enum RangeError<'a> {
     Multiplier(&'a str),
 }
 
-/// Returns the settings (`None` if BFD is off) and any warnings. If `hidden`, the values may be part of a password and
-/// are not quoted.
+/// Returns the settings (`None` if BFD is off) and any warnings.
 ///
 /// # Errors
 /// All validation errors.
-pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Vec<String>), Vec<String>> {
+pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>, Vec<String>), Vec<String>> {
     if text.is_empty() {
         return Ok((None, Vec::new()));
     }
@@ -55,9 +55,9 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     }
 
     let mut notes = Vec::new();
-    let rx = parse_interval("rx", rx, hidden, &mut notes);
-    let tx = parse_interval("tx", tx, hidden, &mut notes);
-    let multiplier = parse_multiplier(multiplier, hidden);
+    let rx = parse_interval("rx", rx, quoting, &mut notes);
+    let tx = parse_interval("tx", tx, quoting, &mut notes);
+    let multiplier = parse_multiplier(multiplier, quoting);
 
     let strict = more.contains(&"strict");
     if more.iter().any(|part| !part.is_empty() && *part != "strict") {
@@ -73,14 +73,10 @@ pub(super) fn parse(text: &str, hidden: bool) -> Result<(Option<BfdSettings>, Ve
     }
 }
 
-fn redact_if_hidden(text: &str, hidden: bool) -> &str {
-    if hidden { "(not shown)" } else { text }
-}
-
 fn parse_interval<'a>(
     name: &'static str,
     text: &'a str,
-    hidden: bool,
+    quoting: Quoting,
     notes: &mut Vec<String>,
 ) -> Result<Duration, RangeError<'a>> {
     if text.is_empty() {
@@ -91,7 +87,7 @@ fn parse_interval<'a>(
         Some(milliseconds @ MIN_MILLISECONDS..=MAX_MILLISECONDS) => Ok(Duration::from_millis(milliseconds)),
         Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_MICROSECONDS => {
             let interval = Duration::from_micros(microseconds);
-            let reading = if hidden {
+            let reading = if quoting == Quoting::Hidden {
                 "is interpreted as microseconds".to_owned()
             } else {
                 format!("{text} is interpreted as microseconds, that is {} ms", interval.as_millis())
@@ -99,18 +95,18 @@ fn parse_interval<'a>(
             notes.push(format!("bfd {name} {reading}; specify it in milliseconds"));
             Ok(interval)
         }
-        _ => Err(RangeError::Interval { name, value: redact_if_hidden(text, hidden) }),
+        Some(_) | None => Err(RangeError::Interval { name, value: quoting.plain(text) }),
     }
 }
 
-fn parse_multiplier(text: &str, hidden: bool) -> Result<u8, RangeError<'_>> {
+fn parse_multiplier(text: &str, quoting: Quoting) -> Result<u8, RangeError<'_>> {
     if text.is_empty() {
         return Ok(BfdSettings::default().multiplier);
     }
 
     match decimal(text).map(u8::try_from) {
         Some(Ok(n)) if MULTIPLIERS.contains(&n) => Ok(n),
-        _ => Err(RangeError::Multiplier(redact_if_hidden(text, hidden))),
+        Some(_) | None => Err(RangeError::Multiplier(quoting.plain(text))),
     }
 }
 
@@ -137,7 +133,7 @@ mod tests {
             ("true;;;;strict", Some(BfdSettings { strict: true, ..bfd(300, 300, 3) })),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse(text, false), Ok((expected, vec![])), "{text}");
+            assert_eq!(parse(text, Quoting::Allowed), Ok((expected, vec![])), "{text}");
         }
     }
 
@@ -147,11 +143,11 @@ mod tests {
             format!("bfd {name} {us} is interpreted as microseconds, that is {ms} ms; specify it in milliseconds")
         };
         assert_eq!(
-            parse("true;300000;10000;3", false),
+            parse("true;300000;10000;3", Quoting::Allowed),
             Ok((Some(bfd(300, 10, 3)), vec![note("rx", "300000", "300"), note("tx", "10000", "10")]))
         );
         let hidden = "bfd tx is interpreted as microseconds; specify it in milliseconds".to_owned();
-        assert_eq!(parse("true;;1000000;3", true), Ok((Some(bfd(300, 1000, 3)), vec![hidden])));
+        assert_eq!(parse("true;;1000000;3", Quoting::Hidden), Ok((Some(bfd(300, 1000, 3)), vec![hidden])));
     }
 
     #[test]
@@ -160,19 +156,19 @@ mod tests {
         let interval = |name, text| format!("bfd {name} {text} is out of range; expected 10 to 1000 (milliseconds)");
         let multiplier = |text| format!("bfd multiplier {text} is out of range; expected 3 to 255");
         let cases = [
-            ("x;300;300;3", false, vec![SYNTAX_ERROR.to_owned()]),
-            ("true;300;300", false, vec![SYNTAX_ERROR.to_owned()]),
-            ("true;a;1;1", false, vec![number.to_owned()]),
-            ("true;-1;;", false, vec![number.to_owned()]),
-            ("true;9;1001;2", false, vec![interval("rx", "9"), interval("tx", "1001"), multiplier("2")]),
+            ("x;300;300;3", Quoting::Allowed, vec![SYNTAX_ERROR.to_owned()]),
+            ("true;300;300", Quoting::Allowed, vec![SYNTAX_ERROR.to_owned()]),
+            ("true;a;1;1", Quoting::Allowed, vec![number.to_owned()]),
+            ("true;-1;;", Quoting::Allowed, vec![number.to_owned()]),
+            ("true;9;1001;2", Quoting::Allowed, vec![interval("rx", "9"), interval("tx", "1001"), multiplier("2")]),
             (
                 "true;9999;1000001;256",
-                false,
+                Quoting::Allowed,
                 vec![interval("rx", "9999"), interval("tx", "1000001"), multiplier("256")],
             ),
             (
                 "true;0;5;0",
-                true,
+                Quoting::Hidden,
                 ["rx", "tx"]
                     .map(|n| interval(n, "(not shown)"))
                     .into_iter()
@@ -180,11 +176,11 @@ mod tests {
                     .collect(),
             ),
         ];
-        for (text, hidden, expected) in cases {
-            assert_eq!(parse(text, hidden), Err(expected), "{text}");
+        for (text, quoting, expected) in cases {
+            assert_eq!(parse(text, quoting), Err(expected), "{text}");
         }
         let more = "bfd fields after enabled;rx;tx;multiplier;strict are ignored";
-        assert_eq!(parse("true;;;;7;strict", false).map(|(_, notes)| notes), Ok(vec![more.to_owned()]));
+        assert_eq!(parse("true;;;;7;strict", Quoting::Allowed).map(|(_, notes)| notes), Ok(vec![more.to_owned()]));
     }
 
     proptest! {
@@ -192,8 +188,8 @@ mod tests {
         fn arbitrary_text_never_panics_or_shows_hidden_values(
             text in "\\PC*", numbers in "true;[0-9]{0,25};[0-9]{0,25};[0-9]{0,25}",
         ) {
-            let _ = parse(&text, false);
-            let output = format!("{:?}", parse(&numbers, true).map(|(_, notes)| notes));
+            let _ = parse(&text, Quoting::Allowed);
+            let output = format!("{:?}", parse(&numbers, Quoting::Hidden).map(|(_, notes)| notes));
             for part in numbers.split(';').filter(|part| part.len() > 4) {
                 prop_assert!(!output.contains(part), "{output}");
             }

@@ -1,4 +1,5 @@
-//! The node's settings for egress. Services turn it on by annotation.
+//! The node's settings for egress, which gives the outgoing connections of a Service's pods its VIP as their source.
+//! Services turn it on by annotation.
 
 use ipnetwork::IpNetwork;
 
@@ -6,6 +7,7 @@ use ipnetwork::IpNetwork;
 pub(crate) struct EgressConfig {
     /// Excluded from translation, like the `podCIDRs` of the Nodes.
     pub(crate) pod_networks: Vec<IpNetwork>,
+    /// Also excluded from translation.
     pub(crate) service_networks: Vec<IpNetwork>,
     /// Whether pods and Services stay excluded whatever a Service requests.
     pub(crate) always_excludes_cluster: bool,
@@ -13,6 +15,7 @@ pub(crate) struct EgressConfig {
     pub(crate) removes_kube_vip_tables: bool,
     /// The instance name in the names of those tables.
     pub(crate) kube_vip_instance: Option<String>,
+    /// The UDP port on which other nodes forward egress traffic to the owner of the VIP.
     pub(crate) tunnel_port: u16,
     /// The bits of packet and connection marks that vipcast may use. The return path shares them.
     pub(crate) fwmark_mask: u32,

@@ -3,15 +3,21 @@
 //! A file is parsed into a tree with source locations ([`tree`]) and converted to option values, which variables and
 //! flags override. [`kubevip`] converts kube-vip's formats and [`typed`] converts vipcast's, whose [`layout`] also
 //! defines the JSON schema.
+//!
+//! vipcast's format can end with `overrides`, a list of patches for single nodes. [`selection`] decides which of them
+//! apply, and [`merge`] applies them.
+//!
 //! Messages name the file, line, column and key, but never quote the surrounding text.
 
 mod kubevip;
 mod layout;
+mod merge;
 mod place;
 mod reference;
 mod schema;
 mod selection;
 mod tree;
+mod type_errors;
 mod typed;
 mod value_type;
 mod values;
@@ -31,13 +37,19 @@ use place::Source;
 pub(super) use reference::rows;
 pub use schema::schema;
 use selection::Selection;
-use tree::{Entry, Node, Position, SyntaxError, Value};
-use value_type::SchemaError;
+use tree::{Node, Position, SyntaxError, Value};
+use type_errors::TypeErrors;
 pub(super) use value_type::ValueType;
 pub use values::FileOptions;
 
-/// A per-peer or per-VIP setting with its location and its `--bgpPeerOptions` key.
-pub(super) type PlacedSetting = (Place, &'static str, Setting);
+/// A per-peer or per-VIP setting in a file.
+#[derive(Clone)]
+pub(super) struct PlacedSetting {
+    pub place: Place,
+    /// Its key in `--bgpPeerOptions` or `--vipOptions`.
+    pub key: &'static str,
+    pub setting: Setting,
+}
 
 /// A peer defined in a file.
 #[derive(Clone)]
@@ -92,7 +104,7 @@ impl File {
     pub fn node_name(&self) -> Option<&str> {
         let name =
             if self.is_vipcast_format { self.root.get("node")?.get("name")? } else { kubevip::node_name(&self.root)? };
-        if let Value::Scalar { text, .. } = &name.value { Some(text) } else { None }
+        name.text()
     }
 
     /// Whether any override has a `nodeSelector`.
@@ -135,24 +147,15 @@ impl File {
             return kubevip::convert(&self.root, &self.source);
         }
 
-        let mut schema_errors = Vec::new();
-        let is_patch = false;
-        layout::ROOT.check(&self.root, is_patch, &mut schema_errors);
-        let type_errors: Vec<(Place, String)> = schema_errors.iter().map(|error| self.locate(error)).collect();
         // Convert the rest of the document, so that one type error does not hide all other errors.
-        let well_typed = without_invalid(&self.root, &type_errors).unwrap_or_else(|| self.root.clone());
+        let type_errors = TypeErrors::find(&self.root, &self.source);
+        let well_typed = type_errors.remove_from(&self.root);
 
-        let merged = merge_overrides(&well_typed, applies);
+        let merged = merge::apply_overrides(&well_typed, applies);
         let mut options = typed::convert(&merged, &self.source);
         options.depends_on_labels = self.wants_labels();
         options.awaits_labels = options.depends_on_labels && !has_labels;
-
-        // A removed value causes follow-up errors at its own path and above, which would only confuse.
-        options.errors.retain(|(place, _)| {
-            let is_follow_up = type_errors.iter().any(|(other, _)| are_nested(&other.key, &place.key));
-            !is_follow_up
-        });
-        options.errors.splice(0..0, type_errors);
+        type_errors.add_to(&mut options);
 
         for item in self.overrides() {
             self.check_override(item, &mut options);
@@ -164,14 +167,7 @@ impl File {
         self.root.get("overrides").map(Node::items).unwrap_or_default().iter()
     }
 
-    fn locate(&self, error: &SchemaError<'_>) -> (Place, String) {
-        let place = match error.key {
-            Some(entry) => self.source.key(entry),
-            None => self.source.place(error.node),
-        };
-        (place, error.text.clone())
-    }
-
+    /// Reports what the type check cannot see in an override.
     fn check_override(&self, item: &Node, options: &mut FileOptions) {
         if item.get("nodes").is_none() && item.get("nodeSelector").is_none() {
             options.error(&self.source.place(item), "selects no node; set nodes, nodeSelector or both");
@@ -197,71 +193,8 @@ fn strict_json(text: &str) -> Result<(), SyntaxError> {
     Err(SyntaxError { at, text: format!("is not JSON: {reason}") })
 }
 
-/// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
-/// errors.
-fn are_nested(one: &str, other: &str) -> bool {
-    is_within(one, other) || is_within(other, one)
-}
-
-/// Whether `path` is `parent`, or a key or an item below it.
-fn is_within(path: &str, parent: &str) -> bool {
-    let Some(rest) = path.strip_prefix(parent) else { return false };
-    rest.is_empty() || (!parent.is_empty() && rest.starts_with(['.', '[']))
-}
-
-/// The tree without its invalid values. `None` if `node` itself is removed.
-fn without_invalid(node: &Node, errors: &[(Place, String)]) -> Option<Node> {
-    // A missing key is reported on its mapping, which must be kept.
-    let is_mapping = matches!(node.value, Value::Map(_));
-    if !is_mapping && errors.iter().any(|(place, _)| place.key == node.path) {
-        return None;
-    }
-
-    let value = match &node.value {
-        Value::List(items) => Value::List(items.iter().filter_map(|item| without_invalid(item, errors)).collect()),
-        Value::Map(entries) => {
-            let kept = entries.iter().filter_map(|entry| {
-                let value = without_invalid(&entry.value, errors)?;
-                Some(Entry { value, ..entry.clone() })
-            });
-            Value::Map(kept.collect())
-        }
-        value => value.clone(),
-    };
-    Some(Node { value, ..node.clone() })
-}
-
 fn syntax_errors(source: &Source, errors: Vec<SyntaxError>) -> ConfigErrors {
     let findings =
         errors.into_iter().map(|error| Finding { subject: source.at(error.at, "").to_string(), text: error.text });
     ConfigErrors(findings.collect())
-}
-
-/// Merges the overrides that apply over the document, in order.
-fn merge_overrides(root: &Node, applies: impl Fn(usize, &Node) -> bool) -> Node {
-    let overrides = root.get("overrides").map(Node::items).unwrap_or_default();
-    let mut merged = root.clone();
-    for (index, item) in overrides.iter().enumerate() {
-        if applies(index, item) {
-            merged = merge(Some(merged), item);
-        }
-    }
-    merged
-}
-
-/// Applies a merge patch (RFC 7396): mappings are merged, `null` deletes a key, and other values are replaced.
-fn merge(base: Option<Node>, patch: &Node) -> Node {
-    let Value::Map(changes) = &patch.value else { return patch.clone() };
-    let (at, path, mut entries) = match base {
-        Some(Node { at, path, value: Value::Map(entries) }) => (at, path, entries),
-        _ => (patch.at, patch.path.clone(), Vec::new()),
-    };
-    for change in changes {
-        let index = entries.iter().position(|entry| entry.key == change.key);
-        let old = index.map(|index| entries.remove(index).value);
-        if !matches!(change.value.value, Value::Null) {
-            entries.push(Entry { value: merge(old, &change.value), ..change.clone() });
-        }
-    }
-    Node { at, path, value: Value::Map(entries) }
 }

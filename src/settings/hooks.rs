@@ -1,4 +1,7 @@
 //! The settings of the hooks that run when this node gains or loses a VIP.
+//!
+//! A hook is a command or an HTTP call. Its arguments, URL and body are [`Template`]s, in which placeholders such as
+//! `{{vip}}` stand for the details of the event. Any of them may hold credentials, so none is ever displayed.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,14 +10,12 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::scalar::{decimal, is_host_name};
+use super::scalar::{decimal, has_only_url_characters, is_host_name};
 
 const ARRAY_EXAMPLE: &str = r#"["/opt/hook", "an argument"]"#;
 /// A hook's command line is not passed to a shell, so these characters would not do what the operator expects.
 const SHELL_CHARACTERS: &str = "'\"\\|&;<>$`";
 
-/// The printable characters that a URL must percent-encode, and `#`, which starts a fragment.
-const FORBIDDEN_URL_BYTES: &[u8] = b"\"#<>\\^`{|}";
 /// A query parameter whose name contains one of these is taken for a credential.
 const CREDENTIAL_NAMES: [&str; 6] = ["auth", "key", "pass", "secret", "sig", "token"];
 
@@ -149,7 +150,7 @@ impl Url {
 
         // Braces are valid only in placeholders, so check the characters with a dummy value in their place.
         let plain = Template::parse(rest)?.expand(|_| "0".to_owned());
-        if !plain.bytes().all(|byte| byte.is_ascii_graphic() && !FORBIDDEN_URL_BYTES.contains(&byte)) {
+        if !has_only_url_characters(&plain) {
             return Err(HookError::UrlCharacter);
         }
 

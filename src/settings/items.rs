@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::option_keys::{KEYS, Key, Setting, ValueError};
+use super::option_keys::{KEYS, Key, LEASE, Setting, ValueError};
 use super::peer::parse_address;
+use super::quoting::Quoting;
 use super::scalar::{is_interface_name, listed};
 use super::typo::closest;
 
@@ -39,7 +40,7 @@ impl Scope {
             Self::Peers => key.for_peers,
             Self::Vips => key.for_vips,
             // A separate annotation names a Service's lease.
-            Self::Services => key.for_vips && key.name != "lease",
+            Self::Services => key.for_vips && key.name != LEASE,
         })
     }
 
@@ -73,9 +74,9 @@ enum SettingError {
 pub(super) fn parse(text: &str, scope: Scope) -> (Vec<Item<'_>>, Vec<String>) {
     let mut items = Vec::new();
     let mut errors = Vec::new();
-    let mut hidden = false;
+    let mut quoting = Quoting::Allowed;
     for (number, item) in (1..).zip(listed(text)) {
-        match parse_item(number, item, scope, &mut hidden) {
+        match parse_item(number, item, scope, &mut quoting) {
             Ok(item) => items.push(item),
             Err(error) => errors.extend(error),
         }
@@ -83,24 +84,25 @@ pub(super) fn parse(text: &str, scope: Scope) -> (Vec<Item<'_>>, Vec<String>) {
     (items, errors)
 }
 
-/// Parses item number `number`. `hidden` is set once the remaining text may be part of a password.
-fn parse_item<'a>(number: usize, text: &'a str, scope: Scope, hidden: &mut bool) -> Result<Item<'a>, Vec<String>> {
-    let mut pieces = text.split(';').map(str::trim);
-    let selector = pieces.next().unwrap_or_default();
+/// Parses item number `number`. `quoting` carries over to the following items.
+fn parse_item<'a>(number: usize, text: &'a str, scope: Scope, quoting: &mut Quoting) -> Result<Item<'a>, Vec<String>> {
+    let mut parts = text.split(';').map(str::trim);
+    let selector = parts.next().unwrap_or_default();
     let label = if is_safe_to_quote(selector) { format!("{selector:?}") } else { format!("item {number}") };
     // Such a selector may be `host:AS:password`.
     if selector.contains(':') && !is_safe_to_quote(selector) {
-        *hidden = true;
+        *quoting = Quoting::Hidden;
     }
 
     let mut settings = Settings::new();
     let mut errors = Vec::new();
     let mut has_settings = false;
-    for piece in pieces.filter(|piece| !piece.is_empty()) {
+    for pair in parts.filter(|pair| !pair.is_empty()) {
         has_settings = true;
-        match parse_setting(piece, scope, hidden) {
+        match parse_setting(pair, scope, quoting) {
             Ok((key, setting)) => {
-                if settings.insert(key, setting).is_some() {
+                let earlier = settings.insert(key, setting);
+                if earlier.is_some() {
                     errors.push(format!("{label}: {key} appears twice"));
                 }
             }
@@ -134,16 +136,17 @@ fn is_safe_to_quote(selector: &str) -> bool {
         || selector.strip_prefix("unnumbered:").is_some_and(is_interface_name)
 }
 
-fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'static str, Setting), SettingError> {
-    let (name, value) = match piece.split_once('=') {
+/// Parses `key=value` or `key`.
+fn parse_setting(pair: &str, scope: Scope, quoting: &mut Quoting) -> Result<(&'static str, Setting), SettingError> {
+    let (name, value) = match pair.split_once('=') {
         Some((name, value)) => (name.trim_end(), Some(value.trim_start())),
-        None => (piece, None),
+        None => (pair, None),
     };
     let Some(key) = scope.keys().find(|key| key.name == name) else {
-        let error = unknown_key_error(name, scope, *hidden);
+        let error = unknown_key_error(name, scope, *quoting);
         // Unless the key is a typo, its value may be a password, so hide the text that follows.
         if value.is_some() && closest(name, KEYS.iter().map(|key| key.name)).is_none() {
-            *hidden = true;
+            *quoting = Quoting::Hidden;
         }
         return Err(error);
     };
@@ -159,15 +162,15 @@ fn parse_setting(piece: &str, scope: Scope, hidden: &mut bool) -> Result<(&'stat
     }
 }
 
-fn unknown_key_error(name: &str, scope: Scope, hidden: bool) -> SettingError {
+fn unknown_key_error(name: &str, scope: Scope, quoting: Quoting) -> SettingError {
     if let Some(key) = KEYS.iter().find(|key| key.name == name) {
         return match scope {
-            Scope::Services if name == "lease" => SettingError::ServiceLease,
+            Scope::Services if name == LEASE => SettingError::ServiceLease,
             Scope::Vips | Scope::Services => SettingError::PeerOnly(key.name),
             Scope::Peers => SettingError::VipOnly(key.name),
         };
     }
-    if hidden {
+    if quoting == Quoting::Hidden {
         return SettingError::UnknownHidden(scope);
     }
 

@@ -21,12 +21,14 @@ mod outages;
 mod password;
 mod peer;
 mod provided;
+mod quoting;
 mod raw;
 mod redacted;
 mod reference;
 mod reload;
 mod scalar;
 mod services;
+pub(crate) mod shutdown;
 mod types;
 mod typo;
 
@@ -50,7 +52,7 @@ pub use password::{FilePassword, password_files};
 pub use peer::asn;
 pub(crate) use peer::before_colon;
 pub use provided::{Provided, ProvidedPeer, ProviderConfig, RuntimeInputs};
-pub use raw::{OptionValue, Origin, RawConfig, intended_variable};
+pub use raw::{OptionValue, Origin, RawConfig};
 pub use redacted::{Redacted, with_password_file, without_passwords};
 pub use reference::{compatibility, reference};
 #[cfg(feature = "daemon")]
@@ -64,6 +66,7 @@ pub use types::{
 };
 pub(crate) use types::{Config, Priority};
 pub(crate) use typo::distance;
+pub use typo::intended_variable;
 
 pub use crate::base::peer::{BfdSettings, Connect, Hops, LocalEnd, PeerSettings};
 pub use crate::base::vip::PeerHost;

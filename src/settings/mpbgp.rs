@@ -2,6 +2,8 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use super::scalar::without_brackets;
+
 /// How next hops are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
@@ -21,45 +23,48 @@ pub(super) struct MpBgp {
     pub ipv6: Option<Ipv6Addr>,
 }
 
-/// Why a key or its value is refused.
+/// One of the three options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MpBgpError {
-    /// There is no such key.
-    UnknownKey,
-    /// The value is invalid. The text follows the value in the message.
-    InvalidValue(&'static str),
+pub(super) enum Key {
+    NextHop,
+    Ipv4,
+    Ipv6,
+}
+
+impl Key {
+    /// The key as it is written in `--bgppeers`.
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "mpbgp_nexthop" => Some(Self::NextHop),
+            "mpbgp_ipv4" => Some(Self::Ipv4),
+            "mpbgp_ipv6" => Some(Self::Ipv6),
+            _ => None,
+        }
+    }
 }
 
 impl MpBgp {
-    /// Fills unset fields from `other`.
-    pub(super) fn over(self, other: Self) -> Self {
-        Self { mode: self.mode.or(other.mode), ipv4: self.ipv4.or(other.ipv4), ipv6: self.ipv6.or(other.ipv6) }
+    /// Fills unset fields from `defaults`.
+    pub(super) fn or(self, defaults: Self) -> Self {
+        Self { mode: self.mode.or(defaults.mode), ipv4: self.ipv4.or(defaults.ipv4), ipv6: self.ipv6.or(defaults.ipv6) }
     }
 
-    /// Parses and sets one option.
-    pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), MpBgpError> {
+    /// Parses and sets one option. The error follows the quoted value in a message.
+    pub(super) fn set(&mut self, key: Key, value: &str) -> Result<(), &'static str> {
         match key {
-            "mpbgp_nexthop" => self.mode = Some(mode(value)?),
-            "mpbgp_ipv4" => {
-                let error = MpBgpError::InvalidValue("is not an IPv4 address");
-                self.ipv4 = Some(value.parse().map_err(|_| error)?);
-            }
-            "mpbgp_ipv6" => {
-                let error = MpBgpError::InvalidValue("is not an IPv6 address");
-                let bare = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(value);
-                self.ipv6 = Some(bare.parse().map_err(|_| error)?);
-            }
-            _ => return Err(MpBgpError::UnknownKey),
+            Key::NextHop => self.mode = Some(parse_mode(value)?),
+            Key::Ipv4 => self.ipv4 = Some(value.parse().map_err(|_| "is not an IPv4 address")?),
+            Key::Ipv6 => self.ipv6 = Some(without_brackets(value).parse().map_err(|_| "is not an IPv6 address")?),
         }
         Ok(())
     }
 }
 
-fn mode(text: &str) -> Result<Mode, MpBgpError> {
+fn parse_mode(text: &str) -> Result<Mode, &'static str> {
     match text {
         "fixed" => Ok(Mode::Fixed),
         "auto_sourceip" => Ok(Mode::SourceIp),
         "auto_sourceif" => Ok(Mode::SourceIf),
-        _ => Err(MpBgpError::InvalidValue("is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif")),
+        _ => Err("is not a next hop mode; expected fixed, auto_sourceip or auto_sourceif"),
     }
 }

@@ -8,10 +8,23 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::scalar::{decimal, go_bool, is_dns_subdomain, is_interface_name};
+use super::scalar::{decimal, go_bool, is_dns_subdomain, is_interface_name, without_brackets};
 use super::{Connect, bfd};
 use crate::base::vip::{Attributes, PeerHost};
 use crate::wire::bgp::{Communities, Community, Family};
+
+// The keys that rules refer to.
+pub(super) const MED: &str = "med";
+pub(super) const LOCAL_PREF: &str = "local-pref";
+pub(super) const PREPEND: &str = "prepend";
+pub(super) const EXTENDED_NEXT_HOP: &str = "extended-next-hop";
+pub(super) const BFD: &str = "bfd";
+pub(super) const BFD_RX: &str = "bfd-rx";
+pub(super) const BFD_TX: &str = "bfd-tx";
+pub(super) const BFD_MULTIPLIER: &str = "bfd-multiplier";
+pub(super) const BFD_STRICT: &str = "bfd-strict";
+pub(super) const PEERS: &str = "peers";
+pub(super) const LEASE: &str = "lease";
 
 /// One key with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,11 +127,11 @@ pub(super) static KEYS: &[Key] = &[
         "communities of all kinds: `65000:1`, `65000:1:2`, `rt:65000:1`, `soo:192.0.2.1:1`, `ext:` and 16 hexadecimal \
          digits, `no-export` and the other well-known names",
     ),
-    common_key("med", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
+    common_key(MED, "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
         .help("fixed MULTI_EXIT_DISC; with leader election, disables MED fencing"),
-    common_key("local-pref", "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
+    common_key(LOCAL_PREF, "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
         .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
-    common_key("prepend", "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
+    common_key(PREPEND, "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
     peer_key("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
         .implied("1")
@@ -129,7 +142,7 @@ pub(super) static KEYS: &[Key] = &[
     peer_key("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
         .implied("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
-    peer_key("extended-next-hop", "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
+    peer_key(EXTENDED_NEXT_HOP, "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
         .implied("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
     peer_key("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
@@ -141,20 +154,20 @@ pub(super) static KEYS: &[Key] = &[
         .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
     peer_key("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
-    peer_key("bfd", "BOOL", |text| switch(text).map(Setting::Bfd))
+    peer_key(BFD, "BOOL", |text| switch(text).map(Setting::Bfd))
         .implied("true")
         .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
-    peer_key("bfd-rx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
+    peer_key(BFD_RX, "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
         .help("minimum receive interval in milliseconds"),
-    peer_key("bfd-tx", "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
+    peer_key(BFD_TX, "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
         .help("minimum transmit interval in milliseconds"),
-    peer_key("bfd-multiplier", "3-255", multiplier).help("detection time multiplier"),
-    peer_key("bfd-strict", "BOOL", |text| switch(text).map(Setting::BfdStrict))
+    peer_key(BFD_MULTIPLIER, "3-255", multiplier).help("detection time multiplier"),
+    peer_key(BFD_STRICT, "BOOL", |text| switch(text).map(Setting::BfdStrict))
         .implied("true")
         .help("keep the BGP session down until BFD is up"),
-    vip_key("peers", "PEER …", peers)
+    vip_key(PEERS, "PEER …", peers)
         .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
-    vip_key("lease", "NAME", lease)
+    vip_key(LEASE, "NAME", lease)
         .help("name of a separate Lease for this VIP, with the same timers; the control plane's Lease by default"),
 ];
 
@@ -167,16 +180,30 @@ impl Setting {
             Self::LocalPref(local_pref) => attributes.local_pref = Some(*local_pref),
             Self::Prepend(times) => attributes.prepend = Some(*times),
             Self::Peers(peers) => attributes.peers = Some(peers.clone()),
-            _ => return false,
+            Self::TtlSecurity(_)
+            | Self::NextHop { .. }
+            | Self::Families(_)
+            | Self::RequireFamilies(_)
+            | Self::ExtendedNextHop(_)
+            | Self::Connect(_)
+            | Self::Description(_)
+            | Self::ShutdownText(_)
+            | Self::GracefulShutdown(_)
+            | Self::PasswordFile(_)
+            | Self::Bfd(_)
+            | Self::BfdRx(_)
+            | Self::BfdTx(_)
+            | Self::BfdMultiplier(_)
+            | Self::BfdStrict(_)
+            | Self::Lease(_) => return false,
         }
         true
     }
 }
 
 /// Parses an IP address with optional brackets.
-pub(super) fn bracketed(text: &str) -> Option<IpAddr> {
-    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    inner.unwrap_or(text).parse().ok()
+pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
+    without_brackets(text).parse().ok()
 }
 
 fn peers(text: &str) -> Result<Setting, ValueError> {
@@ -185,7 +212,7 @@ fn peers(text: &str) -> Result<Setting, ValueError> {
 }
 
 fn peer_host(text: &str) -> Result<PeerHost, ValueError> {
-    if let Some(address) = bracketed(text) {
+    if let Some(address) = parse_ip(text) {
         return Ok(PeerHost::Address(address));
     }
     match text.strip_prefix("unnumbered:") {

@@ -152,7 +152,7 @@ impl Mode {
     }
 }
 
-/// An option's support status.
+/// An option's support status. The variants have released names; rows set them with the methods of `Declaration`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     /// Supported.
@@ -219,7 +219,7 @@ impl Spec {
     }
 
     /// Whether this is one of `specs`.
-    pub(super) fn is_one_of(&self, specs: &[&Self]) -> bool {
+    pub(crate) fn is_one_of(&self, specs: &[&Self]) -> bool {
         specs.iter().any(|other| other.flag == self.flag)
     }
 
@@ -237,6 +237,16 @@ impl Spec {
 }
 
 /// Defines a [`Spec`] static for each row, and a table that pairs them with their [`Rules`].
+///
+/// ```text
+/// options! { TABLE_NAME:
+///     Group {
+///         NAME = value("flag", &["variable"], "PLACEHOLDER", "help").default("1").restart_if(..);
+///     }
+/// }
+/// ```
+///
+/// The right-hand side is a constructor of [`Declaration`] without its `group` argument, followed by its setters.
 macro_rules! options {
     (
         $table:ident:

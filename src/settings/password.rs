@@ -54,25 +54,25 @@ impl FilePassword {
         let text = password.expose_secret();
         let line = text.trim_matches(['\u{feff}', '\r', '\n']);
 
-        let mut found = Vec::new();
+        let mut extras = Vec::new();
         if text.starts_with('\u{feff}') {
-            found.push("a byte order mark (BOM)");
+            extras.push("a byte order mark (BOM)");
         }
         if line.starts_with(char::is_whitespace) {
-            found.push("leading whitespace");
+            extras.push("leading whitespace");
         }
         if line.ends_with(char::is_whitespace) {
-            found.push("trailing whitespace");
+            extras.push("trailing whitespace");
         }
         if text.contains(['\r', '\n']) {
-            found.push("a blank line or extra line break");
+            extras.push("a blank line or extra line break");
         }
-        if found.is_empty() {
+        if extras.is_empty() {
             return None;
         }
 
         let remedy = "remove the extra characters unless the router's password includes them too";
-        Some(format!("the password includes {}; {remedy}", found.join(" and ")))
+        Some(format!("the password includes {}; {remedy}", extras.join(" and ")))
     }
 
     /// Reads the content of a file; one line break at its end is not part of the password.

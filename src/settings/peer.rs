@@ -9,7 +9,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use secrecy::SecretString;
 
-use super::mpbgp::{MpBgp, MpBgpError};
+use super::mpbgp::{Key, MpBgp};
+use super::quoting::Quoting;
 use super::scalar::{decimal, go_bool, is_interface_name};
 use super::{Hops, PeerHost, PeerSettings, bfd, password_rules};
 pub(super) use crate::base::peer::BGP_PORT;
@@ -21,7 +22,7 @@ pub(super) const ANY_AS: &str = "AS 0 accepts a peer in any external AS; set the
 const AS_TRANS: u32 = 23_456;
 const BRACKETS_HINT: &str = "enclose an IPv6 address in brackets: [2001:db8::1]:65001";
 
-/// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quote`].
+/// Why a field of a peer is invalid. Values are already quoted or hidden by [`Quoting`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FieldError {
     #[error("{0} is not a valid interface name; expected unnumbered:eth0")]
@@ -67,21 +68,25 @@ pub(super) struct ParsedPeer {
 
 /// Parses a list into one result per peer, skipping empty items.
 pub(super) fn parse_list(text: &str) -> Vec<Result<ParsedPeer, Vec<String>>> {
-    let mut hidden = false;
+    let mut quoting = Quoting::Allowed;
     let mut peers = Vec::new();
-    for piece in text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty()) {
-        peers.push(parse(piece, hidden));
-        if has_password(piece) {
-            hidden = true;
+    for item in split_list(text) {
+        peers.push(parse(item, quoting));
+        if has_password(item) {
+            quoting = Quoting::Hidden;
         }
     }
     peers
 }
 
+/// The non-empty items of a list. White space at the end of an item is kept, because it may belong to a password.
+pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim_start).filter(|item| !item.is_empty())
+}
+
 /// Whether the password field is set. Assumed if the host cannot be parsed.
-fn has_password(piece: &str) -> bool {
-    let hidden = true;
-    let Ok((_, rest)) = host(piece, hidden) else { return true };
+fn has_password(item: &str) -> bool {
+    let Ok((_, rest)) = split_host(item, Quoting::Hidden) else { return true };
     rest.split(':').nth(1).is_some_and(|password| !password.is_empty())
 }
 
@@ -94,6 +99,7 @@ struct Fields<'a> {
     port: &'a str,
     mpbgp: &'a str,
     bfd: &'a str,
+    /// How many fields the text has.
     count: usize,
 }
 
@@ -134,28 +140,27 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Parses one peer. `hidden` means that it follows a password and may be a fragment of it.
-fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
-    let (piece, legacy_mpbgp) = split_legacy_mpbgp(piece);
-    let (host, rest) = host(piece, hidden).map_err(|error| vec![error.to_string()])?;
+/// Parses one peer. `quoting` applies to the fields before its own password.
+fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
+    let (item, legacy_mpbgp) = split_legacy_mpbgp(item);
+    let (host, rest) = split_host(item, quoting).map_err(|error| vec![error.to_string()])?;
     let fields = Fields::new(rest);
     let has_password = !fields.password.is_empty();
-    let quote = Quote { hidden: hidden || has_password };
+    let after_password = if has_password { Quoting::Hidden } else { quoting };
 
     let mut errors = Vec::new();
-    // The AS number precedes this peer's password, so only an earlier password hides it.
-    let asn = or_record(peer_as(fields.asn, &host, &Quote { hidden }), &mut errors);
-    let multihop = or_record(parse_multihop(fields.multihop, &quote), &mut errors);
-    let port = or_record(parse_port(fields.port, &quote), &mut errors);
+    let asn = or_record(parse_peer_as(fields.asn, &host, quoting), &mut errors);
+    let multihop = or_record(parse_multihop(fields.multihop, after_password), &mut errors);
+    let port = or_record(parse_port(fields.port, after_password), &mut errors);
     let mut mpbgp = MpBgp::default();
-    or_record(parse_mpbgp_options(fields.mpbgp, &quote, &mut mpbgp), &mut errors);
-    or_record(parse_mpbgp_options(legacy_mpbgp.trim_end(), &quote, &mut mpbgp), &mut errors);
+    or_record(parse_mpbgp_options(fields.mpbgp, after_password, &mut mpbgp), &mut errors);
+    or_record(parse_mpbgp_options(legacy_mpbgp.trim_end(), after_password, &mut mpbgp), &mut errors);
     if fields.count > Fields::MAX_COUNT {
         errors.push(FieldError::TooManyFields.to_string());
     }
     or_record(password_rules(fields.password.as_bytes()), &mut errors);
 
-    let (bfd, mut notes) = match bfd::parse(fields.bfd, quote.hidden) {
+    let (bfd, mut notes) = match bfd::parse(fields.bfd, after_password) {
         Ok(parsed) => parsed,
         Err(bfd_errors) => {
             errors.extend(bfd_errors);
@@ -167,16 +172,16 @@ fn parse(piece: &str, hidden: bool) -> Result<ParsedPeer, Vec<String>> {
     }
 
     notes.extend(fields.warnings(&host, asn));
-    let password = has_password.then(|| SecretString::from(fields.password));
+    let password = if has_password { Some(SecretString::from(fields.password)) } else { None };
     let peer = PeerSettings { password, hops: Hops::multihop(multihop), bfd, ..PeerSettings::new(host, port, asn) };
     Ok(ParsedPeer { peer, mpbgp, notes })
 }
 
 /// Splits off the MP-BGP options that v0.8.10 to v1.2.1 put behind a slash. IPv6 values have colons there.
-fn split_legacy_mpbgp(piece: &str) -> (&str, &str) {
-    match piece.split_once("/mpbgp_") {
-        Some((before, _)) => (before, piece.get(before.len() + 1..).unwrap_or_default()),
-        None => (piece, ""),
+fn split_legacy_mpbgp(item: &str) -> (&str, &str) {
+    match item.split_once("/mpbgp_") {
+        Some((before, _)) => (before, item.get(before.len() + 1..).unwrap_or_default()),
+        None => (item, ""),
     }
 }
 
@@ -189,34 +194,12 @@ fn or_record<T: Default>(result: Result<T, impl Display>, errors: &mut Vec<Strin
 }
 
 /// The peer's AS number. `None` accepts any external AS.
-fn peer_as(text: &str, host: &PeerHost, quote: &Quote) -> Result<Option<u32>, FieldError> {
+fn parse_peer_as(text: &str, host: &PeerHost, quoting: Quoting) -> Result<Option<u32>, FieldError> {
     match text {
         "" if host.address().is_none() => Ok(None),
         "" => Err(FieldError::MissingAs),
         "0" => Ok(None),
-        _ => asn(text).map(Some).map_err(|reason| FieldError::AsNumber { value: quote.field(text), reason }),
-    }
-}
-
-/// Quotes values in messages, unless they may be part of a password.
-struct Quote {
-    hidden: bool,
-}
-
-impl Quote {
-    fn value(&self, text: &str) -> String {
-        if self.hidden { "(not shown)".to_owned() } else { format!("{text:?}") }
-    }
-
-    /// Quotes a field only if it looks like a number or boolean. A missing or extra colon can shift the password into
-    /// it.
-    fn field(&self, text: &str) -> String {
-        let number = text.strip_prefix("AS").unwrap_or(text);
-        let has_only_digits = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-        let is_number = !number.is_empty() && has_only_digits;
-        let is_boolean = matches!(text.to_ascii_lowercase().as_str(), "yes" | "no" | "on" | "off" | "true" | "false");
-        let may_be_password = !is_number && !is_boolean;
-        Self { hidden: self.hidden || may_be_password }.value(text)
+        _ => asn(text).map(Some).map_err(|reason| FieldError::AsNumber { value: quoting.quote_field(text), reason }),
     }
 }
 
@@ -243,31 +226,30 @@ fn has_bfd_syntax(text: &str) -> bool {
 }
 
 /// The host and what follows its colon.
-pub(super) fn host(piece: &str, hidden: bool) -> Result<(PeerHost, &str), FieldError> {
-    match piece.strip_prefix("unnumbered:") {
-        Some(rest) => interface(rest, hidden),
-        None => address(piece, hidden).map(|(address, rest)| (PeerHost::Address(address), rest)),
+pub(super) fn split_host(item: &str, quoting: Quoting) -> Result<(PeerHost, &str), FieldError> {
+    match item.strip_prefix("unnumbered:") {
+        Some(rest) => split_interface(rest, quoting),
+        None => split_address(item, quoting).map(|(address, rest)| (PeerHost::Address(address), rest)),
     }
 }
 
-fn interface(text: &str, hidden: bool) -> Result<(PeerHost, &str), FieldError> {
+fn split_interface(text: &str, quoting: Quoting) -> Result<(PeerHost, &str), FieldError> {
     let (name, rest) = text.split_once(':').unwrap_or((text, ""));
     let name = name.trim_end();
     if is_interface_name(name) {
         return Ok((PeerHost::Interface(name.to_owned()), rest));
     }
-    Err(FieldError::InterfaceName(Quote { hidden }.value(name)))
+    Err(FieldError::InterfaceName(quoting.quote(name)))
 }
 
-fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), FieldError> {
-    let quote = Quote { hidden };
-    let Some(bracketed) = piece.strip_prefix('[') else {
-        let (host, rest) = piece.split_once(':').unwrap_or((piece, ""));
+fn split_address(item: &str, quoting: Quoting) -> Result<(IpAddr, &str), FieldError> {
+    let Some(bracketed) = item.strip_prefix('[') else {
+        let (host, rest) = item.split_once(':').unwrap_or((item, ""));
         let host = host.trim_end();
         return match host.parse::<Ipv4Addr>() {
             Ok(ip) => Ok((ip.into(), rest)),
-            Err(_) if looks_like_ipv6(piece, host) => Err(FieldError::MissingBrackets),
-            Err(_) => Err(FieldError::Address(quote.value(host))),
+            Err(_) if looks_like_ipv6(item, host) => Err(FieldError::MissingBrackets),
+            Err(_) => Err(FieldError::Address(quoting.quote(host))),
         };
     };
     let Some((host, rest)) = bracketed.split_once(']') else {
@@ -289,9 +271,9 @@ fn address(piece: &str, hidden: bool) -> Result<(IpAddr, &str), FieldError> {
     }
 }
 
-/// Whether `piece` seems to start with an IPv6 address that lacks brackets. `host` is the text before its first colon.
-fn looks_like_ipv6(piece: &str, host: &str) -> bool {
-    is_ipv6_group(host) && piece.bytes().filter(|b| *b == b':').count() >= 2
+/// Whether `item` seems to start with an IPv6 address that lacks brackets. `host` is the text before its first colon.
+fn looks_like_ipv6(item: &str, host: &str) -> bool {
+    is_ipv6_group(host) && item.bytes().filter(|b| *b == b':').count() >= 2
 }
 
 /// Whether `text` can be one group of an IPv6 address.
@@ -320,44 +302,45 @@ pub(crate) fn before_colon(text: &str) -> String {
     }
 }
 
-fn parse_multihop(text: &str, quote: &Quote) -> Result<bool, FieldError> {
+fn parse_multihop(text: &str, quoting: Quoting) -> Result<bool, FieldError> {
     if text.is_empty() {
         return Ok(false);
     }
-    go_bool(text).ok_or_else(|| FieldError::Multihop { value: quote.field(text), hint: separator_hint(quote) })
+    go_bool(text)
+        .ok_or_else(|| FieldError::Multihop { value: quoting.quote_field(text), hint: separator_hint(quoting) })
 }
 
-fn parse_port(text: &str, quote: &Quote) -> Result<u16, FieldError> {
+fn parse_port(text: &str, quoting: Quoting) -> Result<u16, FieldError> {
     if matches!(text, "" | "0") {
         return Ok(BGP_PORT);
     }
     match decimal(text).map(u16::try_from) {
         Some(Ok(n)) if n > 0 => Ok(n),
-        _ => Err(FieldError::Port { value: quote.field(text), hint: separator_hint(quote) }),
+        _ => Err(FieldError::Port { value: quoting.quote_field(text), hint: separator_hint(quoting) }),
     }
 }
 
 /// The remedy to append if a separator in the password may have shifted the fields.
-fn separator_hint(quote: &Quote) -> &'static str {
-    if quote.hidden { "; for a password with a colon or a comma, use --peerPassFile" } else { "" }
+fn separator_hint(quoting: Quoting) -> &'static str {
+    if quoting == Quoting::Hidden { "; for a password with a colon or a comma, use --peerPassFile" } else { "" }
 }
 
 /// `key=value;…` for MP-BGP next hops.
-fn parse_mpbgp_options(text: &str, quote: &Quote, mpbgp: &mut MpBgp) -> Result<(), FieldError> {
+fn parse_mpbgp_options(text: &str, quoting: Quoting, mpbgp: &mut MpBgp) -> Result<(), FieldError> {
     if text.is_empty() {
         return Ok(());
     }
 
     for option in text.split(';') {
         let Some((key, value)) = option.split_once('=').filter(|(_, value)| !value.is_empty()) else {
-            return Err(FieldError::OptionWithoutValue(quote.value(option)));
+            return Err(FieldError::OptionWithoutValue(quoting.quote(option)));
         };
-        mpbgp.set(key, value).map_err(|error| match error {
-            MpBgpError::UnknownKey => FieldError::UnknownOption(quote.value(key)),
-            MpBgpError::InvalidValue(reason) => {
-                FieldError::OptionValue { key: key.to_owned(), value: quote.value(value), reason }
-            }
-        })?;
+        let Some(known) = Key::from_name(key) else {
+            return Err(FieldError::UnknownOption(quoting.quote(key)));
+        };
+        if let Err(reason) = mpbgp.set(known, value) {
+            return Err(FieldError::OptionValue { key: key.to_owned(), value: quoting.quote(value), reason });
+        }
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use super::options::{
     ADDRESS, CONFIG_FILE, CONTROL_PLANE, Group, Kind, METALLB_NAMESPACE, OPTIONS, SERVICES, Spec, VIP,
 };
 use super::scalar::go_bool;
-use super::typo::distance;
+use super::typo::intended_variable;
 use super::{FileOptions, Finding, Place};
 
 /// Where a value came from.
@@ -59,48 +59,16 @@ pub struct OptionValue<'a> {
 /// The unvalidated option values from all sources.
 #[derive(Clone, Default)]
 pub struct RawConfig {
+    /// By [`Spec::flag`], whichever spelling was used.
     flags: BTreeMap<&'static str, String>,
     variables: BTreeMap<&'static str, String>,
     file: Option<FileOptions>,
+    /// Whether the file takes precedence over flags.
     is_file_first: bool,
     /// Unknown variables and their probable intended names.
     misspelled: Vec<(String, &'static str)>,
     /// Warnings about input that was discarded.
     pub(super) discarded: Vec<Finding>,
-}
-
-/// The length, without underscores, from which a variable name may differ in one letter.
-const MIN_LENGTH_FOR_TYPO: usize = 8;
-
-/// The known variable that differs from `name` only in case, underscores or one letter.
-#[must_use]
-pub fn intended_variable(name: &str) -> Option<&'static str> {
-    // Generic names such as PORT belong to other programs.
-    if !name.contains('_') {
-        return None;
-    }
-
-    let given = normalize_variable(name);
-    // In a short name, one different letter is probably not a typo.
-    let max_edits = usize::from(given.len() >= MIN_LENGTH_FOR_TYPO);
-
-    let mut candidates = Vec::new();
-    for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
-        let known = normalize_variable(variable);
-        let is_too_different = known.len().abs_diff(given.len()) > max_edits;
-        if !variable.contains('_') || variable == name || is_too_different {
-            continue;
-        }
-        let edits = distance(&known, &given);
-        if edits <= max_edits {
-            candidates.push((edits, variable));
-        }
-    }
-    candidates.into_iter().min().map(|(_, variable)| variable)
-}
-
-fn normalize_variable(name: &str) -> String {
-    name.replace('_', "").to_lowercase()
 }
 
 impl RawConfig {
@@ -118,7 +86,7 @@ impl RawConfig {
                     list.push(',');
                     list.push_str(&text);
                 }
-                _ => {
+                Some(_) | None => {
                     raw.flags.insert(spec.flag, text);
                 }
             }
@@ -217,15 +185,15 @@ impl RawConfig {
     /// One finding for each value that a different value overrides.
     #[must_use]
     pub fn conflicts(&self) -> Vec<Finding> {
-        let mut found = Vec::new();
+        let mut conflicts = Vec::new();
         for &spec in OPTIONS {
             let mut given = self.values_by_precedence(spec);
             let Some(winner) = given.next() else { continue };
             for loser in given.filter(|loser| !is_same_value(spec.kind, winner.text, loser.text)) {
-                found.push(conflict(spec, &winner, &loser));
+                conflicts.push(conflict(spec, &winner, &loser));
             }
         }
-        found
+        conflicts
     }
 
     /// One finding for each misspelled variable.
@@ -264,6 +232,7 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
     spec.kind.is_secret() || text.contains('@') || may_be_peer
 }
 
+/// The warning that `winner` overrides `loser`, with the rule of precedence.
 fn conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
     let first = winner.origin.short_name(spec);
     let second = loser.origin.short_name(spec);

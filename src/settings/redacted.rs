@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use super::PeerHost;
-use super::peer::{BGP_PORT, ParsedPeer, host, parse_list};
-use super::scalar::listed;
+use super::peer::{BGP_PORT, ParsedPeer, parse_list, split_host, split_list};
+use super::quoting::Quoting;
+use super::scalar::{listed, without_brackets};
 
 /// A peer list with its passwords removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +39,7 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
         owners.push(selector(&peer.host, peer.port, shares_host));
     }
 
-    let pieces = text.split(',').map(str::trim_start).filter(|piece| !piece.is_empty());
-    let redacted: Vec<String> = pieces.map(without_password).collect();
+    let redacted: Vec<String> = split_list(text).map(without_password).collect();
     Ok(Redacted { peers: redacted.join(","), owners })
 }
 
@@ -53,12 +53,11 @@ fn selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
 }
 
 /// Removes the password from a valid peer.
-fn without_password(piece: &str) -> String {
+fn without_password(item: &str) -> String {
     // In the legacy syntax, MP-BGP options follow a slash and may contain colons.
-    let options_start = piece.find("/mpbgp_").unwrap_or(piece.len());
-    let (body, options) = piece.split_at(options_start);
-    let hidden = true;
-    let Ok((_, rest)) = host(body, hidden) else { return String::new() };
+    let options_start = item.find("/mpbgp_").unwrap_or(item.len());
+    let (body, options) = item.split_at(options_start);
+    let Ok((_, rest)) = split_host(body, Quoting::Hidden) else { return String::new() };
     let head = body.strip_suffix(rest).unwrap_or_default();
 
     // The fields are positional, so an empty password field must remain if others follow.
@@ -89,8 +88,7 @@ pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
 /// Normalizes a selector for comparison.
 fn canonical(selector: &str) -> String {
     let text = selector.trim();
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    match bare.parse::<IpAddr>() {
+    match without_brackets(text).parse::<IpAddr>() {
         Ok(address) => address.to_string(),
         Err(_) => text.strip_prefix("unnumbered:").unwrap_or(text).to_owned(),
     }

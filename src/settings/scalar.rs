@@ -31,6 +31,17 @@ pub(crate) fn split_host_port(text: &str) -> Option<(&str, u16)> {
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))
 }
 
+/// Removes the brackets around an IPv6 address, if it has both.
+pub(super) fn without_brackets(text: &str) -> &str {
+    text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text)
+}
+
+/// Whether `text` can be sent as a URL as it is: nothing in it must be percent-encoded, and it has no fragment.
+pub(super) fn has_only_url_characters(text: &str) -> bool {
+    const FORBIDDEN: &[u8] = b"\"#<>\\^`{|}";
+    text.bytes().all(|byte| byte.is_ascii_graphic() && !FORBIDDEN.contains(&byte))
+}
+
 /// A number of decimal digits only: no sign, no space, no `0x`.
 pub(super) fn decimal(text: &str) -> Option<u64> {
     if text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None }

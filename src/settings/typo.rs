@@ -1,5 +1,7 @@
 //! Suggestions for misspelled names.
 
+use super::options::OPTIONS;
+
 /// The maximum edit distance that counts as a typo.
 pub(super) const MAX_TYPO_DISTANCE: usize = 2;
 /// Far longer than any known name; bounds the work for a huge unknown key.
@@ -9,6 +11,40 @@ const MAX_COMPARED: usize = 256;
 pub(super) fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let (edits, closest) = known.map(|known| (distance(name, known), known)).min()?;
     (edits <= MAX_TYPO_DISTANCE).then_some(closest)
+}
+
+/// The length, without underscores, from which a variable name may differ in one letter.
+const MIN_LENGTH_FOR_TYPO: usize = 8;
+
+/// The known variable that differs from `name` only in case, underscores or one letter.
+#[must_use]
+pub fn intended_variable(name: &str) -> Option<&'static str> {
+    // Generic names such as PORT belong to other programs.
+    if !name.contains('_') {
+        return None;
+    }
+
+    let given = normalize_variable(name);
+    // In a short name, one different letter is probably not a typo.
+    let max_edits = usize::from(given.len() >= MIN_LENGTH_FOR_TYPO);
+
+    let mut candidates = Vec::new();
+    for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
+        let known = normalize_variable(variable);
+        let is_too_different = known.len().abs_diff(given.len()) > max_edits;
+        if !variable.contains('_') || variable == name || is_too_different {
+            continue;
+        }
+        let edits = distance(&known, &given);
+        if edits <= max_edits {
+            candidates.push((edits, variable));
+        }
+    }
+    candidates.into_iter().min().map(|(_, variable)| variable)
+}
+
+fn normalize_variable(name: &str) -> String {
+    name.replace('_', "").to_lowercase()
 }
 
 /// The Levenshtein distance.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use super::effects;
 use super::enabled;
 use super::fences;
-use super::item_options::{self, VipOptions};
+use super::peer_options::apply_peer_options;
 use super::peers;
 use super::provided::{self, ProviderState};
 use super::reader::Reader;
+use super::vip_options::{VipOptions, check_community_size};
 use crate::base::vip::Vip;
 use crate::settings::options::{
     ARP, HOLD_TIME, KEEPALIVE, LISTEN_PORT, LOCAL_AS, ROUTER_ID, ROUTER_INTERFACE, STANDBY, Spec,
@@ -33,7 +34,7 @@ pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&Vi
     let peers = configured_peers(reader, vips, vip_options, local_as);
     let listen_port = reader.number(&LISTEN_PORT);
     let standby = reader.switch(&STANDBY);
-    let as_path_fence = fences::as_path(reader);
+    let as_path_fence = fences::as_path_step(reader);
     let has_arp = enabled::has_arp(reader);
 
     if standby == Some(true) && has_arp {
@@ -67,10 +68,10 @@ fn configured_peers(
     local_as: Option<u32>,
 ) -> Option<Vec<PeerSettings>> {
     let peers = peers::peers(reader, vips);
-    let peers = item_options::apply_peer_options(reader, peers, local_as, vips)?;
+    let peers = apply_peer_options(reader, peers, local_as, vips)?;
     let Some(options) = vip_options else { return Some(peers) };
 
-    item_options::check_community_size(reader, &peers, &options.attributes)?;
+    check_community_size(reader, &peers, &options.attributes)?;
     // While the peers are pending, every VIP option would seem to have no effect.
     if !matches!(provided::state(reader), ProviderState::Pending) {
         effects::check_vip_settings(reader, options, &peers, local_as);
@@ -93,7 +94,7 @@ fn router_id(reader: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
     match text.parse::<Ipv4Addr>() {
         // RFC 6286 §2.1: any 4-octet number but zero.
         Ok(id) if !id.is_unspecified() => Some(Some(id)),
-        _ => reader.reject(
+        Ok(_) | Err(_) => reader.reject(
             &ROUTER_ID,
             format!("{text:?} is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0"),
         ),

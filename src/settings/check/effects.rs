@@ -1,16 +1,18 @@
 //! Warnings for per-peer and per-VIP settings that have no effect or weaken failover.
+//!
+//! A setting is judged against all peers that it was written for, so `*;local-pref=200` is fine if any peer uses iBGP.
 
 use super::enabled;
-use super::item_options::VipOptions;
 use super::reader::Reader;
+use super::vip_options::VipOptions;
 use crate::settings::file::PlacedSetting;
 use crate::settings::items::{Item, Settings};
-use crate::settings::option_keys::Setting;
+use crate::settings::option_keys::{EXTENDED_NEXT_HOP, LOCAL_PREF, MED, PEERS, PREPEND, Setting};
 use crate::settings::options::{BGP_PEER_OPTIONS, HOLD_TIME};
 use crate::settings::scalar::decimal;
-use crate::settings::{GRACE_PERIOD, PeerSettings, Place, ROUTER_SLACK, SHUTDOWN_ALLOWANCE};
+use crate::settings::{PeerSettings, Place, ROUTER_SLACK, shutdown};
 
-/// Settings that were specified together, and their targets.
+/// The settings of one item of an option, or of one peer or VIP in the configuration file.
 pub(super) struct Group<'a> {
     /// The option name or file location.
     subject: String,
@@ -30,8 +32,15 @@ impl Group<'_> {
 
     /// A group from the configuration file.
     pub(super) fn from_file(place: &Place, settings: &[PlacedSetting]) -> Self {
-        let settings = settings.iter().map(|(_, key, setting)| (*key, setting.clone())).collect();
+        let settings = settings.iter().map(|placed| (placed.key, placed.setting.clone())).collect();
         Self { subject: place.to_string(), prefix: String::new(), settings, peers: Vec::new() }
+    }
+
+    /// Warns with `text` if the group sets `key`. The message starts with the key.
+    fn warn_if_set(&self, reader: &mut Reader<'_>, key: &str, text: &str) {
+        if self.settings.contains_key(key) {
+            reader.warn_at(self.subject.clone(), format!("{}{key} {text}", self.prefix));
+        }
     }
 }
 
@@ -48,7 +57,9 @@ pub(super) fn check_peer_settings(
     for group in groups {
         warn_if_unfenced(reader, group, &group.peers, local_as);
     }
-    warn_if_shutdown_is_slow(reader, peers);
+    if let Some(warning) = shutdown::grace_period_warning(peers) {
+        reader.warn(&BGP_PEER_OPTIONS, warning);
+    }
 }
 
 /// Warns about per-VIP settings.
@@ -62,14 +73,11 @@ pub(super) fn check_vip_settings(
     for group in &options.groups {
         warn_if_unused(reader, group, &all, local_as);
         warn_if_unfenced(reader, group, &all, local_as);
-        if let Some(Setting::Peers(chosen)) = group.settings.get("peers")
+        if let Some(Setting::Peers(chosen)) = group.settings.get(PEERS)
             && !peers.iter().any(|peer| chosen.contains(&peer.host))
         {
-            let text = format!(
-                "{}peers matches none of this node's peers, so the VIP is not advertised; list a configured peer",
-                group.prefix
-            );
-            reader.warn_at(group.subject.clone(), text);
+            let text = "matches none of this node's peers, so the VIP is not advertised; list a configured peer";
+            group.warn_if_set(reader, PEERS, text);
         }
     }
 }
@@ -80,26 +88,25 @@ fn is_ibgp(peer: &PeerSettings, local_as: Option<u32>) -> bool {
 
 /// Warns about settings that apply to none of the selected peers.
 fn warn_if_unused(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
-    let Group { subject, prefix, settings, .. } = group;
     let has_ibgp = peers.iter().any(|peer| is_ibgp(peer, local_as));
     let has_ebgp = peers.iter().any(|peer| !is_ibgp(peer, local_as));
     // An unnumbered peer has no address, and uses IPv6.
     let has_ipv6 = peers.iter().any(|peer| peer.host.address().is_none_or(|address| address.is_ipv6()));
 
-    for (key, target, has_target) in [
-        ("local-pref", "an iBGP peer", has_ibgp),
-        ("prepend", "an eBGP peer", has_ebgp),
-        ("extended-next-hop", "an IPv6 session", has_ipv6),
-    ] {
-        if !has_target && settings.contains_key(key) {
-            reader.warn_at(subject.clone(), format!("{prefix}{key} applies only to {target}"));
-        }
+    if !has_ibgp {
+        group.warn_if_set(reader, LOCAL_PREF, "applies only to an iBGP peer");
+    }
+    if !has_ebgp {
+        group.warn_if_set(reader, PREPEND, "applies only to an eBGP peer");
+    }
+    if !has_ipv6 {
+        group.warn_if_set(reader, EXTENDED_NEXT_HOP, "applies only to an IPv6 session");
     }
 }
 
-/// Warns about fixed attributes that disable fencing.
+/// Warns about a fixed MED or LOCAL_PREF. Each leader normally advertises better values than the last one (fencing),
+/// so that routers leave a failed leader's route at once.
 fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSettings], local_as: Option<u32>) {
-    let Group { subject, prefix, settings, .. } = group;
     if !enabled::is_elected(reader) {
         return;
     }
@@ -107,29 +114,13 @@ fn warn_if_unfenced(reader: &mut Reader<'_>, group: &Group<'_>, peers: &[&PeerSe
     let stale_seconds = decimal(reader.raw.get(&HOLD_TIME).text).unwrap_or_default() * u64::from(ROUTER_SLACK);
     let duration = if stale_seconds == 0 { "indefinitely".to_owned() } else { format!("up to {stale_seconds} s") };
 
+    let text = format!(
+        "is fixed, so routers cannot prefer a new leader's route and may keep using the failed leader's {duration}; \
+         remove it"
+    );
+    group.warn_if_set(reader, MED, &text);
     // LOCAL_PREF is sent to iBGP peers only.
-    let has_ibgp = peers.iter().any(|peer| is_ibgp(peer, local_as));
-    let fencing_keys: &[&str] = if has_ibgp { &["med", "local-pref"] } else { &["med"] };
-    for key in fencing_keys.iter().filter(|key| settings.contains_key(**key)) {
-        let text = format!(
-            "{prefix}{key} is fixed, so routers cannot prefer a new leader's route and may keep using the failed \
-             leader's {duration}; remove it"
-        );
-        reader.warn_at(subject.clone(), text);
-    }
-}
-
-/// Warns once if graceful shutdown exceeds the pod's default grace period.
-fn warn_if_shutdown_is_slow(reader: &mut Reader<'_>, peers: &[PeerSettings]) {
-    let longest = peers.iter().filter_map(|peer| peer.graceful_shutdown).max().unwrap_or_default();
-    if longest + SHUTDOWN_ALLOWANCE > GRACE_PERIOD {
-        let millis = longest.as_millis();
-        let needed = (longest + SHUTDOWN_ALLOWANCE).as_millis().div_ceil(1000);
-        let text = format!(
-            "graceful-shutdown={millis}: set the pod's terminationGracePeriodSeconds ({} by default) to {needed} or \
-             more, or the kubelet kills vipcast during shutdown",
-            GRACE_PERIOD.as_secs()
-        );
-        reader.warn(&BGP_PEER_OPTIONS, text);
+    if peers.iter().any(|peer| is_ibgp(peer, local_as)) {
+        group.warn_if_set(reader, LOCAL_PREF, &text);
     }
 }

@@ -1,4 +1,5 @@
-//! The enabled announcement modes, and whether they require leader election.
+//! Which modes and features the options enable. Validators use these predicates before a [`crate::settings::Config`]
+//! exists, so they read the raw options. An invalid switch counts as off.
 
 use super::reader::Reader;
 use super::{members, metal};
@@ -44,7 +45,8 @@ pub(super) fn has_bgp(reader: &Reader<'_>) -> bool {
     is_on(reader, &BGP)
 }
 
-/// Whether ARP mode is enabled. It is off with Elastic IPs, which the provider routes to one device.
+/// Whether ARP mode is enabled. A legacy list of members implies it. It is off with Elastic IPs, which the provider
+/// routes to one device.
 pub(super) fn has_arp(reader: &Reader<'_>) -> bool {
     (is_on(reader, &ARP) || members::is_implied(reader)) && !metal::is_eip(reader)
 }

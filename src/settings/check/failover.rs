@@ -1,4 +1,8 @@
-//! Validates the options for heartbeats, holdover and BGP Graceful Restart.
+//! Validates the options that determine when a VIP moves or stays after a failure.
+//!
+//! - Heartbeats let a successor take over before the lease expires.
+//! - Holdover (`--preserveVipOnLeadershipLoss`) keeps the VIP on a leader that cannot renew its lease.
+//! - BGP Graceful Restart (RFC 4724) makes routers keep a node's routes while vipcast restarts.
 
 use std::time::Duration;
 

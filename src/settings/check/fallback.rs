@@ -9,6 +9,7 @@ use crate::settings::options::{self, Class, Group, Mode, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, split_host_port};
 use crate::settings::{ConfigErrors, Finding, RawConfig};
 
+// What a warning appends to the text of the error that it replaces.
 const UNUSED: &str = "ignored, because this configuration does not use it";
 const DEFAULTED: &str = "using the default instead";
 
@@ -55,6 +56,7 @@ fn is_unused(reader: &Reader<'_>, spec: &'static Spec) -> bool {
     if spec.is_one_of(&[&BGP, &ARP, &TABLE, &SERVICES, &LOAD_BALANCER, &METAL]) {
         return false;
     }
+    // vipcast reads none of the options that it only accepts for compatibility.
     if matches!(spec.class, Class::Of(_) | Class::Anyway(_) | Class::Ignored(_)) {
         return true;
     }
@@ -85,7 +87,7 @@ fn is_superseded(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         PEER_PASS_FILE, ROUTER_ID, ROUTER_INTERFACE,
     };
 
-    let has_provider = provided::spec(reader).is_some();
+    let has_provider = provided::provider_option(reader).is_some();
     if spec.is_one_of(&[&BGP_PEERS, &PEER_ADDRESS, &LOCAL_AS]) {
         return has_provider;
     }
@@ -113,6 +115,7 @@ fn has_safe_default(reader: &Reader<'_>, spec: &'static Spec) -> bool {
         return true;
     }
     // In the other modes it binds the VIP first, so a URL with the VIP probes its own node, as our default does.
+    // The text is `SCHEME://AUTHORITY/PATH`.
     let authority = text.split('/').nth(2);
     let Some((host, _port)) = authority.and_then(split_host_port) else { return false };
     host.parse().is_ok_and(|host| vips::is_configured(reader, host))

@@ -1,4 +1,8 @@
-//! Validates AS-path fencing and standby routes.
+//! Validates AS-path fencing and standby routes, which both shorten a failover with BGP.
+//!
+//! A failed leader cannot withdraw its route, so each leader advertises a better route than its predecessor. This is
+//! called fencing. It uses MED and LOCAL_PREF, and with `--bgpASPathFence` also a shorter AS path. With `--bgpStandby`,
+//! followers advertise routes that are worse than any leader's, so that routers can switch before the next election.
 
 use super::reader::Reader;
 use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
@@ -7,7 +11,7 @@ use crate::settings::scalar::decimal;
 use crate::settings::{Attributes, Config, PeerSettings};
 
 /// The AS-path fence's step. `Some(None)` if the option is `off` or unset.
-pub(super) fn as_path(reader: &mut Reader<'_>) -> Option<Option<u8>> {
+pub(super) fn as_path_step(reader: &mut Reader<'_>) -> Option<Option<u8>> {
     let text = match reader.text(&AS_PATH_FENCE) {
         None | Some("off") => return Some(None),
         Some(text) => text,

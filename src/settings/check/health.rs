@@ -1,4 +1,4 @@
-//! Validates the health check settings.
+//! Validates the health check of the server behind the VIPs. It probes the local API server unless a URL is set.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::settings::options::{
     HEALTH_ADDRESS, HEALTH_CA, HEALTH_FAIL_OPEN, HEALTH_FAILURES, HEALTH_PERIOD, HEALTH_SERVER_NAME, HEALTH_TIMEOUT,
     Spec,
 };
-use crate::settings::scalar::{decimal, is_dns_subdomain, is_host_name};
+use crate::settings::scalar::{decimal, has_only_url_characters, is_dns_subdomain, is_host_name};
 use crate::settings::{HealthConfig, HealthTarget};
 
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
@@ -146,8 +146,6 @@ fn warn_if_unused(reader: &mut Reader<'_>, reason: &str) {
     reader.warn_if_set(&specs, &format!("has no effect: {reason}"));
 }
 
-/// The printable characters that a URL must percent-encode, and `#`, which starts a fragment.
-const FORBIDDEN_URL_BYTES: &[u8] = b"\"<>\\^`{|}#";
 const EXPECTED_URL: &str =
     "expected a URL like https://10.0.0.1:6443/readyz, off, or nothing for /readyz of this node's own API server";
 
@@ -174,7 +172,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     }
 
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).ok_or(UrlError::Scheme(text))?;
-    if !text.bytes().all(|b| b.is_ascii_graphic() && !FORBIDDEN_URL_BYTES.contains(&b)) {
+    if !has_only_url_characters(text) {
         return Err(UrlError::Character(text));
     }
 

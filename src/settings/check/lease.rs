@@ -1,10 +1,13 @@
 //! Validates the lease's name, namespace and timers.
+//!
+//! The timers are those of client-go's leader election, which kube-vip uses: the lease duration, the deadline for a
+//! renewal, and the period between attempts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::item_options::VipOptions;
 use super::reader::Reader;
+use super::vip_options::VipOptions;
 use super::{enabled, members};
 use crate::base::vip::Vip;
 use crate::settings::LeaseConfig;

@@ -1,4 +1,8 @@
-//! Validates the settings of the member election.
+//! Validates the settings of the member election, in which the nodes replicate the lease among themselves and need
+//! neither Kubernetes nor etcd.
+//!
+//! It uses the options of kube-vip's former Raft election: `--localPeer` is this node, and `--remotePeers` are the
+//! others. Configurations of that time had no election type, so these options alone can select it.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,7 +10,7 @@ use std::path::PathBuf;
 use super::reader::Reader;
 use super::{enabled, metal};
 use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
-use crate::settings::scalar::{decimal, is_host_name, listed};
+use crate::settings::scalar::{decimal, is_host_name, listed, without_brackets};
 use crate::settings::{MemberConfig, MembersConfig, Origin};
 
 /// Whether the member election is selected, explicitly or by a legacy kube-vip configuration.
@@ -93,6 +97,7 @@ fn report_cluster_size(reader: &mut Reader<'_>, size: usize) {
             );
             reader.note(&REMOTE_PEERS, text);
         }
+        // An odd number of three or more.
         _ => {}
     }
 }
@@ -148,7 +153,7 @@ fn is_ipv4(member: &MemberConfig) -> Option<bool> {
 fn parse_member(text: &str) -> Option<MemberConfig> {
     let (id, address) = text.split_once(':')?;
     let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = without_brackets(host);
     let is_host = host.parse::<IpAddr>().is_ok() || is_host_name(host);
     let port = u16::try_from(decimal(port)?).ok()?;
     if id.is_empty() || !is_host || port == 0 {

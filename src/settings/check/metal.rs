@@ -1,4 +1,7 @@
 //! Validates the Equinix Metal token, project and device.
+//!
+//! `--metal` has two modes. With `--bgp`, the API supplies this node's BGP peers. Without it, the leader asks the API
+//! to assign the VIP, an Elastic IP (EIP), to its device.
 
 use std::path::{Path, PathBuf};
 

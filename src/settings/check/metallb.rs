@@ -1,4 +1,6 @@
-//! Validates the mode in which Services are served from MetalLB's objects.
+//! Validates `--metallbNamespace`, with which Services are served from MetalLB's pools, advertisements and peers.
+//!
+//! In this mode, some options default to MetalLB's behaviour instead of kube-vip's.
 
 use super::enabled;
 use super::reader::Reader;

@@ -1,4 +1,7 @@
 //! Validates which modes and features are enabled, and reports unsupported or unused options.
+//!
+//! A mode is a way to announce addresses: BGP, ARP or the routing table. A feature is a source of addresses: the
+//! control plane or Services. A configuration needs at least one of each.
 
 use super::Command;
 use super::reader::Reader;
@@ -45,7 +48,9 @@ fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mo
     let Class::Turns(mode) = spec.class else { return None };
     let is_on = match spec.kind {
         Kind::Switch => reader.switch(spec) == Some(true),
-        _ => reader.text(spec).is_some_and(|text| text != spec.default),
+        Kind::Value | Kind::List | Kind::Secret | Kind::SecretList => {
+            reader.text(spec).is_some_and(|text| text != spec.default)
+        }
     };
     if !is_on {
         return None;
@@ -62,10 +67,13 @@ fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
         Group::Arp => &ARP,
         Group::Table => &TABLE,
         Group::Services => &SERVICES,
-        Group::Balancer if spec.flag != LOAD_BALANCERS.flag => &LOAD_BALANCER,
-        _ => return None,
+        Group::Balancer => &LOAD_BALANCER,
+        // These groups are always in use, or their validators report unused options themselves.
+        Group::Vip | Group::Election | Group::Health | Group::Node | Group::Metal | Group::Log | Group::KubeVip => {
+            return None;
+        }
     };
-    (spec.flag != switch.flag).then_some(switch)
+    if spec.is_one_of(&[switch, &LOAD_BALANCERS]) { None } else { Some(switch) }
 }
 
 /// Reports an option that is set but has no effect.
@@ -93,11 +101,8 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
 fn note_if_feature_is_off(reader: &mut Reader<'_>, spec: &'static Spec) {
     let Some(switch) = switch_of(spec) else { return };
     // Other options can enable these features without the switch.
-    let is_implied = match spec.group {
-        Group::Balancer => balancers::are_configured(reader),
-        Group::Services => enabled::has_metallb(reader),
-        _ => false,
-    };
+    let is_implied = (spec.group == Group::Balancer && balancers::are_configured(reader))
+        || (spec.group == Group::Services && enabled::has_metallb(reader));
     if !is_implied && !enabled::is_on(reader, switch) {
         reader.note(spec, format!("has no effect without {}", switch.name()));
     }

@@ -1,13 +1,15 @@
-//! Validates the next hops of kube-vip's MP-BGP modes.
+//! Validates and applies kube-vip's MP-BGP options, which choose the next hops of IPv4 and IPv6 routes.
+//!
+//! They can be set globally (`--mpbgpNexthop`, `--mpbgpIPv4`, `--mpbgpIPv6`) and per peer, which takes precedence.
 
 use std::net::IpAddr;
 
-use super::peers::Candidate;
+use super::addresses::special_purpose;
+use super::peers::LabeledPeer;
 use super::reader::Reader;
-use super::vips::special_purpose;
 use crate::base::vip::Vip;
-use crate::settings::mpbgp::{Mode, MpBgp, MpBgpError};
-use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP, Spec};
+use crate::settings::mpbgp::{Key, Mode, MpBgp};
+use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP};
 use crate::settings::{LocalEnd, PeerHost, PeerSettings};
 
 /// Why an MP-BGP mode cannot be applied to a peer.
@@ -33,29 +35,23 @@ pub(super) enum NextHopError {
 }
 
 /// The global MP-BGP options, or `None` on error.
-pub(super) fn global(reader: &mut Reader<'_>) -> Option<MpBgp> {
-    let specs: [(&'static Spec, &str); 3] =
-        [(&MPBGP_NEXTHOP, "mpbgp_nexthop"), (&MPBGP_IPV4, "mpbgp_ipv4"), (&MPBGP_IPV6, "mpbgp_ipv6")];
+pub(super) fn global_options(reader: &mut Reader<'_>) -> Option<MpBgp> {
     let mut given = MpBgp::default();
     let mut is_valid = true;
-
-    for (spec, key) in specs {
+    for (spec, key) in [(&MPBGP_NEXTHOP, Key::NextHop), (&MPBGP_IPV4, Key::Ipv4), (&MPBGP_IPV6, Key::Ipv6)] {
         let Some(text) = reader.text(spec) else { continue };
-        match given.set(key, text) {
-            Ok(()) | Err(MpBgpError::UnknownKey) => {}
-            Err(MpBgpError::InvalidValue(reason)) => {
-                reader.error(spec, format!("{text:?} {reason}"));
-                is_valid = false;
-            }
+        if let Err(reason) = given.set(key, text) {
+            reader.error(spec, format!("{text:?} {reason}"));
+            is_valid = false;
         }
     }
     is_valid.then_some(given)
 }
 
 /// Warns about next hops that no peer uses.
-pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[Candidate]) {
-    let is_fixed = |peer: &&Candidate| peer.mpbgp.over(global).mode == Some(Mode::Fixed);
-    let (fixed, automatic): (Vec<&Candidate>, Vec<&Candidate>) = peers.iter().partition(is_fixed);
+pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[LabeledPeer]) {
+    let is_fixed = |peer: &&LabeledPeer| peer.mpbgp.or(global).mode == Some(Mode::Fixed);
+    let (fixed, automatic): (Vec<&LabeledPeer>, Vec<&LabeledPeer>) = peers.iter().partition(is_fixed);
 
     // A global address is used only by a peer in fixed mode that has none of its own.
     let mode = reader.name(&MPBGP_NEXTHOP);
@@ -67,7 +63,7 @@ pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[Ca
         reader.warn(&MPBGP_IPV6, &text);
     }
 
-    for Candidate { subject, label, mpbgp, .. } in automatic {
+    for LabeledPeer { subject, label, mpbgp, .. } in automatic {
         if mpbgp.ipv4.is_some() {
             reader.warn_at(subject.clone(), format!("{label}: mpbgp_ipv4 applies only with mpbgp_nexthop=fixed"));
         }
@@ -122,6 +118,7 @@ pub(super) fn check_usable(address: IpAddr, host: &PeerHost, vips: &[Vip]) -> Re
     if vips.iter().any(|vip| vip.address() == address) {
         return Err(NextHopError::Vip(address));
     }
+    // A routing daemon on this host can use a loopback next hop.
     let is_local_daemon = host.is_loopback();
     match special_purpose(address) {
         Some(_) if is_local_daemon && address.is_loopback() => Ok(()),

@@ -51,11 +51,11 @@ pub(super) fn near_miss<'a>(
 
 /// Whether the names differ only in a missing domain, separators or leading zeros. One different letter or digit does
 /// not count, because that is how the nodes of a cluster differ.
-fn are_similar(one: &str, other: &str) -> bool {
-    let one = labels(one);
+fn are_similar(name: &str, other: &str) -> bool {
+    let name = labels(name);
     let other = labels(other);
-    let is_prefix = one.starts_with(&other) || other.starts_with(&one);
-    is_prefix && !one.is_empty() && !other.is_empty()
+    let is_prefix = name.starts_with(&other) || other.starts_with(&name);
+    is_prefix && !name.is_empty() && !other.is_empty()
 }
 
 fn labels(name: &str) -> Vec<String> {

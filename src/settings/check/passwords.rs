@@ -45,8 +45,8 @@ fn inline_password(reader: &mut Reader<'_>, password: &str) -> Option<Password> 
     Some(Password { secret: Some(secret), file: None })
 }
 
-/// Validates the password in `path`. Messages name the option as `subject` and start with `label`, which is "PEER: " or
-/// empty.
+/// Validates the password in `path`. `subject` is the option or file location that messages are about, and `label`
+/// starts their text.
 pub(super) fn password_in(reader: &mut Reader<'_>, subject: &str, label: &str, path: &Path) -> Option<Password> {
     let error = match reader.facts.password_files.get(path) {
         Some(Ok(content)) => match FilePassword::parse(content.expose_secret()) {

@@ -1,7 +1,12 @@
-//! Validates the peers from `--bgppeers`, `--peerAddress` and the configuration file.
+//! Builds the list of BGP peers.
+//!
+//! Peers come from `--bgppeers` or the configuration file, and from `--peerAddress`. A [`provided`] list replaces all
+//! of them. Each peer is parsed into a [`LabeledPeer`], checked against the others, and given its source address and
+//! its next hops.
 
 use std::net::IpAddr;
 
+use super::addresses::special_purpose;
 use super::bgp::asn;
 use super::enabled;
 use super::next_hops;
@@ -9,7 +14,6 @@ use super::passwords::password;
 use super::provided::{self, ProviderState};
 use super::reader::Reader;
 use super::sources;
-use super::vips::special_purpose;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
 use crate::settings::mpbgp::MpBgp;
@@ -20,12 +24,14 @@ use crate::settings::{Hops, HostFacts, LocalEnd, Origin, PeerHost, PeerSettings,
 /// The warning for an option that needs `--peerAddress`.
 const NO_SINGLE_PEER: &str = "has no effect: it applies to the --peerAddress peer, which is not set";
 
-/// A parsed peer and its names in messages.
-pub(super) struct Candidate {
+/// A parsed peer, with what messages call it and the options that have yet to be applied to it.
+pub(super) struct LabeledPeer {
     /// The option or file location that defines the peer.
     pub subject: String,
+    /// Which peer of that option it is, such as `peer 2 (10.0.0.1)`.
     pub label: String,
     pub peer: PeerSettings,
+    /// Its own MP-BGP options.
     pub mpbgp: MpBgp,
     /// The source address, if it overrides the global one.
     pub own_source: Option<IpAddr>,
@@ -33,65 +39,60 @@ pub(super) struct Candidate {
 
 /// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
 pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
-    let source = sources::global(reader, vips);
+    let source = sources::global_source(reader, vips);
     let listed = listed_peers(reader);
     let single = single_peer(reader);
     let is_parsed = listed.is_some() && single.is_some();
     let configured = listed.into_iter().chain(single).flatten().collect();
 
-    let candidates: Vec<Candidate> = match provided::state(reader) {
+    let labeled: Vec<LabeledPeer> = match provided::state(reader) {
         ProviderState::Unused => configured,
         ProviderState::Pending => Vec::new(),
-        ProviderState::Available(given) => provided::candidates(reader, given, vips)?,
+        ProviderState::Available(given) => provided::peers(reader, given, vips)?,
     };
     provided::warn_of_replaced_peers(reader);
 
     if matches!(provided::state(reader), ProviderState::Pending) {
         // The options are validated now, although the peers arrive later.
-        next_hops::global(reader)?;
+        next_hops::global_options(reader)?;
         source?;
         return if is_parsed { Some(Vec::new()) } else { None };
     }
 
     // With MetalLB's objects, all peers may come from BGPPeers.
-    if candidates.is_empty() && is_parsed && !enabled::has_metallb(reader) {
+    if labeled.is_empty() && is_parsed && !enabled::has_metallb(reader) {
         report_no_peers(reader);
         return None;
     }
 
-    let are_usable = check_candidates(reader, &candidates, vips, source.as_ref());
-    let mpbgp = next_hops::global(reader);
+    let are_usable = check_peers(reader, &labeled, vips, source.as_ref());
+    let mpbgp = next_hops::global_options(reader);
     if !is_parsed || !are_usable {
         return None;
     }
 
-    let candidates = sources::assign(reader, candidates, &source?)?;
-    assign_next_hops(reader, candidates, mpbgp?, vips)
+    let labeled = sources::assign(reader, labeled, &source?)?;
+    assign_next_hops(reader, labeled, mpbgp?, vips)
 }
 
 fn report_no_peers(reader: &mut Reader<'_>) {
-    match provided::spec(reader) {
+    match provided::provider_option(reader) {
         Some(spec) => reader.error(spec, "no peer is configured"),
         None => reader.error(&BGP_PEERS, "no peer is configured; set host:AS here, or use --peerAddress"),
     }
 }
 
 /// Reports missing interfaces and unusable peers. Returns whether all peers are usable.
-fn check_candidates(
-    reader: &mut Reader<'_>,
-    candidates: &[Candidate],
-    vips: &[Vip],
-    source: Option<&LocalEnd>,
-) -> bool {
+fn check_peers(reader: &mut Reader<'_>, labeled: &[LabeledPeer], vips: &[Vip], source: Option<&LocalEnd>) -> bool {
     let mut is_valid = true;
-    for (index, candidate) in candidates.iter().enumerate() {
-        if let Some(text) = missing_interface_warning(reader.facts, &candidate.peer.host) {
-            reader.warn_at(candidate.subject.clone(), format!("{}: {text}", candidate.label));
+    for (index, entry) in labeled.iter().enumerate() {
+        if let Some(text) = missing_interface_warning(reader.facts, &entry.peer.host) {
+            reader.warn_at(entry.subject.clone(), format!("{}: {text}", entry.label));
         }
 
-        let earlier = candidates.get(..index).unwrap_or_default();
-        if let Some(error) = unusable_reason(candidate, earlier, vips, source) {
-            reader.error_at(candidate.subject.clone(), format!("{}: {error}", candidate.label));
+        let earlier = labeled.get(..index).unwrap_or_default();
+        if let Some(error) = unusable_reason(entry, earlier, vips, source) {
+            reader.error_at(entry.subject.clone(), format!("{}: {error}", entry.label));
             is_valid = false;
         }
     }
@@ -101,16 +102,16 @@ fn check_candidates(
 /// Gives each peer its next hops.
 fn assign_next_hops(
     reader: &mut Reader<'_>,
-    candidates: Vec<Candidate>,
+    labeled: Vec<LabeledPeer>,
     global: MpBgp,
     vips: &[Vip],
 ) -> Option<Vec<PeerSettings>> {
-    next_hops::warn_if_unused(reader, global, &candidates);
+    next_hops::warn_if_unused(reader, global, &labeled);
 
     let mut peers = Vec::new();
     let mut is_valid = true;
-    for Candidate { subject, label, mut peer, mpbgp, .. } in candidates {
-        if let Err(error) = next_hops::assign(reader, &mut peer, mpbgp.over(global), vips) {
+    for LabeledPeer { subject, label, mut peer, mpbgp, .. } in labeled {
+        if let Err(error) = next_hops::assign(reader, &mut peer, mpbgp.or(global), vips) {
             reader.error_at(subject, format!("{label}: {error}"));
             is_valid = false;
         }
@@ -121,12 +122,12 @@ fn assign_next_hops(
 
 /// Why a parsed peer is unusable, if it is.
 fn unusable_reason(
-    candidate: &Candidate,
-    earlier: &[Candidate],
+    entry: &LabeledPeer,
+    earlier: &[LabeledPeer],
     vips: &[Vip],
     source: Option<&LocalEnd>,
 ) -> Option<String> {
-    let PeerSettings { host, port, .. } = &candidate.peer;
+    let PeerSettings { host, port, .. } = &entry.peer;
     if earlier.iter().any(|other| other.peer.host == *host && other.peer.port == *port) {
         return Some("duplicates another peer's address and port".to_owned());
     }
@@ -168,28 +169,28 @@ fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<Strin
 pub(super) fn file_peers<'a>(reader: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
     let file_has_precedence = matches!(reader.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default)
         || reader.raw.is_behind_file(&BGP_PEERS);
-    if !file_has_precedence || provided::spec(reader).is_some() {
+    if !file_has_precedence || provided::provider_option(reader).is_some() {
         return None;
     }
     reader.raw.file()?.peers.as_ref()
 }
 
-fn file_candidate(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> Candidate {
+fn labeled_file_peer(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> LabeledPeer {
     let label = match &peer.host {
         PeerHost::Address(address) => format!("peer {address}"),
         PeerHost::Interface(name) => format!("peer unnumbered on {name}"),
     };
-    Candidate { subject: place.to_string(), label, peer: peer.clone(), mpbgp: *mpbgp, own_source: None }
+    LabeledPeer { subject: place.to_string(), label, peer: peer.clone(), mpbgp: *mpbgp, own_source: None }
 }
 
 /// The peers from `--bgppeers` and the file, or `None` on error.
-fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
+fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
     warn_if_file_is_overridden(reader);
-    let mut candidates = Vec::new();
+    let mut labeled = Vec::new();
     let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
 
     if let Some((place, peers)) = file_peers(reader) {
-        candidates.extend(peers.iter().map(file_candidate));
+        labeled.extend(peers.iter().map(labeled_file_peer));
         if reader.raw.is_behind_file(&BGP_PEERS) {
             reader.warn(
                 &BGP_PEERS,
@@ -199,15 +200,15 @@ fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
         }
     }
 
-    candidates.extend(parse_candidates(reader, text)?);
-    Some(candidates)
+    labeled.extend(parse_peer_list(reader, text)?);
+    Some(labeled)
 }
 
 /// Warns if a variable or flag overrides the file's peers.
 fn warn_if_file_is_overridden(reader: &mut Reader<'_>) {
     if let Some((place, _)) = reader.raw.file().and_then(|file| file.peers.as_ref())
         && file_peers(reader).is_none()
-        && provided::spec(reader).is_none()
+        && provided::provider_option(reader).is_none()
     {
         reader.warn(
             &BGP_PEERS,
@@ -217,9 +218,9 @@ fn warn_if_file_is_overridden(reader: &mut Reader<'_>) {
 }
 
 /// Parses the value of `--bgppeers` and reports all errors.
-fn parse_candidates(reader: &mut Reader<'_>, text: &str) -> Option<Vec<Candidate>> {
+fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Option<Vec<LabeledPeer>> {
     let subject = reader.name(&BGP_PEERS);
-    let mut candidates = Vec::new();
+    let mut labeled = Vec::new();
     let mut is_valid = true;
 
     for (number, parsed) in (1..).zip(parse_list(text)) {
@@ -241,13 +242,13 @@ fn parse_candidates(reader: &mut Reader<'_>, text: &str) -> Option<Vec<Candidate
         for note in &notes {
             reader.warn(&BGP_PEERS, format!("{label}: {note}"));
         }
-        candidates.push(Candidate { subject: subject.clone(), label, peer, mpbgp, own_source: None });
+        labeled.push(LabeledPeer { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
-    is_valid.then_some(candidates)
+    is_valid.then_some(labeled)
 }
 
 /// The `--peerAddress` peer, or `None` on error. Empty if the option is not set.
-fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
+fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
     let accepts_any_as = reader.text(&PEER_AS) == Some("0");
@@ -277,7 +278,7 @@ fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<Candidate>> {
     };
     let subject = reader.name(&PEER_ADDRESS);
     let label = format!("{text:?}");
-    Some(vec![Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }])
+    Some(vec![LabeledPeer { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }])
 }
 
 fn warn_of_unused_password(reader: &mut Reader<'_>) {

@@ -1,4 +1,7 @@
 //! Validates the node priority and the fail-back delay.
+//!
+//! Among equally healthy nodes, the one with the highest priority takes over the control-plane VIP. With fail-back, it
+//! also takes the VIP from a working leader with a lower priority.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,7 +83,7 @@ fn failback(reader: &mut Reader<'_>) -> Option<Option<Duration>> {
 
     match decimal(text) {
         Some(seconds @ 0..=MAX_FAILBACK_SECONDS) => Some(Some(Duration::from_secs(seconds))),
-        _ => {
+        Some(_) | None => {
             let expected = format!("expected 0 to {MAX_FAILBACK_SECONDS}, or off");
             reader.reject(&FAILBACK_DELAY, format!("{} is not a number of seconds; {expected}", shortened(text)))
         }

@@ -1,10 +1,13 @@
-//! Validates provider data and merges it over the configured options.
+//! Validates a provider's data and merges it over the configured options.
+//!
+//! A provider supplies this node's BGP settings at run time, either from the annotations of its Node or from the API of
+//! Equinix Metal. The configuration is validated first without that data, and again each time that it changes.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::enabled;
 use super::metal;
-use super::peers::Candidate;
+use super::peers::LabeledPeer;
 use super::reader::Reader;
 use super::sources::{EXPECTED_LOCAL_ADDRESS, invalid_source_class};
 use crate::base::vip::Vip;
@@ -19,16 +22,16 @@ use crate::settings::{Hops, PeerHost, PeerSettings, Provided, ProvidedPeer, Prov
 /// The availability of provider data.
 #[derive(Clone, Copy)]
 pub(super) enum ProviderState<'a> {
-    /// No provider is configured, so the options apply.
+    /// No provider is configured, so the peers come from the options.
     Unused,
-    /// The data is not complete yet or BGP is off, so there are no peers.
+    /// There are no peers for now: the provider's data or the Node's labels have not arrived, or BGP is off.
     Pending,
     /// The data is available.
     Available(&'a Provided),
 }
 
 /// The option that turns the provider on; `None`: there is no provider.
-pub(super) fn spec(reader: &Reader<'_>) -> Option<&'static Spec> {
+pub(super) fn provider_option(reader: &Reader<'_>) -> Option<&'static Spec> {
     if metal::is_on(reader) {
         Some(&METAL)
     } else if reader.text(&ANNOTATIONS).is_some() {
@@ -43,7 +46,7 @@ pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {
     if !enabled::has_bgp(reader) {
         return ProviderState::Pending;
     }
-    if spec(reader).is_some() {
+    if provider_option(reader).is_some() {
         return reader.facts.provided.as_ref().map_or(ProviderState::Pending, ProviderState::Available);
     }
     // An override that selects labels may still supply the peers.
@@ -104,7 +107,7 @@ pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
 
 /// Warns about configured peers that the provider replaces.
 pub(super) fn warn_of_replaced_peers(reader: &mut Reader<'_>) {
-    let Some(spec) = spec(reader) else { return };
+    let Some(spec) = provider_option(reader) else { return };
     let provider = reader.name(spec);
     for given in [&BGP_PEERS, &PEER_ADDRESS] {
         if reader.text(given).is_some() {
@@ -124,17 +127,17 @@ pub(super) fn warn_of_replaced_peers(reader: &mut Reader<'_>) {
 /// The provider's option, if the provider supplies the source address.
 pub(super) fn source_option(reader: &Reader<'_>) -> Option<&'static Spec> {
     match state(reader) {
-        ProviderState::Available(Provided { source_ip: Some(_), .. }) => spec(reader),
+        ProviderState::Available(Provided { source_ip: Some(_), .. }) => provider_option(reader),
         ProviderState::Available(_) | ProviderState::Unused | ProviderState::Pending => None,
     }
 }
 
 /// The provider's peers.
-pub(super) fn candidates(reader: &mut Reader<'_>, given: &Provided, vips: &[Vip]) -> Option<Vec<Candidate>> {
-    let spec = spec(reader)?;
+pub(super) fn peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[Vip]) -> Option<Vec<LabeledPeer>> {
+    let spec = provider_option(reader)?;
     let mut is_valid = true;
-    let mut candidates = Vec::new();
-    for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &given.peers {
+    let mut peers = Vec::new();
+    for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &provided.peers {
         if let Some(ip) = source_ip {
             if !check_source(reader, *ip, &format!("{label}: "), vips) {
                 is_valid = false;
@@ -152,21 +155,21 @@ pub(super) fn candidates(reader: &mut Reader<'_>, given: &Provided, vips: &[Vip]
         };
         let subject = reader.name(spec);
         let label = label.clone();
-        candidates.push(Candidate { subject, label, peer, mpbgp: MpBgp::default(), own_source: *source_ip });
+        peers.push(LabeledPeer { subject, label, peer, mpbgp: MpBgp::default(), own_source: *source_ip });
     }
-    is_valid.then_some(candidates)
+    is_valid.then_some(peers)
 }
 
 /// Validates a source address from the provider. `label` is "PEER: " or empty.
 pub(super) fn check_source(reader: &mut Reader<'_>, ip: IpAddr, label: &str, vips: &[Vip]) -> bool {
     let Some(class) = invalid_source_class(ip, vips) else { return true };
-    let Some(spec) = spec(reader) else { return true };
+    let Some(spec) = provider_option(reader) else { return true };
     reader.error(spec, format!("{label}the source {ip} is {class}{EXPECTED_LOCAL_ADDRESS}"));
     false
 }
 
 /// A warning prefix that names the source address, if it comes from the provider.
-pub(super) fn source_text(reader: &Reader<'_>) -> String {
+pub(super) fn source_prefix(reader: &Reader<'_>) -> String {
     match state(reader) {
         ProviderState::Available(Provided { source_ip: Some(ip), .. }) => format!("the source {ip} "),
         ProviderState::Available(_) | ProviderState::Unused | ProviderState::Pending => String::new(),

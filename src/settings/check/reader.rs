@@ -1,4 +1,7 @@
-//! Parses option values and collects their errors and warnings.
+//! Parses option values and collects the findings about them.
+//!
+//! An error prevents startup. A warning is logged at startup. A note, which reports a setting without effect, appears
+//! only in `vipcast check` and in the debug log.
 
 use std::fmt::Display;
 
@@ -115,7 +118,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Validates all booleans that are set.
-    pub(super) fn switches(&mut self) {
+    pub(super) fn check_switches(&mut self) {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             if !self.raw.get(spec).text.is_empty() {
                 self.switch(spec);

@@ -1,11 +1,12 @@
-//! Validates the settings for LoadBalancer Services.
+//! Validates the settings for LoadBalancer Services: which Services vipcast handles, how many nodes serve each, and
+//! where its addresses come from and are bound.
 //!
 //! A function that validates an option returns `None` after it has recorded an error in the [`Reader`].
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::reader::Reader;
-use super::{enabled, lease, metallb, vips};
+use super::{Command, enabled, lease, metallb, vips};
 use crate::base::vip::Interface;
 use crate::settings::options::{
     ATTACH_IP, ENDPOINTS, KUBE_PROXY_HEALTH, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, LEADER_ELECTION,
@@ -18,22 +19,24 @@ use crate::settings::{HostFacts, LeaseConfig};
 
 /// The default namespace of the pool ConfigMap, as in kube-vip-cloud-provider.
 const DEFAULT_POOL_NAMESPACE: &str = "kube-system";
+/// The value of `--serviceInterface` that chooses the interface of each address by its subnet.
+const AUTO_INTERFACE: &str = "auto";
 
 /// The Service settings, or `Some(None)` if Services are off.
 pub(super) fn services(
     reader: &mut Reader<'_>,
+    command: Command,
     control_plane_lease: Option<&LeaseConfig>,
-    has_control_plane: bool,
 ) -> Option<Option<ServicesConfig>> {
     if !enabled::has_services(reader) {
         return Some(None);
     }
 
     // Read these options before the first `?`, so that their errors are reported together.
-    let namespace = namespace(reader);
-    let class = class(reader);
-    let interface = interface(reader);
-    let pool = pool(reader);
+    let namespace = watched_namespace(reader);
+    let class = load_balancer_class(reader);
+    let interface = default_interface(reader);
+    let pool = pool_config_map(reader);
     let reads_endpoints = reader.switch(&ENDPOINTS);
     let disables_updates = reader.switch(&SERVICE_UPDATES);
     let attaches_ip = reader.switch(&ATTACH_IP);
@@ -44,40 +47,39 @@ pub(super) fn services(
     // A pool needs the lease even without an election, because only its holder allocates addresses.
     let has_pool = reader.text(&SERVICES_POOL).is_some();
     let has_election = election != Some(Election::None) || leases_on_demand == Some(true);
-    let lease = if has_election || has_pool { Some(separate_lease(reader, control_plane_lease)?) } else { None };
+    let lease = if has_election || has_pool { Some(services_lease(reader, control_plane_lease)?) } else { None };
 
+    let interface = interface?;
+    let binds_addresses = attaches_ip? || mode_needs_binding(reader);
     let mut config = ServicesConfig {
         namespace: namespace?,
         class: class?,
         lease,
         election: election?,
         leases_on_demand: leases_on_demand?,
-        interface: interface?,
+        interface: if binds_addresses { interface } else { Interface::None },
         reads_endpoints: reads_endpoints?,
         closes_ports: closes_ports?,
         writes_status: !disables_updates?,
         pool: pool?,
         reserved: Vec::new(),
     };
-    let binds_addresses = attaches_ip? || mode_needs_binding(reader);
-    if !binds_addresses {
-        config.interface = Interface::None;
-    }
     // Another process may manage the control-plane VIPs, and no Service may take them from it.
-    if !has_control_plane {
+    if !enabled::has_control_plane(reader, command) {
         config.reserved = vips::externally_managed(reader);
     }
     Some(Some(config))
 }
 
-/// ARP and routing-table modes need the address to be bound. With MetalLB's objects, any pool may use ARP.
+/// Whether Service addresses must be bound to an interface. With BGP alone they need not be, because kube-proxy
+/// handles their traffic. With MetalLB's objects, any pool may use ARP.
 fn mode_needs_binding(reader: &Reader<'_>) -> bool {
     !enabled::has_bgp(reader) || enabled::has_arp(reader) || enabled::has_metallb(reader)
 }
 
 /// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
 /// Renaming it automatically would let a remaining kube-vip pod announce the same Services.
-fn separate_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
+fn services_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
     let lease = lease::from_option(reader, &SERVICES_LEASE)?;
     if control_plane.is_some_and(|other| other.lease() == lease.lease()) {
         let remedy = "set a different name on all nodes, including those that still run kube-vip";
@@ -86,12 +88,13 @@ fn separate_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) 
     Some(lease)
 }
 
-/// The settings of the Services lease for a configuration without an election, which needs them only for the member
-/// Leases. Invalid settings are no error there, so their findings are discarded.
-pub(super) fn member_lease(reader: &Reader<'_>, services: &ServicesConfig) -> Option<LeaseConfig> {
+/// The Services lease of a configuration that elects nobody. That Lease is never acquired, but its settings also name
+/// the Lease in which each node reports its health. `None` if there is an election, or if the settings are invalid.
+pub(super) fn lease_without_election(reader: &Reader<'_>, services: &ServicesConfig) -> Option<LeaseConfig> {
     if services.lease.is_some() {
         return None;
     }
+    // The controller falls back to the default lease, so errors go to a separate reader and are discarded.
     let facts = HostFacts::default();
     let mut scratch_reader = Reader::new(reader.raw, &facts);
     lease::from_option(&mut scratch_reader, &SERVICES_LEASE)
@@ -111,20 +114,22 @@ pub(super) fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<Socket
     reader.reject(&KUBE_PROXY_HEALTH, format!("{text:?} is not an IP address with a port; {expected}"))
 }
 
-/// As in kube-vip: ARP needs a single owner, while routers can use several paths.
+/// Which nodes serve a Service. As in kube-vip, ARP needs a single owner, while routers can use several paths.
 fn election(reader: &mut Reader<'_>) -> Option<Election> {
     let is_requested = reader.switch(&LEADER_ELECTION)?;
     let per_service = reader.switch(&SERVICES_ELECTION)?;
     if per_service || enabled::has_metallb(reader) {
         return Some(Election::Each);
     }
+
+    // With BGP, `--leaderElection` applies only to the control plane.
     let is_table_alone = enabled::has_table(reader) && !enabled::has_bgp(reader);
     let needs_single_owner = enabled::has_arp(reader) || (is_table_alone && is_requested);
     Some(if needs_single_owner { Election::One } else { Election::None })
 }
 
 /// The namespace to watch, or `Some(None)` for all namespaces.
-fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
+fn watched_namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
     let Some(name) = reader.text(&SERVICES_NAMESPACE) else { return Some(None) };
     if !is_dns_label(name) {
         let expected = "expected lower-case letters, digits and \"-\"";
@@ -134,7 +139,7 @@ fn namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
 }
 
 /// The `loadBalancerClass` to match.
-fn class(reader: &mut Reader<'_>) -> Option<Class> {
+fn load_balancer_class(reader: &mut Reader<'_>) -> Option<Class> {
     let requires_class = reader.switch(&LB_CLASS_ONLY);
     let is_legacy = reader.switch(&LB_CLASS_LEGACY);
     let name = reader.text(&LB_CLASS_NAME)?.to_owned();
@@ -148,9 +153,17 @@ fn class(reader: &mut Reader<'_>) -> Option<Class> {
     Some(class)
 }
 
-/// The default interface for Service addresses.
-fn interface(reader: &mut Reader<'_>) -> Option<Interface> {
-    if reader.text(&SERVICES_INTERFACE) == Some("auto") {
+/// Whether Service addresses go on the interface of their subnet, which is the default with MetalLB's objects.
+pub(super) fn selects_interface(reader: &Reader<'_>) -> bool {
+    match reader.text(&SERVICES_INTERFACE) {
+        Some(name) => name == AUTO_INTERFACE,
+        None => enabled::has_metallb(reader),
+    }
+}
+
+/// The interface for Service addresses that neither an annotation nor their subnet assigns to another one.
+fn default_interface(reader: &mut Reader<'_>) -> Option<Interface> {
+    if reader.text(&SERVICES_INTERFACE) == Some(AUTO_INTERFACE) {
         return Some(Interface::Usual);
     }
     let name = reader.interface(&SERVICES_INTERFACE)?;
@@ -158,7 +171,7 @@ fn interface(reader: &mut Reader<'_>) -> Option<Interface> {
 }
 
 /// The pool ConfigMap, written as `[namespace/]name`, or `Some(None)` if allocation is off.
-fn pool(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
+fn pool_config_map(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
     let Some(text) = reader.text(&SERVICES_POOL) else { return Some(None) };
     // An IPv4 range is also a valid object name, so it would pass the check below.
     if starts_with_address(text) {

@@ -1,23 +1,27 @@
 //! Validates the source address or interface of the BGP sessions, and assigns it to the peers.
+//!
+//! One source is set for all peers, by `--sourceIP`, `--sourceIF` or a provider. Only a provider can give a peer a
+//! source of its own.
 
 use std::net::IpAddr;
 
-use super::peers::Candidate;
+use super::addresses::special_purpose;
+use super::peers::LabeledPeer;
 use super::provided;
 use super::reader::Reader;
-use super::vips::special_purpose;
 use crate::base::vip::Vip;
 use crate::settings::options::{SOURCE_IF, SOURCE_IP};
 use crate::settings::{LocalEnd, PeerHost};
 
 /// The global session source, before it is matched to address families. The provider's value takes precedence.
-pub(super) fn global(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+pub(super) fn global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
     let configured = configured_source(reader, vips)?;
     let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
     let is_valid = provided::check_source(reader, ip, "", vips);
     is_valid.then_some(LocalEnd::Address(ip))
 }
 
+/// Ends the error about an invalid source address.
 pub(super) const EXPECTED_LOCAL_ADDRESS: &str = "; expected one of this node's own addresses";
 
 /// Why `ip` cannot be a source address. A loopback address reaches a routing daemon on this host.
@@ -57,55 +61,56 @@ fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> 
 /// interface.
 pub(super) fn assign(
     reader: &mut Reader<'_>,
-    mut candidates: Vec<Candidate>,
+    mut peers: Vec<LabeledPeer>,
     source: &LocalEnd,
-) -> Option<Vec<Candidate>> {
+) -> Option<Vec<LabeledPeer>> {
+    // The option that findings are about.
     let spec = match source {
         LocalEnd::Interface(_) => &SOURCE_IF,
         LocalEnd::Address(_) | LocalEnd::Any => provided::source_option(reader).unwrap_or(&SOURCE_IP),
     };
 
-    for Candidate { peer, own_source, .. } in &mut candidates {
+    for LabeledPeer { peer, own_source, .. } in &mut peers {
         peer.source = own_source.map_or(LocalEnd::Any, LocalEnd::Address);
     }
 
     // A source address that no peer can use is an error. If only some cannot, they get a warning below.
     if let LocalEnd::Address(ip) = source
-        && is_unusable(source, &candidates)
+        && is_unusable(source, &peers)
     {
-        return reader.reject(spec, family_mismatch_error(*ip, &candidates));
+        return reader.reject(spec, family_mismatch_error(*ip, &peers));
     }
 
-    for Candidate { label, peer, .. } in candidates.iter_mut().filter(|candidate| candidate.own_source.is_none()) {
+    for LabeledPeer { label, peer, .. } in peers.iter_mut().filter(|entry| entry.own_source.is_none()) {
         if applies_to(source, &peer.host) {
             peer.source = source.clone();
             continue;
         }
         let text = match &peer.host {
             PeerHost::Address(_) => {
-                let prefix = provided::source_text(reader);
+                let prefix = provided::source_prefix(reader);
                 format!("{prefix}is not used for {label}, which has a different address family")
             }
             PeerHost::Interface(name) => format!("is not used for {label}: its sessions run over {name}"),
         };
         reader.warn(spec, text);
     }
-    Some(candidates)
+    Some(peers)
 }
 
 /// Whether there are numbered peers, but no peer can use `source` or has a source of its own.
-fn is_unusable(source: &LocalEnd, candidates: &[Candidate]) -> bool {
-    let has_own_source = candidates.iter().any(|candidate| candidate.own_source.is_some());
-    let has_numbered_peer = candidates.iter().any(|candidate| candidate.peer.host.address().is_some());
-    let is_used = candidates.iter().any(|candidate| applies_to(source, &candidate.peer.host));
+fn is_unusable(source: &LocalEnd, peers: &[LabeledPeer]) -> bool {
+    let has_own_source = peers.iter().any(|entry| entry.own_source.is_some());
+    let has_numbered_peer = peers.iter().any(|entry| entry.peer.host.address().is_some());
+    let is_used = peers.iter().any(|entry| applies_to(source, &entry.peer.host));
     has_numbered_peer && !has_own_source && !is_used
 }
 
 /// The error for a source address whose family no peer has.
-fn family_mismatch_error(ip: IpAddr, candidates: &[Candidate]) -> String {
+fn family_mismatch_error(ip: IpAddr, peers: &[LabeledPeer]) -> String {
     let source_family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
     let peer_family = if ip.is_ipv4() { "IPv6" } else { "IPv4" };
-    let labels: Vec<&str> = candidates.iter().map(|candidate| candidate.label.as_str()).collect();
+    let labels: Vec<&str> = peers.iter().map(|entry| entry.label.as_str()).collect();
     let list = labels.join(", ");
     format!("\"{ip}\" is {source_family}, but every peer is {peer_family}: {list}; give an {peer_family} address")
 }

@@ -7,15 +7,17 @@ mod balancers;
 mod keys;
 mod peers;
 
+use std::collections::BTreeMap;
+
 use super::FileOptions;
 use super::place::Source;
 use super::tree::{Entry, Node, Value};
 use crate::settings::options::{Kind, LEADER_ELECTION, Spec};
 use crate::settings::scalar::go_bool;
 use crate::settings::typo::{MAX_TYPO_DISTANCE, distance};
-use balancers::balancers;
+use balancers::convert_balancers;
 use keys::{Conversion, Key, Section, TOP};
-use peers::{peer, single_peer};
+use peers::{convert_peer, convert_single_peer};
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
@@ -26,13 +28,13 @@ pub(super) fn node_name(root: &Node) -> Option<&Node> {
 /// Converts a file to option values.
 pub(super) fn convert(root: &Node, file: &Source) -> FileOptions {
     let mut options = FileOptions::default();
-    section(root, &TOP, file, &mut options);
+    convert_section(root, &TOP, file, &mut options);
     convert_single_node(root, file, &mut options);
     options
 }
 
 /// Converts the keys of a mapping.
-fn section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptions) {
+fn convert_section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptions) {
     match node.value {
         Value::Map(_) => {}
         Value::Null => return,
@@ -43,29 +45,29 @@ fn section(node: &Node, layout: &Section, file: &Source, options: &mut FileOptio
     }
 
     let keys = &layout.keys();
-    let mut seen: Vec<(&str, usize)> = Vec::new();
+    let mut first_lines: BTreeMap<&str, usize> = BTreeMap::new();
     for entry in node.entries() {
         // An unknown key is only a warning, because a file that kube-vip accepts must keep working.
-        let Some(key) = find(keys, &entry.key) else {
+        let Some(key) = find_key(keys, &entry.key) else {
             options.warn(
                 &file.key(entry),
                 format!("is not a kube-vip key and is ignored{}", suggestion(keys, &entry.key)),
             );
             continue;
         };
-        if let Some((_, line)) = seen.iter().find(|(name, _)| *name == key.name) {
+        if let Some(line) = first_lines.get(key.name) {
             let text = format!("appears twice, first in line {line} (keys are case-insensitive)");
             options.error(&file.key(entry), text);
             continue;
         }
-        seen.push((key.name, entry.at.line));
+        first_lines.insert(key.name, entry.at.line);
         if !matches!(entry.value.value, Value::Null) {
             convert_entry(key, entry, file, options);
         }
     }
 }
 
-fn find<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
+fn find_key<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
@@ -73,32 +75,33 @@ fn suggestion(keys: &[Key], name: &str) -> String {
     let name = name.to_lowercase();
     match keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name)).min() {
         Some((..=MAX_TYPO_DISTANCE, known)) => format!("; did you mean {known}?"),
-        _ => String::new(),
+        Some(_) | None => String::new(),
     }
 }
 
 fn convert_entry(key: &Key, entry: &Entry, file: &Source, options: &mut FileOptions) {
     let value = &entry.value;
     match key.conversion {
-        Conversion::Option(spec) => option(spec, value, file, options),
-        Conversion::Section(layout) => section(value, layout, file, options),
+        Conversion::Option(spec) => convert_option(spec, value, file, options),
+        Conversion::Section(layout) => convert_section(value, layout, file, options),
         Conversion::Peers => {
-            let peers = value.items().iter().filter_map(|item| peer(item, file, options)).collect();
+            let peers = value.items().iter().filter_map(|item| convert_peer(item, file, options)).collect();
             if !matches!(value.value, Value::List(_)) {
                 options.error(&file.place(value), "is not a list; expected a list of peers");
             }
             options.peers = Some((file.place(value), peers));
         }
-        Conversion::SinglePeer => single_peer(value, file, options),
-        Conversion::Balancers => balancers(value, file, options),
+        Conversion::SinglePeer => convert_single_peer(value, file, options),
+        Conversion::Balancers => convert_balancers(value, file, options),
         Conversion::RaftPeers(spec) => convert_raft_peers(spec, value, file, options),
         Conversion::Ignored(reason) => options.warn(&file.key(entry), format!("is ignored: {reason}")),
+        // The converter of the enclosing mapping reads this key.
         Conversion::Part => {}
     }
 }
 
 /// Sets an option from a scalar or a list.
-fn option(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
+fn convert_option(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let place = file.place(value);
     match &value.value {
         Value::Scalar { text, quoted } if !quoted && is_go_zero_value(spec, text) => {}
@@ -120,7 +123,7 @@ fn option(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOp
 }
 
 /// Whether the value is Go's zero value for an unset number, which `sample config` prints. Log level 0 is also the
-/// default.
+/// default. Numeric options are recognised by their placeholder, because not all of them declare a range.
 fn is_go_zero_value(spec: &Spec, text: &str) -> bool {
     text == "0" && matches!(spec.value, "PORT" | "AS" | "SECONDS" | "CHECKS" | "NUMBER")
 }
@@ -140,17 +143,17 @@ fn normalize_bool(text: &str) -> &str {
 }
 
 /// Looks up a key case-insensitively, as kube-vip does.
-fn value<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
+fn lookup<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
     let entry = node.entries().iter().find(|entry| entry.key.eq_ignore_ascii_case(name))?;
     Some(&entry.value)
 }
 
 /// The text and node of a key, if its value is a non-empty scalar.
 fn scalar<'a>(node: &'a Node, name: &str) -> Option<(&'a str, &'a Node)> {
-    let found = value(node, name)?;
-    match &found.value {
-        Value::Scalar { text, .. } if !text.is_empty() => Some((text, found)),
-        _ => None,
+    let value = lookup(node, name)?;
+    match value.text()? {
+        "" => None,
+        text => Some((text, value)),
     }
 }
 
@@ -167,7 +170,7 @@ fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
     }
 
     // Such a file would use the member election, which needs no further setting.
-    let has_member_election = value(root, "remotePeers").is_some() && value(root, "enableBGP").is_none();
+    let has_member_election = lookup(root, "remotePeers").is_some() && lookup(root, "enableBGP").is_none();
     let remedy = if has_member_election { "" } else { " and set enableLeaderElection: true" };
     options.warn(
         &file.place(node),
@@ -190,9 +193,10 @@ fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options:
     }
 }
 
+/// A Raft peer is either text in that form already, or a mapping of its three parts.
 fn raft_peer(item: &Node) -> String {
     match &item.value {
         Value::Scalar { text, .. } => text.clone(),
-        _ => ["id", "address", "port"].map(|key| text(item, key)).join(":"),
+        Value::Null | Value::List(_) | Value::Map(_) => ["id", "address", "port"].map(|key| text(item, key)).join(":"),
     }
 }

@@ -26,6 +26,13 @@ impl fmt::Display for Place {
     }
 }
 
+/// A value or a message, and the location that it belongs to. Not `Debug`, because a value may be a password.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct PlacedText {
+    pub place: Place,
+    pub text: String,
+}
+
 /// The file that a tree is from.
 #[derive(Clone)]
 pub(super) struct Source(pub Arc<str>);

@@ -3,13 +3,13 @@
 use serde_json::{Map, Value, json};
 
 use super::layout::ROOT;
-use super::value_type::{Field, Target, ValueType};
+use super::value_type::{Field, Form, Target, ValueType};
 use crate::settings::option_keys::KEYS;
 
 /// The file `docs/config.schema.json` (JSON Schema 2020-12).
 #[must_use]
 pub fn schema() -> String {
-    let mut schema = object(&ROOT, false);
+    let mut schema = object(&ROOT, Form::Complete);
     if let Value::Object(map) = &mut schema {
         let mut head = Map::new();
         head.insert("$schema".to_owned(), "https://json-schema.org/draft/2020-12/schema".into());
@@ -23,18 +23,18 @@ pub fn schema() -> String {
     text
 }
 
-/// The schema of a mapping. In a `patch`, no key is required and `null` deletes a value.
-fn object(value_type: &ValueType, patch: bool) -> Value {
+/// The schema of a mapping.
+fn object(value_type: &ValueType, form: Form) -> Value {
     let mut properties = Map::new();
     for field in value_type.fields() {
-        let mut value = if patch { nullable(&field) } else { type_schema(&field.value_type, patch) };
+        let mut value = if form == Form::Patch { nullable(&field) } else { type_schema(&field.value_type, form) };
         if let Value::Object(map) = &mut value {
             map.insert("description".to_owned(), describe(&field).into());
         }
         properties.insert(field.key.to_owned(), value);
     }
 
-    let required = value_type.fields().filter(|field| field.required && !patch);
+    let required = value_type.fields().filter(|field| field.is_required_in(form));
     let required: Vec<&str> = required.map(|field| field.key).collect();
     let mut object = json!({ "type": "object", "properties": properties, "additionalProperties": false });
     if !required.is_empty()
@@ -46,10 +46,10 @@ fn object(value_type: &ValueType, patch: bool) -> Value {
 }
 
 fn nullable(field: &Field) -> Value {
-    json!({ "anyOf": [type_schema(&field.value_type, true), { "type": "null" }] })
+    json!({ "anyOf": [type_schema(&field.value_type, Form::Patch), { "type": "null" }] })
 }
 
-fn type_schema(value_type: &ValueType, patch: bool) -> Value {
+fn type_schema(value_type: &ValueType, form: Form) -> Value {
     match value_type {
         ValueType::Switch => json!({ "type": "boolean" }),
         ValueType::Number { from, to } => json!({ "anyOf": [
@@ -64,14 +64,14 @@ fn type_schema(value_type: &ValueType, patch: bool) -> Value {
         ValueType::Keyword(keywords) => json!({ "enum": keywords }),
         ValueType::List { of: item, min_items, accepts_scalar } => {
             // A patch replaces a list as a whole, so its items are never patches.
-            let list = json!({ "type": "array", "items": type_schema(item, false), "minItems": min_items });
-            if *accepts_scalar { json!({ "anyOf": [list, type_schema(item, false)] }) } else { list }
+            let list = json!({ "type": "array", "items": type_schema(item, Form::Complete), "minItems": min_items });
+            if *accepts_scalar { json!({ "anyOf": [list, type_schema(item, Form::Complete)] }) } else { list }
         }
-        ValueType::Patches(item) => json!({ "type": "array", "items": object(item, true) }),
+        ValueType::Patches(item) => json!({ "type": "array", "items": object(item, Form::Patch) }),
         ValueType::TextOr(value_type) => {
-            json!({ "anyOf": [{ "type": "string", "minLength": 1 }, type_schema(value_type, patch)] })
+            json!({ "anyOf": [{ "type": "string", "minLength": 1 }, type_schema(value_type, form)] })
         }
-        ValueType::Keys(_) => object(value_type, patch),
+        ValueType::Keys(_) => object(value_type, form),
         ValueType::Labels => json!({ "type": "object", "additionalProperties": { "type": "string", "minLength": 1 } }),
     }
 }

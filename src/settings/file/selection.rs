@@ -1,9 +1,10 @@
-//! Decides which overrides apply to a node, and records the near misses.
+//! Decides which overrides apply to a node. An override selects nodes by name (`nodes`), by labels (`nodeSelector`) or
+//! by both. A selector that fails only because of its spelling is recorded, so that the operator gets a warning.
 
 use std::collections::BTreeMap;
 
 use super::place::Source;
-use super::tree::{Entry, Node, Value};
+use super::tree::{Entry, Node};
 use super::{FileOptions, Place};
 
 type Labels = BTreeMap<String, String>;
@@ -35,7 +36,7 @@ impl Selection<'_> {
     pub(super) fn record_misses(&self, item: &Node, source: &Source, options: &mut FileOptions) {
         if !self.matches_name(item) {
             for name in item.get("nodes").map(Node::one_or_more).unwrap_or_default() {
-                let Some(text) = scalar(name) else { continue };
+                let Some(text) = name.text() else { continue };
                 let place = source.place(name);
                 options.unmatched_names.push(UnmatchedName {
                     place,
@@ -57,17 +58,17 @@ impl Selection<'_> {
     /// Whether the override lists this node. True for an override without `nodes`.
     fn matches_name(&self, item: &Node) -> bool {
         let Some(list) = item.get("nodes") else { return true };
-        list.one_or_more().iter().filter_map(scalar).any(|name| name.to_lowercase() == self.node)
+        list.one_or_more().iter().filter_map(Node::text).any(|name| name.to_lowercase() == self.node)
     }
 
     fn has_label(&self, entry: &Entry) -> bool {
         let value = self.labels.and_then(|labels| labels.get(&entry.key));
-        value.is_some_and(|value| scalar(&entry.value) == Some(value))
+        value.is_some_and(|value| entry.value.text() == Some(value))
     }
 
     /// The node's label, as `KEY=VALUE`, that equals `entry` apart from case.
     fn label_in_other_case(&self, entry: &Entry) -> Option<String> {
-        let required = format!("{}={}", entry.key, scalar(&entry.value)?);
+        let required = format!("{}={}", entry.key, entry.value.text()?);
         let mut labels = self.labels?.iter().map(|(key, value)| format!("{key}={value}"));
         labels.find(|label| label.eq_ignore_ascii_case(&required))
     }
@@ -75,8 +76,4 @@ impl Selection<'_> {
 
 fn required_labels(item: &Node) -> &[Entry] {
     item.get("nodeSelector").map(Node::entries).unwrap_or_default()
-}
-
-fn scalar(node: &Node) -> Option<&str> {
-    if let Value::Scalar { text, .. } = &node.value { Some(text) } else { None }
 }

@@ -73,6 +73,11 @@ fn syntax_error(at: Position, text: impl Into<String>) -> SyntaxError {
 }
 
 impl Node {
+    /// The text of a scalar.
+    pub(super) fn text(&self) -> Option<&str> {
+        if let Value::Scalar { text, .. } = &self.value { Some(text) } else { None }
+    }
+
     pub(super) fn entries(&self) -> &[Entry] {
         if let Value::Map(entries) = &self.value { entries } else { &[] }
     }
@@ -203,8 +208,11 @@ struct OpenCollection {
 struct Builder {
     /// The enclosing collections, outermost first.
     open: Vec<OpenCollection>,
+    /// The anchored values, by the parser's anchor ID.
     anchors: BTreeMap<usize, Node>,
+    /// The count against [`MAX_NODES`].
     nodes: usize,
+    /// The count against [`MAX_EXPANSION`].
     copied_bytes: usize,
     /// The start of a further document, which must be empty.
     extra_document: Option<Position>,
@@ -245,6 +253,7 @@ impl Builder {
                 self.extra_document = Some(at);
                 Ok(())
             }
+            // The bounds of the stream and of the first document add nothing to the tree.
             _ => Ok(()),
         }
     }

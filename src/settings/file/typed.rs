@@ -1,15 +1,19 @@
 //! Converts a document in vipcast's file format to option values.
+//!
+//! Most keys set one option, as the option table declares. This module adds the rest: sections that enable a feature by
+//! being present, and the lists of VIPs and peers with their own settings.
 
 use secrecy::SecretString;
 
 use super::layout::{BFD_MAPPING, PEER_MAPPING, ROOT, VIP_MAPPING};
+use super::merge::merge;
 use super::place::Source;
 use super::tree::{Entry, MAX_EXPANSION, Node, Value, expansion_error};
 use super::value_type::{Field, Target, ValueType};
 use super::{FileOptions, FilePeer, FileVip, PlacedSetting};
 use crate::settings::check;
 use crate::settings::mpbgp::MpBgp;
-use crate::settings::option_keys::{KEYS, Setting};
+use crate::settings::option_keys::{BFD, KEYS, Setting};
 use crate::settings::options::{
     ADDRESS, ARP, BGP, CONTROL_PLANE, HEALTH_ADDRESS, LEADER_ELECTION, LOAD_BALANCERS, LOG, METAL, SERVICES, Spec,
     TABLE,
@@ -72,12 +76,14 @@ fn log_level_number(name: &str) -> &'static str {
         "debug" => "-4",
         "warn" => "4",
         "error" => "8",
+        // The type check leaves only `info`.
         _ => "0",
     }
 }
 
+/// The text of a scalar. Empty for any other value.
 fn text(node: &Node) -> &str {
-    if let Value::Scalar { text, .. } = &node.value { text } else { "" }
+    node.text().unwrap_or_default()
 }
 
 /// The text of a scalar, or the items of a list joined by spaces.
@@ -165,7 +171,7 @@ fn parse_settings(
     file: &Source,
     options: &mut FileOptions,
 ) -> Vec<PlacedSetting> {
-    let mut found = Vec::new();
+    let mut settings = Vec::new();
     for Entry { key, value, .. } in node.entries() {
         let Some(Field { target: Target::Setting(name), .. }) = value_type.field(key) else {
             continue;
@@ -173,11 +179,11 @@ fn parse_settings(
         let Some(known) = KEYS.iter().find(|known| known.name == name) else { continue };
         let text = joined(value);
         match (known.parse)(&text) {
-            Ok(setting) => found.push((file.place(value), known.name, setting)),
+            Ok(setting) => settings.push(PlacedSetting { place: file.place(value), key: known.name, setting }),
             Err(reason) => options.error(&file.place(value), format!("{text:?} {reason}")),
         }
     }
-    found
+    settings
 }
 
 fn convert_peers(bgp: &Node, file: &Source, options: &mut FileOptions) {
@@ -208,7 +214,7 @@ fn with_defaults(defaults: &Node, item: &Node) -> Node {
     if has_password && let Value::Map(entries) = &mut defaults.value {
         entries.retain(|entry| entry.key != "password" && entry.key != "passwordFile");
     }
-    let merged = super::merge(Some(defaults), item);
+    let merged = merge(Some(defaults), item);
     Node { at: item.at, path: item.path.clone(), value: merged.value }
 }
 
@@ -244,9 +250,9 @@ fn parse_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<F
 fn parse_bfd_settings(bfd: &Node, file: &Source, options: &mut FileOptions) -> Vec<PlacedSetting> {
     let mut settings = parse_settings(&BFD_MAPPING, bfd, file, options);
     match bfd.get("enabled") {
-        None => settings.insert(0, (file.place(bfd), "bfd", Setting::Bfd(true))),
+        None => settings.insert(0, PlacedSetting { place: file.place(bfd), key: BFD, setting: Setting::Bfd(true) }),
         // A peer can turn BFD off although it inherits timers from `peerDefaults`.
-        Some(enabled) if is_off(enabled) => settings.retain(|(_, name, _)| *name == "bfd"),
+        Some(enabled) if is_off(enabled) => settings.retain(|setting| setting.key == BFD),
         Some(_) => {}
     }
     settings

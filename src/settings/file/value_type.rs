@@ -27,7 +27,7 @@ pub(in crate::settings) enum ValueType {
     Keyword(&'static [&'static str]),
     /// A list. With `accepts_scalar`, a scalar is accepted as a list of one.
     List { of: &'static ValueType, min_items: usize, accepts_scalar: bool },
-    /// A list of merge patches, in which no key is required and `null` deletes a value.
+    /// A list of values in [`Form::Patch`].
     Patches(&'static ValueType),
     /// A string or the given mapping.
     TextOr(&'static ValueType),
@@ -35,6 +35,14 @@ pub(in crate::settings) enum ValueType {
     Keys(&'static [KeyGroup]),
     /// A mapping of any keys to text.
     Labels,
+}
+
+/// Whether a value stands alone or changes another one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Complete,
+    /// A merge patch, in which no key is required and `null` deletes a value.
+    Patch,
 }
 
 /// Consecutive keys of a mapping.
@@ -91,6 +99,12 @@ pub(in crate::settings) struct Field {
     pub required: bool,
 }
 
+impl Field {
+    pub(super) fn is_required_in(&self, form: Form) -> bool {
+        self.required && form == Form::Complete
+    }
+}
+
 /// What a key sets.
 #[derive(Clone, Copy)]
 pub(in crate::settings) enum Target {
@@ -134,19 +148,19 @@ impl ValueType {
         self.fields().find(|field| field.key == key)
     }
 
-    /// Collects all type errors. In a `patch`, no key is required and `null` is allowed.
-    pub(super) fn check<'a>(&self, node: &'a Node, patch: bool, errors: &mut Vec<SchemaError<'a>>) {
+    /// Collects all type errors.
+    pub(super) fn check<'a>(&self, node: &'a Node, form: Form, errors: &mut Vec<SchemaError<'a>>) {
         let mut report = |text: String| errors.push(SchemaError { node, key: None, text });
         match (self, &node.value) {
-            (_, Value::Null) if patch => {}
+            (_, Value::Null) if form == Form::Patch => {}
             (Self::Keys(_), Value::Null) => report(format!("has no value; expected {}, or {{}}", self.expected())),
             (_, Value::Null) => report(format!("has no value; expected {}", self.expected())),
-            (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, patch, errors),
-            (Self::TextOr(value_type), _) => value_type.check(node, patch, errors),
-            (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, patch, errors),
+            (Self::TextOr(_), Value::Scalar { .. }) => Self::Text.check(node, form, errors),
+            (Self::TextOr(value_type), _) => value_type.check(node, form, errors),
+            (Self::Keys(_), Value::Map(entries)) => self.check_keys(node, entries, form, errors),
             (Self::Labels, Value::Map(entries)) => {
                 for entry in entries {
-                    Self::Text.check(&entry.value, false, errors);
+                    Self::Text.check(&entry.value, Form::Complete, errors);
                 }
             }
             (Self::List { of, min_items, .. }, Value::List(items)) => {
@@ -155,15 +169,15 @@ impl ValueType {
                 }
                 for item in items {
                     // A patch replaces a list as a whole, so its items are never patches.
-                    of.check(item, false, errors);
+                    of.check(item, Form::Complete, errors);
                 }
             }
             (Self::Patches(of), Value::List(items)) => {
                 for item in items {
-                    of.check(item, true, errors);
+                    of.check(item, Form::Patch, errors);
                 }
             }
-            (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, patch, errors),
+            (Self::List { of, accepts_scalar: true, .. }, Value::Scalar { .. }) => of.check(node, form, errors),
             (_, Value::Scalar { text, quoted }) => {
                 if let Some(error) = self.check_scalar(text, *quoted) {
                     report(error);
@@ -174,10 +188,10 @@ impl ValueType {
         }
     }
 
-    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], patch: bool, errors: &mut Vec<SchemaError<'a>>) {
+    fn check_keys<'a>(&self, node: &'a Node, entries: &'a [Entry], form: Form, errors: &mut Vec<SchemaError<'a>>) {
         for entry in entries {
             match self.field(&entry.key) {
-                Some(field) => field.value_type.check(&entry.value, patch, errors),
+                Some(field) => field.value_type.check(&entry.value, form, errors),
                 None => {
                     // This is an error, so that a misspelled `password` cannot disable authentication.
                     let text = format!("unknown key{}", self.suggestion(&entry.key));
@@ -186,7 +200,7 @@ impl ValueType {
             }
         }
 
-        let missing = self.fields().filter(|field| field.required && !patch && node.get(field.key).is_none());
+        let missing = self.fields().filter(|field| field.is_required_in(form) && node.get(field.key).is_none());
         for field in missing {
             let text = format!("has no {}; expected {}", field.key, field.value_type.expected());
             errors.push(SchemaError { node, key: None, text });

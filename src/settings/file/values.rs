@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use super::place::PlacedText;
 use super::selection::UnmatchedName;
 use super::{FilePeer, FileVip, Place};
 use crate::settings::Finding;
@@ -13,43 +14,44 @@ use crate::settings::options::Spec;
 /// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
 pub struct FileOptions {
-    values: BTreeMap<&'static str, (String, Place)>,
+    /// By [`Spec::flag`], in the syntax of that flag.
+    values: BTreeMap<&'static str, PlacedText>,
     /// The structured peer list and its location, if the file has one.
     pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
     /// The per-VIP settings.
     pub(in crate::settings) vips: Vec<FileVip>,
-    /// Whether an override selects Node labels. `awaits_labels` is then true until they are known.
+    /// Whether an override selects Node labels.
     pub(in crate::settings) depends_on_labels: bool,
+    /// Whether such an override was skipped, because the labels are not known yet.
     pub(in crate::settings) awaits_labels: bool,
     /// The `nodes` of the overrides that do not name this node.
     pub(in crate::settings) unmatched_names: Vec<UnmatchedName>,
-    /// The errors and their locations.
-    pub(super) errors: Vec<(Place, String)>,
-    /// The warnings and their locations.
-    pub(super) warnings: Vec<(Place, String)>,
+    pub(super) errors: Vec<PlacedText>,
+    pub(super) warnings: Vec<PlacedText>,
 }
 
 impl FileOptions {
     /// Sets an option, replacing any previous value.
     pub(super) fn set(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
-        self.values.insert(spec.flag, (text.into(), place));
+        self.values.insert(spec.flag, PlacedText { place, text: text.into() });
     }
 
     /// Sets an option unless the file already has.
     pub(super) fn set_if_absent(&mut self, spec: &'static Spec, text: impl Into<String>, place: Place) {
-        self.values.entry(spec.flag).or_insert_with(|| (text.into(), place));
+        self.values.entry(spec.flag).or_insert_with(|| PlacedText { place, text: text.into() });
     }
 
     pub(in crate::settings) fn remove(&mut self, spec: &Spec) {
         self.values.remove(spec.flag);
     }
 
-    /// Turns the errors below a top-level key into warnings; returns whether there were any.
+    /// Turns the errors below a top-level key into warnings, which end with `outcome`. Returns whether there
+    /// were any.
     pub(in crate::settings) fn tolerate_section(&mut self, key: &str, outcome: &str) -> bool {
         let is_below = |place: &Place| place.key.split_once('.').is_some_and(|(top, _)| top.eq_ignore_ascii_case(key));
         let mut has_tolerated = false;
-        for (place, text) in self.errors.extract_if(.., |(place, _)| is_below(place)) {
-            self.warnings.push((place, format!("{text} ({outcome})")));
+        for PlacedText { place, text } in self.errors.extract_if(.., |error| is_below(&error.place)) {
+            self.warnings.push(PlacedText { place, text: format!("{text} ({outcome})") });
             has_tolerated = true;
         }
         has_tolerated
@@ -57,7 +59,7 @@ impl FileOptions {
 
     /// Adds to a list.
     pub(super) fn push(&mut self, spec: &'static Spec, text: &str, place: Place) {
-        let (list, _) = self.values.entry(spec.flag).or_insert_with(|| (String::new(), place));
+        let list = &mut self.values.entry(spec.flag).or_insert(PlacedText { place, text: String::new() }).text;
         if !list.is_empty() {
             list.push(',');
         }
@@ -66,14 +68,14 @@ impl FileOptions {
 
     /// Records an error only once, although the peer defaults are validated with every peer.
     pub(super) fn error(&mut self, place: &Place, text: impl Display) {
-        let error = (place.clone(), text.to_string());
+        let error = PlacedText { place: place.clone(), text: text.to_string() };
         if !self.errors.contains(&error) {
             self.errors.push(error);
         }
     }
 
     pub(super) fn warn(&mut self, place: &Place, text: impl Display) {
-        self.warnings.push((place.clone(), text.to_string()));
+        self.warnings.push(PlacedText { place: place.clone(), text: text.to_string() });
     }
 
     /// The file's errors.
@@ -88,7 +90,7 @@ impl FileOptions {
 
     /// An option's value and location, unless it is empty.
     pub(in crate::settings) fn get(&self, spec: &Spec) -> Option<(&str, &Place)> {
-        let (text, place) = self.values.get(spec.flag)?;
+        let PlacedText { place, text } = self.values.get(spec.flag)?;
         if text.is_empty() {
             return None;
         }
@@ -98,7 +100,7 @@ impl FileOptions {
     /// The password files of the peers.
     pub(in crate::settings) fn password_files(&self) -> impl Iterator<Item = PathBuf> {
         let settings = self.peers.iter().flat_map(|(_, peers)| peers).flat_map(|peer| &peer.settings);
-        settings.filter_map(|(_, _, setting)| match setting {
+        settings.filter_map(|placed| match &placed.setting {
             Setting::PasswordFile(path) => Some(path.clone()),
             _ => None,
         })
@@ -110,7 +112,6 @@ impl FileOptions {
     }
 }
 
-fn finding(problem: &(Place, String)) -> Finding {
-    let (place, text) = problem;
+fn finding(PlacedText { place, text }: &PlacedText) -> Finding {
     Finding { subject: place.to_string(), text: text.clone() }
 }

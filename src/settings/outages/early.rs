@@ -1,6 +1,10 @@
-//! Adjusts the outage estimates for early takeover and holdover.
+//! Adjusts the outage estimates for two mechanisms that do not wait for the lease timer.
+//!
+//! In an early takeover, a successor replaces a leader whose heartbeats have stopped. In holdover, an owner keeps its
+//! VIPs although it cannot renew its lease.
 
-use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, has_control_plane, is_fenced, lease};
+use super::bgp::is_fenced;
+use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, has_control_plane, lease};
 use super::{outage_table, outages, seconds};
 use crate::settings::{Config, Election};
 

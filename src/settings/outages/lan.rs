@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Failure, HANDOVER, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, WITHDRAW_LEAD, seconds};
+use super::{Failure, HANDOVER, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, seconds};
 use crate::base::time::LATE;
+use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::LeaseConfig;
 
 /// `is_balanced` is true if clients connect through vipcast's load balancer, which fails with the process.

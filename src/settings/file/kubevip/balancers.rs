@@ -1,6 +1,6 @@
 //! Converts the load balancers of kube-vip's file formats.
 
-use super::{keys, option, parse_bool, scalar, section, text, value};
+use super::{convert_option, convert_section, keys, lookup, parse_bool, scalar, text};
 use crate::settings::file::FileOptions;
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::{MAX_EXPANSION, Node, Value, expansion_error};
@@ -9,20 +9,20 @@ use crate::settings::scalar::host_port;
 
 /// Converts each load balancer port to `--loadBalancers` syntax. Current files list several ports; legacy files have
 /// one.
-pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
+pub(super) fn convert_balancers(list: &Node, file: &Source, options: &mut FileOptions) {
     if !matches!(list.value, Value::List(_) | Value::Null) {
         options.error(&file.place(list), "is not a list; expected a list of load balancers, such as [{port: 8443}]");
     }
 
-    // The backend port used if the members are the backends.
+    // A load balancer without backends uses the election members, at the port in `backendPort`.
     let mut members_port = None;
     let mut copied_bytes = 0;
     for item in list.items() {
-        section(item, &keys::BALANCER, file, options);
-        let backends = value(item, "backends").map(Node::items).unwrap_or_default();
+        convert_section(item, &keys::BALANCER, file, options);
+        let backends = lookup(item, "backends").map(Node::items).unwrap_or_default();
         let backends: Vec<String> = backends.iter().map(|backend| backend_address(backend, file, options)).collect();
         if backends.is_empty()
-            && let Some(port) = value(item, "backendPort")
+            && let Some(port) = lookup(item, "backendPort")
         {
             // `--lbBackEndPort` is global, so all load balancers must agree on it.
             let current = text(item, "backendPort");
@@ -30,12 +30,12 @@ pub(super) fn balancers(list: &Node, file: &Source, options: &mut FileOptions) {
             if previous.is_some_and(|previous| previous != current) {
                 options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
             }
-            option(&LB_BACKEND_PORT, port, file, options);
+            convert_option(&LB_BACKEND_PORT, port, file, options);
         }
 
         let vip_flag = if binds_to_vip(item, file, options) { ";vip" } else { "" };
         let backends = backends.join(" ");
-        let ports = match value(item, "ports") {
+        let ports = match lookup(item, "ports") {
             Some(ports) => ports.items(),
             // A legacy load balancer has `port` and `type` among its own keys.
             None => std::slice::from_ref(item),
@@ -64,7 +64,7 @@ fn binds_to_vip(balancer: &Node, file: &Source, options: &mut FileOptions) -> bo
 
 /// A backend as `HOST:PORT`. Legacy `type: http` backends have a URL instead of an address.
 fn backend_address(backend: &Node, file: &Source, options: &mut FileOptions) -> String {
-    section(backend, &keys::BACKEND, file, options);
+    convert_section(backend, &keys::BACKEND, file, options);
     let Some((url, node)) = scalar(backend, "url").or_else(|| scalar(backend, "rawURL")) else {
         return host_port(text(backend, "address"), text(backend, "port"));
     };

@@ -6,19 +6,20 @@ use std::net::SocketAddr;
 use secrecy::SecretString;
 
 use super::keys::{self, PEER};
-use super::{normalize_bool, parse_bool, scalar, section, text};
+use super::{convert_section, normalize_bool, parse_bool, scalar, text};
 use crate::settings::file::place::Source;
 use crate::settings::file::tree::Node;
 use crate::settings::file::{FileOptions, FilePeer, Place};
-use crate::settings::mpbgp::{MpBgp, MpBgpError};
+use crate::settings::mpbgp::{Key, MpBgp};
 use crate::settings::options::PEER_ADDRESS;
 use crate::settings::peer::{BGP_PORT, asn, before_colon, parse_address};
+use crate::settings::quoting::Quoting;
 use crate::settings::scalar::{decimal, is_interface_name};
 use crate::settings::{BfdSettings, Hops, PeerHost, PeerSettings, bfd, password_rules};
 
 /// Converts the `--peerAddress` peer, appending its port to the address.
-pub(super) fn single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
-    section(value, &keys::SINGLE_PEER, file, options);
+pub(super) fn convert_single_peer(value: &Node, file: &Source, options: &mut FileOptions) {
+    convert_section(value, &keys::SINGLE_PEER, file, options);
     let Some((address, node)) = scalar(value, "address") else { return };
     let Some((port, port_node)) = scalar(value, "port") else { return };
 
@@ -34,9 +35,9 @@ pub(super) fn single_peer(value: &Node, file: &Source, options: &mut FileOptions
 }
 
 /// Converts an item of the peer list. `None` if it has an error.
-pub(super) fn peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
+pub(super) fn convert_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<FilePeer> {
     let earlier_errors = options.errors.len();
-    section(node, &PEER, file, options);
+    convert_section(node, &PEER, file, options);
     let mut reader = PeerReader { node, file, options };
     let (host, mut port) = match reader.host() {
         Some((host, port)) => (Some(host), port),
@@ -85,6 +86,7 @@ impl PeerReader<'_> {
         None
     }
 
+    /// Parses the value of `key`. An invalid one is not quoted, because it may be a misplaced password.
     fn read<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Option<T> {
         let (text, node) = scalar(self.node, key)?;
         let value = parse(text);
@@ -137,10 +139,9 @@ impl PeerReader<'_> {
 
     fn mpbgp(&mut self) -> MpBgp {
         let mut given = MpBgp::default();
-        for (key, name) in [("mpbgpNexthop", "mpbgp_nexthop"), ("mpbgpIPv4", "mpbgp_ipv4"), ("mpbgpIPv6", "mpbgp_ipv6")]
-        {
-            let Some((text, node)) = scalar(self.node, key) else { continue };
-            if let Err(MpBgpError::InvalidValue(reason)) = given.set(name, text) {
+        for (name, key) in [("mpbgpNexthop", Key::NextHop), ("mpbgpIPv4", Key::Ipv4), ("mpbgpIPv6", Key::Ipv6)] {
+            let Some((text, node)) = scalar(self.node, name) else { continue };
+            if let Err(reason) = given.set(key, text) {
                 self.options.error(&self.place(node), format!("{text:?} {reason}"));
             }
         }
@@ -156,8 +157,7 @@ impl PeerReader<'_> {
         let timers = keys.map(|key| text(self.node, key).trim_start_matches('0')).join(";");
 
         let place = self.place(node);
-        let hidden = false;
-        match bfd::parse(&format!("{enabled};{timers}"), hidden) {
+        match bfd::parse(&format!("{enabled};{timers}"), Quoting::Allowed) {
             Ok((bfd, notes)) => {
                 for note in notes {
                     self.options.warn(&place, note);

@@ -1,0 +1,122 @@
+//! Resolves per-VIP settings: route attributes and separate leases.
+//!
+//! They come from the VIP's entry in the configuration file and from the items of `--vipOptions` that select it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::effects::Group;
+use super::reader::Reader;
+use super::selectors::{Selected, Selector, parse_items, require_matches};
+use crate::base::vip::Vip;
+use crate::settings::items::Scope;
+use crate::settings::option_keys::Setting;
+use crate::settings::options::VIP_OPTIONS;
+use crate::settings::{Attributes, PeerSettings};
+use crate::wire::bgp::Communities;
+
+/// The per-VIP options.
+pub(super) struct VipOptions {
+    /// The route attributes of the VIPs that set any.
+    pub attributes: BTreeMap<Vip, Attributes>,
+    /// The names of per-VIP leases.
+    pub leases: BTreeMap<Vip, String>,
+    /// The settings as they were specified, for warnings.
+    pub groups: Vec<Group<'static>>,
+}
+
+/// Resolves the per-VIP options. `None` on error.
+pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
+    let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, vip_selector);
+    let vips = vips?;
+    let items = items?;
+    let items = require_configured_vips(reader, items, vips)?;
+
+    // A flag may have replaced the file's VIPs. Use a set, because there may be thousands.
+    let configured: BTreeSet<Vip> = vips.iter().copied().collect();
+    let from_file = reader.raw.file().map(|file| file.vips.as_slice()).unwrap_or_default();
+    let file_vips = from_file.iter().filter(|file_vip| configured.contains(&file_vip.vip));
+
+    let mut file_settings: BTreeMap<Vip, Vec<&Setting>> = BTreeMap::new();
+    for file_vip in file_vips.clone() {
+        let settings = file_vip.settings.iter().map(|placed| &placed.setting);
+        file_settings.entry(file_vip.vip).or_default().extend(settings);
+    }
+
+    let mut attributes = BTreeMap::new();
+    let mut leases = BTreeMap::new();
+    for vip in vips {
+        // Later settings take precedence: the file's, then those for all VIPs, then those for this VIP.
+        let from_file = file_settings.remove(vip).unwrap_or_default();
+        let selectors = [Selector::All, Selector::Host(*vip)];
+        let selected = selectors.iter().filter_map(|selector| items.get(selector));
+        let from_items = selected.flat_map(|item| item.settings.values());
+
+        let mut vip_attributes = Attributes::default();
+        for setting in from_file.into_iter().chain(from_items) {
+            match setting {
+                Setting::Lease(name) => {
+                    leases.insert(*vip, name.clone());
+                }
+                setting => {
+                    setting.apply_attribute(&mut vip_attributes);
+                }
+            }
+        }
+        if vip_attributes != Attributes::default() {
+            attributes.insert(*vip, vip_attributes);
+        }
+    }
+
+    let mut groups: Vec<Group<'_>> =
+        file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
+    let subject = reader.name(&VIP_OPTIONS);
+    groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
+    Some(VipOptions { attributes, leases, groups })
+}
+
+/// Returns the items if each one selects a configured VIP.
+fn require_configured_vips<'a>(
+    reader: &mut Reader<'a>,
+    items: Selected<'a, Vip>,
+    vips: &[Vip],
+) -> Option<Selected<'a, Vip>> {
+    let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
+    let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
+    require_matches(reader, &VIP_OPTIONS, items, &error, |selector| match selector {
+        Selector::All => true,
+        Selector::Host(vip) => vips.contains(vip),
+        Selector::Port(..) => false,
+    })
+}
+
+/// Rejects peer and VIP communities that fit in an UPDATE separately but not together.
+pub(super) fn check_community_size(
+    reader: &mut Reader<'_>,
+    peers: &[PeerSettings],
+    vips: &BTreeMap<Vip, Attributes>,
+) -> Option<()> {
+    for peer in peers {
+        for (vip, attributes) in vips {
+            let len = peer.attributes.communities.union(&attributes.communities).encoded_len();
+            if len > Communities::MAX_LEN {
+                let peer = peer.name();
+                let limit = Communities::MAX_LEN;
+                let vip = vip.address();
+                let text = format!("{vip}: its communities and those of {peer} take {len} bytes; {limit} is the limit");
+                return reader.reject(&VIP_OPTIONS, text);
+            }
+        }
+    }
+    Some(())
+}
+
+/// Parses `*` or an address.
+fn vip_selector(text: &str) -> Option<Selector<Vip>> {
+    if text == "*" {
+        return Some(Selector::All);
+    }
+    let bare = text.strip_suffix("/32").or(text.strip_suffix("/128")).unwrap_or(text);
+    let address: IpAddr = bare.parse().ok()?;
+    Some(Selector::Host(Vip::new(address)))
+}

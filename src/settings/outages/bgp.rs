@@ -1,0 +1,172 @@
+//! Outage estimates for the modes that attract traffic by routes.
+//!
+//! A node that fails silently leaves a stale route, which each router keeps until it detects the failure. With an
+//! election, the new leader's route normally beats the stale one before that, which is called fencing.
+
+use std::time::Duration;
+
+use super::detection::{Detection, node_detection, router_detection};
+use super::{Failure, HANDOVER, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, seconds};
+use crate::base::vip::WITHDRAW_LEAD;
+use crate::settings::{Config, LeaseConfig, PeerSettings};
+
+/// How long a lost session is tolerated while the link has carrier.
+const SESSION_GRACE: Duration = Duration::from_secs(1);
+const STANDBY_RECOVERY: &str = "routers switch to a standby route";
+
+/// Whether this peer prefers a new leader's route over a stale one, for every VIP.
+pub(super) fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
+    let attributes = || config.vip_attributes.values().chain([&peer.attributes]);
+    let has_fixed_med = attributes().any(|attributes| attributes.med.is_some());
+    let has_fixed_local_pref = attributes().any(|attributes| attributes.local_pref.is_some());
+    // Unless it is configured, the MED improves with each leader.
+    if !has_fixed_med {
+        return true;
+    }
+
+    // iBGP also has an increasing LOCAL_PREF, but no prepending.
+    let is_ibgp = peer.asn == Some(config.bgp.local_as);
+    if is_ibgp { !has_fixed_local_pref } else { config.bgp.as_path_fence.is_some() }
+}
+
+/// How a peer handles a stale route.
+struct Router {
+    name: String,
+    is_fenced: bool,
+    detection: Detection,
+}
+
+impl Router {
+    fn new(config: &Config, peer: &PeerSettings) -> Self {
+        Self {
+            name: peer.name(),
+            is_fenced: is_fenced(config, peer),
+            detection: router_detection(peer, config.bgp.hold_time),
+        }
+    }
+
+    /// The time until the router drops the stale route on its own.
+    fn stale_route_time(&self) -> Outage {
+        self.detection.after.plus(ROUTER_SWITCH)
+    }
+}
+
+fn routers(config: &Config) -> Vec<Router> {
+    config.bgp.peers.iter().map(|peer| Router::new(config, peer)).collect()
+}
+
+/// The estimates if only the holder of `lease` advertises. Empty without peers.
+pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageEstimate> {
+    // The leader hands over only when its last session is down.
+    let detections = config.bgp.peers.iter().map(|peer| node_detection(peer, config.bgp.hold_time));
+    let Some(local_detection) = detections.max_by_key(|detection| detection.after) else { return Vec::new() };
+    ElectedBgp { lease, local_detection, standby: config.bgp.standby, routers: routers(config) }.outages()
+}
+
+/// The estimates if every node advertises.
+pub(super) fn without_election(config: &Config) -> Vec<OutageEstimate> {
+    match routers(config).iter().max_by_key(|router| router.detection.after) {
+        Some(slowest) => anycast(slowest),
+        None if config.table.is_some() => table_mode(),
+        None => Vec::new(),
+    }
+}
+
+/// Routing-table mode: the node's BGP daemon keeps advertising a route whether or not vipcast is running.
+fn table_mode() -> Vec<OutageEstimate> {
+    let how = "its route stays, even if the backend fails, until vipcast restarts";
+    let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
+    vec![row(Failure::Killed), row(Failure::Frozen)]
+}
+
+/// BGP without an election: every node advertises, so an outage ends when the routers drop the stale route.
+fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
+    let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
+    let at_once = "routers use the other nodes";
+    let silent = slowest.stale_route_time();
+    let row = |failure, worst, how: &str| OutageEstimate { failure, worst, how: how.to_owned() };
+    vec![
+        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), "withdrawn while the address still answers"),
+        row(Failure::Killed, Outage::AtMost(ROUTER_SWITCH), &format!("its sessions close immediately; {at_once}")),
+        row(Failure::Frozen, silent, &detected),
+        row(Failure::CutOff, silent, &detected),
+        row(Failure::NoCarrier, silent, &detected),
+        row(Failure::UplinkSilent, silent, &detected),
+    ]
+}
+
+/// The model for BGP with leader election and optional standby routes.
+struct ElectedBgp<'a> {
+    lease: &'a LeaseConfig,
+    /// How the leader detects that it has lost all sessions.
+    local_detection: Detection,
+    standby: bool,
+    routers: Vec<Router>,
+}
+
+impl ElectedBgp<'_> {
+    fn outages(&self) -> Vec<OutageEstimate> {
+        let expiry = Outage::AtMost(self.lease.duration + TAKEOVER);
+        let takeover = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
+        let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER);
+        let handover = "the lease is handed to a node with a BGP session";
+        let stopped = OutageEstimate {
+            failure: Failure::Stopped,
+            worst: Outage::AtMost(ROUTER_SWITCH),
+            how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
+        };
+        let detected = format!("detected by {}, then {handover}", self.local_detection.by);
+
+        vec![
+            stopped,
+            self.killed(expiry, &takeover),
+            self.stale(Failure::Frozen, expiry, &takeover),
+            self.stale(Failure::CutOff, expiry, &takeover),
+            self.stale(Failure::NoCarrier, Outage::AtMost(HANDOVER), handover),
+            self.stale(Failure::UplinkSilent, silent_uplink, &detected),
+            self.api_lost(&takeover),
+        ]
+    }
+
+    fn killed(&self, expiry: Outage, takeover: &str) -> OutageEstimate {
+        let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH) } else { expiry };
+        let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
+        OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {recovery}") }
+    }
+
+    fn api_lost(&self, takeover: &str) -> OutageEstimate {
+        let valid_for = self.lease.entitlement(Duration::ZERO);
+        let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER;
+        let worst = if self.standby { ROUTER_SWITCH } else { until_takeover };
+        let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
+        let how = format!("it withdraws {} after its last renewal; {recovery}", seconds(valid_for));
+        OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
+    }
+
+    /// The estimate for a failure that leaves a stale route, at the slowest router.
+    fn stale(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
+        let takeover = OutageEstimate { failure, worst, how: how.to_owned() };
+        let estimates = self.routers.iter().map(|router| self.at_router(router, &takeover));
+        estimates.max_by_key(|estimate| estimate.worst).unwrap_or(takeover)
+    }
+
+    /// The outage at one router, given the time that the successor needs to take over.
+    fn at_router(&self, router: &Router, takeover: &OutageEstimate) -> OutageEstimate {
+        let Router { name, is_fenced, detection } = router;
+        let mut estimate = takeover.clone();
+        if *is_fenced {
+            estimate.how += "; its route is preferred over the stale one";
+        } else {
+            estimate.worst = estimate.worst.max(router.stale_route_time());
+            estimate.how +=
+                &format!("; {name} has a fixed MED and keeps the stale route until {} clears it", detection.by);
+        }
+
+        // A standby route is already installed, so the router need not wait for the takeover.
+        if self.standby && router.stale_route_time() <= estimate.worst {
+            estimate.worst = router.stale_route_time();
+            estimate.how = format!("routers detect it by {} and switch to a standby route", detection.by);
+        }
+        estimate
+    }
+}

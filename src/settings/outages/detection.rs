@@ -1,0 +1,50 @@
+//! How long either end of a BGP session needs to notice that the other one has gone silent.
+
+use std::time::Duration;
+
+use super::{Outage, ROUTER_SLACK, seconds};
+use crate::settings::PeerSettings;
+
+/// This node ends a silent session after exactly the hold time.
+const LOCAL_SLACK: u32 = 1;
+
+/// The time and mechanism for detecting a failed path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::settings) struct Detection {
+    pub after: Outage,
+    /// The mechanism, as a phrase that follows "by".
+    pub by: String,
+}
+
+/// How a router detects the failure of this node.
+pub(in crate::settings) fn router_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+    let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.tx, bfd.multiplier));
+    fastest(bfd, hold_detection(hold, ROUTER_SLACK))
+}
+
+/// How this node detects a failed path, assuming that the router's BFD uses the local receive interval and multiplier.
+pub(in crate::settings) fn node_detection(peer: &PeerSettings, hold: Duration) -> Detection {
+    let bfd = peer.bfd.map(|bfd| bfd_detection(bfd.rx, bfd.multiplier));
+    fastest(bfd, hold_detection(hold, LOCAL_SLACK))
+}
+
+fn bfd_detection(interval: Duration, multiplier: u8) -> Detection {
+    let by = format!("BFD ({multiplier} x {})", seconds(interval));
+    Detection { after: Outage::AtMost(interval * u32::from(multiplier)), by }
+}
+
+/// `slack` is the number of hold times after which the session ends.
+fn hold_detection(hold: Duration, slack: u32) -> Detection {
+    if hold.is_zero() {
+        return Detection { after: Outage::Unbounded, by: "nothing (hold time 0, no BFD)".to_owned() };
+    }
+    let times = if slack == LOCAL_SLACK { "" } else { "twice " };
+    Detection { after: Outage::AtMost(hold * slack), by: format!("{times}the hold time of {}", seconds(hold)) }
+}
+
+fn fastest(bfd: Option<Detection>, hold_timer: Detection) -> Detection {
+    match bfd {
+        Some(bfd) if bfd.after < hold_timer.after => bfd,
+        Some(_) | None => hold_timer,
+    }
+}
