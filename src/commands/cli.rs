@@ -8,10 +8,10 @@ mod completion;
 pub(crate) mod control;
 mod facts;
 mod file;
+mod invocation;
 pub(crate) mod manifest;
 mod processes;
 
-use std::ffi::OsString;
 use std::io::{Write as _, stderr, stdout};
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,15 +21,11 @@ use crate::commands::preflight::PreflightReport;
 use crate::daemon::reload::ConfigLoader;
 use crate::daemon::status::document::BUILD;
 use crate::daemon::{app, telemetry};
-use crate::integrations::kube::local::parse_kubernetes_addr;
-use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
-use crate::settings::{
-    Checked, Command, ConfigErrors, Finding, HostFacts, RawConfig, RuntimeInputs, check, describe_outages,
-    intended_variable, schema,
-};
+use crate::settings::{Checked, ConfigErrors, Finding, RuntimeInputs, describe_outages, schema};
 
 use args::{Action, CheckFlags, DaemonArgs, Flags};
 use control::{Caller, ControlRequest, Outcome};
+use invocation::{Invocation, environment};
 use manifest::{Manifest, ManifestRequest};
 
 /// The program's entry point. Exits with 1 for invalid options and with 0 for help.
@@ -134,58 +130,10 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
     }
 
     let file = invocation.raw.file_path().map(Path::to_path_buf);
-    let loader = ConfigLoader::new(move |learned| invocation.read(learned));
+    let loader = ConfigLoader::new(move |inputs| invocation.read(inputs));
     let code = app::run(config, loader.with_file(file));
     telemetry::flush();
     Ok(code)
-}
-
-/// The flags and variables that the process started with.
-struct Invocation {
-    command: Command,
-    raw: RawConfig,
-}
-
-impl Invocation {
-    /// Combines the flags with the environment.
-    fn new(DaemonArgs { command, flags, warning }: DaemonArgs) -> Result<Self, ConfigErrors> {
-        let mut raw = RawConfig::new(flags, environment()?);
-        if let Some(warning) = warning {
-            raw.warn(warning);
-        }
-        if command == Command::Start {
-            raw = raw.with_file_first();
-        }
-        Ok(Self { command, raw })
-    }
-
-    /// Builds the configuration from the current file and host state.
-    fn read(&self, learned: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
-        let raw = file::merge(&self.raw, learned)?;
-        let facts = facts::read(&raw, learned);
-        self.check(&raw, &facts)
-    }
-
-    /// Builds the configuration for `check`. If `offline`, it is for another host,
-    /// and only the configuration file must exist locally.
-    fn read_for_check(&self, offline: bool) -> Result<Checked, ConfigErrors> {
-        let learned = RuntimeInputs::default();
-        let raw = file::merge(&self.raw, &learned)?;
-        let facts = if offline { HostFacts::elsewhere(&raw) } else { facts::read(&raw, &learned) };
-        self.check(&raw, &facts)
-    }
-
-    fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
-        check(raw, self.command, facts).map(|checked| check_kubernetes_addr(raw, checked))
-    }
-}
-
-/// Adds a warning if the Kubernetes client cannot use `kubernetes_addr`.
-fn check_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
-    if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
-        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
-    }
-    checked
 }
 
 /// Inside a daemon's container, `check` without options checks that daemon. `kubectl exec` passes on the daemon's
@@ -233,34 +181,6 @@ fn run_preflight(args: DaemonArgs, flags: CheckFlags) -> ExitCode {
 fn report_errors(errors: &ConfigErrors) -> ExitCode {
     let _ = stderr().write_all(error_report(errors).as_bytes());
     ExitCode::FAILURE
-}
-
-fn environment() -> Result<Vec<(String, String)>, ConfigErrors> {
-    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
-    let all = std::env::vars_os();
-    variables(all)
-}
-
-/// Selects the known variables and likely misspellings of them.
-fn variables(all: impl Iterator<Item = (OsString, OsString)>) -> Result<Vec<(String, String)>, ConfigErrors> {
-    let mut variables = Vec::new();
-    let mut errors = Vec::new();
-    for (name, value) in all {
-        let Some(name) = name.to_str() else { continue };
-        let is_known = OPTIONS.iter().any(|spec| spec.variables.contains(&name));
-        if !is_known && intended_variable(name).is_none() {
-            continue;
-        }
-        match value.into_string() {
-            Ok(value) => variables.push((name.to_owned(), value)),
-            // The value of an option that has no effect must not prevent startup.
-            Err(value) if !named(name).is_some_and(Spec::is_shown) => {
-                variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
-            }
-            Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
-        }
-    }
-    if errors.is_empty() { Ok(variables) } else { Err(ConfigErrors(errors)) }
 }
 
 fn error_report(ConfigErrors(errors): &ConfigErrors) -> String {

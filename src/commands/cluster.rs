@@ -7,10 +7,13 @@
 //!
 //! It only reads, and only while the command runs. The daemons publish nothing for it that costs an API request.
 
+mod address;
 mod api;
+mod data;
 mod discovery;
 mod nodes;
 mod overview;
+mod pod;
 mod pools;
 mod table;
 #[cfg(test)]
@@ -25,12 +28,13 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use crate::base::clock::wall;
 use crate::controller::metallb::Object;
 use crate::integrations::kube::workstation::Selection;
+pub(crate) use address::Address;
 use api::Api;
-pub(crate) use discovery::Address;
-use discovery::{Instance, Pod};
+use data::{ClusterData, NodeResponse, Service};
+use discovery::Instance;
 use nodes::query_all;
 pub(crate) use overview::Overview;
-use overview::{ClusterData, NodeResponse, Service};
+use pod::Pod;
 pub(crate) use table::render;
 
 /// The pools of kube-vip-cloud-provider, shown if no node allocates addresses itself.
@@ -77,6 +81,7 @@ pub(crate) struct ClusterReader {
     timeout: Duration,
 }
 
+/// A [`Source`] that is ready to be read.
 enum Target {
     Api { api: Api, namespace: String },
     Nodes(Vec<Address>),
@@ -98,7 +103,7 @@ impl ClusterReader {
     /// Anything that cannot be read becomes a warning in the result, unless no node can be found.
     pub(crate) async fn read(&self) -> Result<Overview, Error> {
         let cluster = match &self.target {
-            Target::Api { api, namespace } => through_api(api, namespace).await?,
+            Target::Api { api, namespace } => read_through_api(api, namespace).await?,
             Target::Nodes(addresses) => {
                 let instances = addresses.iter().cloned().map(Instance::at).collect();
                 let responses = query_all(instances, None, self.timeout).await;
@@ -110,7 +115,7 @@ impl ClusterReader {
 }
 
 /// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
-async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
+async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
     let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
     let pods = format!("/api/v1/namespaces/{namespace}/pods");
     let (leases, pods, services) =
@@ -142,8 +147,10 @@ async fn through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
 
     let pools = match &services {
         Some(services) => {
-            let tries_default = !services.is_empty() && metallb_namespaces.is_empty();
-            read_pools(api, &responses, tries_default, &mut warnings).await
+            // Services that MetalLB's objects do not serve may get their addresses from the cloud provider.
+            let may_use_cloud_provider = !services.is_empty() && metallb_namespaces.is_empty();
+            let default_pool = if may_use_cloud_provider { Some(DEFAULT_POOL) } else { None };
+            read_pools(api, &responses, default_pool, &mut warnings).await
         }
         // Usage is counted from the Services, so without them every pool would appear unused.
         None => BTreeMap::new(),
@@ -163,30 +170,31 @@ async fn list_pool_objects(api: &Api, namespaces: &BTreeSet<&str>, warnings: &mu
     pools
 }
 
-fn or_warn<T>(list: Result<Vec<T>, api::Error>, what: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
+/// The items of a list, or `None` after adding a warning that names their `kind`.
+fn or_warn<T>(list: Result<Vec<T>, api::Error>, kind: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
     match list {
         Ok(items) => Some(items),
         Err(error) => {
-            warnings.push(format!("failed to list {what}: {error}"));
+            warnings.push(format!("failed to list {kind}: {error}"));
             None
         }
     }
 }
 
 /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
-/// If no node names a pool and `tries_default` is set, [`DEFAULT_POOL`] is read.
+/// `default_pool` is read if no node names a pool.
 async fn read_pools(
     api: &Api,
     responses: &[NodeResponse],
-    tries_default: bool,
+    default_pool: Option<&str>,
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
     let named: BTreeSet<&str> = statuses.filter_map(|status| status.pool.as_deref()).collect();
 
     let mut pools = BTreeMap::new();
-    let uses_default = named.is_empty() && tries_default;
-    let names = if uses_default { BTreeSet::from([DEFAULT_POOL]) } else { named };
+    let uses_default = named.is_empty();
+    let names = if uses_default { BTreeSet::from_iter(default_pool) } else { named };
     for pool in names {
         let (namespace, name) = pool.split_once('/').unwrap_or_default();
         let path = format!("/api/v1/namespaces/{}/configmaps/{}", api::encoded(namespace), api::encoded(name));

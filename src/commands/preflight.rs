@@ -4,12 +4,15 @@
 //! host.
 
 mod api;
+mod credentials;
 mod document;
+mod health;
 mod host;
 mod lan;
 mod metallb;
 mod peers;
 mod permissions;
+mod pool;
 mod priority_and_hooks;
 mod service_features;
 mod store;

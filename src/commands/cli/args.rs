@@ -1,36 +1,23 @@
-//! Command-line parsing: the clap definition, generated from the option table.
+//! Parses the command line into an [`Action`]. [`definition`] declares what clap accepts, and [`usage_error`] explains
+//! what it rejects.
+
+mod definition;
+mod usage_error;
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
+use clap::ArgMatches;
+use clap::error::ErrorKind;
 
 use super::cluster::{self, ClusterRequest};
 use super::completion;
 use super::control::{self, ControlRequest};
 use super::manifest::{self, ManifestRequest, crds, viewer};
-use crate::base::text::escape;
-use crate::settings::options::{ARP_TAKE, Kind, OPTIONS, SINGLE_NODE, Spec};
-use crate::settings::{Command, Finding, compatibility, distance, reference};
-
-/// The options that `-h` lists, each with a one-line summary.
-const COMMON_OPTIONS: &[(&str, &str)] = &[
-    ("address", "control-plane VIPs: IP addresses or DNS names"),
-    ("interface", "interface to bind the VIPs to"),
-    ("bgp", "advertise the VIPs over BGP"),
-    ("localAS", "local AS number"),
-    ("bgppeers", "BGP peers as host:AS, separated by commas"),
-    ("arp", "announce the VIPs with gratuitous ARP and NDP"),
-    ("services", "serve LoadBalancer Services"),
-    ("leaderElection", "announce only from the node that holds the lease"),
-    ("config-file", "configuration file (YAML or JSON)"),
-];
-
-const EXAMPLES: &str = "\
-Examples:
-  vipcast manager --bgp --leaderElection --interface lo --address 10.88.0.40 \\
-      --localAS 65000 --bgppeers 10.77.0.1:65001
-  vipcast manager --arp --leaderElection --interface ens192 --address 192.168.0.75";
+use crate::settings::options::{ARP_TAKE, OPTIONS, SINGLE_NODE, Spec};
+use crate::settings::{Command, Finding, compatibility, reference};
+pub(super) use definition::global_options;
+use definition::{PAGE, POSITIONAL, SHELL, command};
+use usage_error::UsageError;
 
 /// The flags of `check`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,78 +59,6 @@ pub(crate) struct DaemonArgs {
     pub(crate) warning: Option<Finding>,
 }
 
-/// An invalid command line. The text ends with a newline and omits option values, which may be passwords.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UsageError {
-    #[error("error: flags without a command; did you mean `vipcast manager` with them?\n")]
-    NoCommand,
-    #[error(
-        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: \"--{flag} false\" would \
-         enable the flag; write --{flag}=false or --{flag}=true\n"
-    )]
-    DetachedValue { flag: &'static str },
-    #[error(
-        "error: unexpected argument (not shown, in case it is part of a password)\n\n  tip: set booleans with \"=\": \
-         --leaderElection=false\n  tip: write lists without spaces after the commas\n  tip: if a shell variable is \
-         empty, the flag before it consumes the next argument\n"
-    )]
-    UnexpectedArgument,
-    #[error(
-        "error: unexpected argument '{argument}'; `vipcast {command}` takes no node name and acts on the node where it \
-         runs\n\n  tip: run it on that node, or: kubectl -n kube-system exec POD -- /vipcast {command}\n  tip: \
-         `vipcast status --cluster` shows all nodes\n"
-    )]
-    NodeName { command: String, argument: String },
-    #[error("{error}\n  tip: a similar argument exists: '--{flag}'\n")]
-    Misspelled { error: clap::Error, flag: &'static str },
-    #[error(transparent)]
-    Other(clap::Error),
-}
-
-impl UsageError {
-    /// Explains an error in the arguments of `subcommand`.
-    fn new(error: clap::Error, subcommand: Option<&str>) -> Self {
-        let argument = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(argument)) if error.kind() == ErrorKind::UnknownArgument => argument.clone(),
-            Some(_) | None => return Self::Other(error),
-        };
-        let may_name_node = !argument.starts_with('-') || ["--node", "--nodeName"].contains(&argument.as_str());
-        match subcommand {
-            Some(command @ ("status" | "drain" | "undrain" | "log")) if may_name_node => {
-                Self::NodeName { command: command.to_owned(), argument: escape(&argument).to_string() }
-            }
-            // These take none of the daemon's options, and so no password.
-            Some("status" | "drain" | "undrain" | "log" | "schema" | "completion" | "reference") => Self::Other(error),
-            Some(_) | None => Self::among_daemon_options(error, &argument),
-        }
-    }
-
-    fn among_daemon_options(error: clap::Error, argument: &str) -> Self {
-        // clap would quote the argument, which may be the rest of a password that contains a space.
-        if !argument.starts_with('-') {
-            return Self::UnexpectedArgument;
-        }
-        if error.get(ContextKind::SuggestedArg).is_some() {
-            return Self::Other(error);
-        }
-        match similar_flag(argument) {
-            Some(flag) => Self::Misspelled { error, flag },
-            None => Self::Other(error),
-        }
-    }
-}
-
-/// The argument of `reference`.
-const PAGE: &str = "page";
-/// The argument of `completion`.
-const SHELL: &str = "shell";
-/// Collects the positional arguments of the daemon, which kube-vip ignores.
-const POSITIONAL: &str = "positional";
-const PRECEDENCE_HELP: &str = "\
-    As in kube-vip, an environment variable takes precedence over a flag; a conflict is logged as a warning.\n\
-    Set a boolean flag with \"=\", for example --bgp=false.\n\
-    All other kube-vip flags are accepted too; `vipcast reference compatibility` lists their effects.";
-
 /// Parses a command line that starts with the program name. A second program path is skipped, because old kube-vip
 /// manifests pass `/kube-vip` twice.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, UsageError> {
@@ -159,6 +74,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
             return Ok(Action::Print(error.to_string()));
         }
         Err(error) => {
+            // The error does not name the subcommand, so parse again as far as possible.
             let partial = command().ignore_errors(true).try_get_matches_from(&args).unwrap_or_default();
             return Err(UsageError::new(error, partial.subcommand_name()));
         }
@@ -181,6 +97,7 @@ fn unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
     enabled.map(|(spec, _)| spec.flag).find(|flag| [SINGLE_NODE.flag, ARP_TAKE.flag].contains(flag))
 }
 
+/// The warning about positional arguments of the daemon, if there are any.
 fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
     let (_, sub_matches) = matches.subcommand()?;
     let count = sub_matches.try_get_many::<String>(POSITIONAL).ok()??.count();
@@ -189,20 +106,6 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
          enables the flag, and write lists without spaces"
     );
     Some(Finding { subject: "positional arguments".to_owned(), text })
-}
-
-/// Finds the intended flag if clap does not, for example for transposed letters.
-fn similar_flag(argument: &str) -> Option<&'static str> {
-    const MAX_DISTANCE: usize = 2;
-    let name = argument.strip_prefix("--")?.split('=').next().unwrap_or_default();
-    let flags = OPTIONS
-        .iter()
-        .filter(|spec| spec.is_flag)
-        .flat_map(|spec| [spec.flag].into_iter().chain(spec.aliases.iter().copied()));
-    let (edits, flag) = flags.map(|flag| (distance(name, flag), flag)).min()?;
-    // Two edits can turn a very short name into an unrelated flag.
-    let max_edits = MAX_DISTANCE.min(name.len() / 2 + 1);
-    (edits <= max_edits).then_some(flag)
 }
 
 fn daemon_args(command: Command, global: &ArgMatches, sub_matches: &ArgMatches) -> DaemonArgs {
@@ -215,13 +118,8 @@ fn action(matches: &ArgMatches) -> Action {
     if let Some(request) = cluster::request(matches) {
         return Action::Cluster(request);
     }
-    if let Some(("manifest", group)) = matches.subcommand()
-        && let Some((viewer::NAME, sub_matches)) = group.subcommand()
-    {
-        return Action::Print(viewer::generate(sub_matches));
-    }
-    if matches.subcommand_matches("manifest").and_then(ArgMatches::subcommand_name) == Some(crds::NAME) {
-        return Action::Print(crds::generate());
+    if let Some(request) = control::request(matches) {
+        return Action::Control(request);
     }
 
     match matches.subcommand() {
@@ -231,18 +129,16 @@ fn action(matches: &ArgMatches) -> Action {
         Some(("check", sub_matches)) => {
             Action::Check(daemon_args(Command::Manager, matches, sub_matches), check_flags(sub_matches))
         }
-        Some((name @ ("status" | "drain" | "undrain" | "log"), sub_matches)) => {
-            Action::Control(control::request(name, matches, sub_matches))
-        }
         Some((name @ ("manifest" | "kubeadm" | "sample"), sub_matches)) => manifest_action(name, matches, sub_matches),
         Some(("version", _)) => Action::Version,
         Some(("schema", _)) => Action::Schema,
         Some(("reference", sub_matches)) => Action::Print(reference_page(sub_matches)),
-        Some(("completion", sub_matches)) => {
-            let shell = sub_matches.get_one::<String>(SHELL).map_or("", String::as_str);
-            Action::Print(completion::script(shell, &command()))
-        }
-        _ => help_action(),
+        Some(("completion", sub_matches)) => match sub_matches.get_one(SHELL) {
+            Some(&shell) => Action::Print(completion::script(shell, &command())),
+            None => help_action(),
+        },
+        // clap has rejected unknown subcommands, so there is none.
+        Some(_) | None => help_action(),
     }
 }
 
@@ -255,6 +151,13 @@ fn check_flags(sub_matches: &ArgMatches) -> CheckFlags {
 }
 
 fn manifest_action(name: &str, global: &ArgMatches, sub_matches: &ArgMatches) -> Action {
+    if let Some((viewer::NAME, viewer_matches)) = sub_matches.subcommand() {
+        return Action::Print(viewer::generate(viewer_matches));
+    }
+    if sub_matches.subcommand_name() == Some(crds::NAME) {
+        return Action::Print(crds::generate());
+    }
+
     let Some((request, levels)) = manifest::request(name, sub_matches) else {
         return help_action();
     };
@@ -265,7 +168,7 @@ fn manifest_action(name: &str, global: &ArgMatches, sub_matches: &ArgMatches) ->
 fn reference_page(sub_matches: &ArgMatches) -> String {
     match sub_matches.get_one::<String>(PAGE).map(String::as_str) {
         Some("compatibility") => compatibility(),
-        _ => reference(),
+        Some(_) | None => reference(),
     }
 }
 
@@ -273,111 +176,11 @@ fn help_action() -> Action {
     Action::Print(command().render_help().to_string())
 }
 
+/// The daemon options at one level of the command line.
 fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> {
     OPTIONS.iter().flat_map(|&spec| {
         // Not every subcommand defines every flag.
         let values = matches.try_get_many::<String>(spec.flag).ok().flatten().into_iter().flatten();
         values.map(move |value| (spec, value.clone()))
     })
-}
-
-/// A subcommand that takes the options of the daemon.
-fn daemon_command(name: &'static str, about: &'static str) -> Clap {
-    let positional = Arg::new(POSITIONAL).action(ArgAction::Append).hide(true);
-    Clap::new(name)
-        .about(about)
-        .args(options(name))
-        .arg(positional)
-        .after_help(EXAMPLES)
-        .after_long_help(format!("{EXAMPLES}\n\n{PRECEDENCE_HELP}"))
-}
-
-fn command() -> Clap {
-    let page = Arg::new(PAGE).value_parser(["configuration", "compatibility"]).default_value("configuration");
-    let shell = Arg::new(SHELL).value_parser(completion::SHELLS).required(true);
-    Clap::new("vipcast")
-        .about("Virtual IPs for bare-metal Kubernetes, using BGP or ARP")
-        .version(env!("CARGO_PKG_VERSION"))
-        .args(options("").into_iter().map(|arg| arg.hide(true)))
-        .subcommand(daemon_command("manager", "Run the daemon"))
-        .subcommand(daemon_command("start", "Run the daemon (legacy name; implies --controlplane)"))
-        .subcommand(daemon_command("service", "Run the daemon (legacy name)"))
-        .subcommand(with_check_flags(daemon_command("check", "Validate the configuration and run preflight checks")))
-        .subcommands(control::commands())
-        .subcommands(manifest::commands())
-        .subcommand(
-            Clap::new("version")
-                .about("Print version and commit")
-                .args(options("").into_iter().map(|arg| arg.hide(true))),
-        )
-        .subcommand(Clap::new("schema").about("Print the JSON schema of the configuration file"))
-        .subcommand(Clap::new("completion").about("Generate a shell completion script").arg(shell))
-        .subcommand(Clap::new("reference").about("Print a reference page").hide(true).arg(page))
-}
-
-/// The flags of a subcommand, or the global flags if `command` is empty.
-pub(super) fn options(command: &str) -> Vec<Arg> {
-    let accepted = OPTIONS.iter().filter(|spec| {
-        let is_local = spec.local.iter().any(|(owner, _)| *owner == command);
-        spec.is_flag || is_local
-    });
-    accepted.map(|spec| arg_of_command(spec, command)).collect()
-}
-
-/// The flag with the additional spellings that kube-vip accepts only in `command`.
-fn arg_of_command(spec: &Spec, command: &str) -> Arg {
-    let mut arg = arg(spec);
-    for &(owner, spelling) in spec.local {
-        if owner != command {
-            continue;
-        }
-        arg = match spelling.as_bytes() {
-            &[letter] => arg.short(char::from(letter)),
-            _ if spelling == spec.flag => arg,
-            _ => arg.alias(spelling),
-        };
-    }
-    arg
-}
-
-fn with_check_flags(command: Clap) -> Clap {
-    let switch =
-        |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    command
-        .arg(switch("json", "print the results as JSON"))
-        .arg(switch("offline", "validate the configuration only; skip the host, router and API checks"))
-        .arg(switch("fix-hints", "also print commands that fix the problems found"))
-        .after_long_help(None)
-        .after_help(
-            "Takes the same options as `manager`. Exit status: 0 passed, 1 failed, 2 passed with warnings or skipped \
-             checks.",
-        )
-}
-
-fn arg(spec: &Spec) -> Arg {
-    let summary = COMMON_OPTIONS.iter().find(|(flag, _)| *flag == spec.flag).map(|(_, summary)| *summary);
-    let arg = Arg::new(spec.flag)
-        .long(spec.flag)
-        .aliases(spec.aliases)
-        .value_name(spec.value)
-        .action(ArgAction::Append)
-        .help(summary.unwrap_or(spec.help))
-        .long_help(help(spec))
-        .hide_short_help(summary.is_none())
-        .help_heading(spec.group.title())
-        .hide(!spec.is_shown());
-    let arg = match spec.kind {
-        Kind::Switch => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-        Kind::Value | Kind::List | Kind::Secret | Kind::SecretList => arg.num_args(1).allow_hyphen_values(true),
-    };
-    match spec.short {
-        Some(letter) => arg.short(letter),
-        None => arg,
-    }
-}
-
-fn help(spec: &Spec) -> String {
-    let default = if spec.default.is_empty() { String::new() } else { format!(" [default: {}]", spec.default) };
-    let variables = if spec.variables.is_empty() { "none".to_owned() } else { spec.variables.join(", ") };
-    format!("{}{default} [variable: {variables}]", spec.help)
 }

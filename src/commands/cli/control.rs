@@ -10,6 +10,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command as Clap};
 use crate::settings::options::CONTROL_SOCKET;
 pub(super) use run::{Caller, Outcome, send};
 
+/// The names of the subcommands.
+pub(super) const NAMES: [&str; 4] = ["status", "drain", "undrain", "log"];
 /// The argument of `log`.
 const LEVEL: &str = "level";
 /// The footer of each help text.
@@ -102,9 +104,10 @@ fn socket_arg() -> Arg {
         .help("act only on the process with this control socket, instead of all processes of the node")
 }
 
-/// Builds the request for the subcommand `name`.
-pub(super) fn request(name: &str, global: &ArgMatches, matches: &ArgMatches) -> ControlRequest {
-    let what = match name {
+/// `None` for any other subcommand.
+pub(super) fn request(global: &ArgMatches) -> Option<ControlRequest> {
+    let (name, matches) = global.subcommand()?;
+    let operation = match name {
         "status" => Operation::Status { json: wants_json(matches), ready: matches.get_flag("ready") },
         "drain" => {
             let timeout = matches.get_one::<u32>("timeout").copied().unwrap_or_default();
@@ -114,11 +117,12 @@ pub(super) fn request(name: &str, global: &ArgMatches, matches: &ArgMatches) -> 
             }
         }
         "undrain" => Operation::Undrain,
-        _ => Operation::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
+        "log" => Operation::Log(matches.get_one::<String>(LEVEL).cloned().unwrap_or_default()),
+        _ => return None,
     };
     // As for the daemon, the flag may also precede the subcommand.
     let socket = [matches, global].into_iter().find_map(|level| level.get_one::<String>(CONTROL_SOCKET.flag));
-    ControlRequest { socket: socket.map(PathBuf::from), what }
+    Some(ControlRequest { socket: socket.map(PathBuf::from), what: operation })
 }
 
 /// Whether `status` is to print JSON.

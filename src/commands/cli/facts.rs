@@ -12,8 +12,8 @@ const SERVICE_ACCOUNT_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/servicea
 /// The size limit of the files read here; enough for a table of 100,000 interfaces.
 const MAX_FILE_SIZE: u64 = 16 << 20;
 
-/// Reads the host facts and adds `learned`. Unavailable facts are `None`; only a password file can cause an error.
-pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
+/// Reads the host facts and adds `inputs`. Unavailable facts are `None`; only a password file can cause an error.
+pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
     let passwords = password_files(raw).into_iter().map(|path| {
         let content = passwords::read_file(&path).map_err(Into::into);
         (path, content)
@@ -25,9 +25,9 @@ pub(super) fn read(raw: &RawConfig, learned: &RuntimeInputs) -> HostFacts {
         password_files: passwords.collect(),
         interfaces: interfaces(),
         addresses: local_addresses().into_iter().flatten().map(|local| local.address).collect(),
-        provided: learned.provided.clone(),
-        node_labels: learned.node_labels.clone(),
-        names: learned.names.clone(),
+        provided: inputs.provided.clone(),
+        node_labels: inputs.node_labels.clone(),
+        names: inputs.names.clone(),
     }
 }
 

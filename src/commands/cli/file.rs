@@ -30,7 +30,7 @@ pub(super) enum ReadError {
 }
 
 /// Adds the values of the configuration file, if one is set.
-pub(super) fn merge(raw: &RawConfig, learned: &RuntimeInputs) -> Result<RawConfig, ConfigErrors> {
+pub(super) fn merge(raw: &RawConfig, inputs: &RuntimeInputs) -> Result<RawConfig, ConfigErrors> {
     let Some(path) = raw.file_path() else { return Ok(raw.clone()) };
     let text = read(path).map_err(|error| {
         let text = format!("{path:?} {error}");
@@ -44,7 +44,7 @@ pub(super) fn merge(raw: &RawConfig, learned: &RuntimeInputs) -> Result<RawConfi
     };
     let name = name.map(str::to_owned).or_else(host_name);
     let node = name.unwrap_or_default().to_lowercase();
-    Ok(raw.clone().with_file(file.options_for(&node, learned.node_labels.as_ref())))
+    Ok(raw.clone().with_file(file.options_for(&node, inputs.node_labels.as_ref())))
 }
 
 /// Reads a text file.

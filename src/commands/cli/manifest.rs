@@ -8,17 +8,25 @@ mod config_file;
 mod container;
 pub(super) mod crds;
 mod environment;
+mod files;
+mod image;
+mod mounts;
 mod objects;
 mod options;
+mod probes;
 mod rbac;
+mod requirements;
 mod sample;
 mod secrets;
 pub(super) mod viewer;
+mod volumes;
 mod yaml;
 
 pub(super) use command::{commands, request};
 use config_file::ReadFile;
 use options::Options;
+use rbac::Scope;
+use requirements::Requirements;
 
 use crate::settings::options::{ADDRESS, CONTROL_PLANE, Spec};
 use crate::settings::{ConfigErrors, Finding, Origin};
@@ -80,24 +88,41 @@ pub(super) fn generate(
     read: ReadFile<'_>,
 ) -> Result<Manifest, ConfigErrors> {
     match request.what {
-        ManifestKind::SampleConfig => sample::config(&Options::unchecked(request, flags, variables)),
+        ManifestKind::SampleConfig => sample::config(&Options::new(request, flags, variables)),
         ManifestKind::SampleManifest => {
             Ok(Manifest { yaml: yaml::document(&sample::manifest(request)), notes: Vec::new() })
         }
         ManifestKind::Rbac { role, rolebinding } => {
-            let options = Options::unchecked(request, flags, variables).with_file(read);
-            let (documents, notes) = rbac::documents(&options, role, rolebinding);
-            Ok(Manifest { yaml: documents.join("---\n"), notes: [options.warnings, notes].concat() })
+            let scope = if role {
+                Scope::Roles
+            } else if rolebinding {
+                Scope::RoleBindings
+            } else {
+                Scope::Cluster
+            };
+            Ok(rbac::manifest(&Options::new(request, flags, variables).with_file(read), scope))
         }
-        ManifestKind::Pod | ManifestKind::DaemonSet => workload(&Options::checked(request, flags, variables, read)?),
+        ManifestKind::Pod | ManifestKind::DaemonSet => {
+            workload(&Options::for_workload(request, flags, variables, read)?)
+        }
     }
 }
 
 /// Generates the Pod or the DaemonSet.
 fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
-    let (spec, mut notes) = container::pod(options)?;
-    notes.extend(options.unsupported_warning());
+    let requirements = Requirements::derive(options)?;
+    let mut notes = Vec::from_iter(options.file_warning.clone());
+    notes.extend_from_slice(&requirements.warnings);
+
+    let spec = container::pod(options, &requirements, &mut notes)?;
+    if options.is_vipcast()
+        && let Some(mode) = options.unsupported_mode()
+    {
+        let option = Origin::Flag.name(mode);
+        notes.push(format!("warning: {option}: not supported; vipcast will refuse to start with it"));
+    }
     notes.extend(advice(options));
+
     let yaml = if options.request.what == ManifestKind::DaemonSet {
         yaml::document(&objects::daemon_set(options, spec))
     } else {

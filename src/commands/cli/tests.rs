@@ -1,8 +1,12 @@
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use super::args::parse;
 use super::control::Operation;
+use super::invocation::variables;
 use super::*;
+use crate::settings::options::OPTIONS;
+use crate::settings::{Command, RawConfig};
 
 /// A parsed command line as plain values: the daemon's subcommand and the flags, or the error text.
 type Parsed = Result<(Option<Command>, Vec<(&'static str, String)>), String>;

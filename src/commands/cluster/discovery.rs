@@ -1,68 +1,29 @@
-//! Finds the vipcast processes of a cluster in candidate Leases, in pods and in each other's status. Pure.
+//! Finds the vipcast processes of a cluster. Pure.
+//!
+//! There are three sources. Each process that takes part in an election in Kubernetes writes a candidate Lease with its
+//! health and the address of its status page. A pod reveals a process that has no such Lease. The status of one process
+//! also lists the other candidates that it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use k8s_openapi::api::coordination::v1::Lease;
-use serde::Deserialize;
-use serde_json::Value;
 
+use super::address::{Address, DEFAULT_PORT};
 use super::api::encoded;
-use super::overview::NodeResponse;
+use super::data::NodeResponse;
+use super::pod::{Container, Pod};
 use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON};
 use crate::ownership::election::record::INSTANCE;
-use crate::settings::options::{CONFIG_FILE, HTTP, Spec};
-use crate::settings::{is_dns_subdomain, split_host_port};
-
-const DEFAULT_PORT: u16 = 2112;
-/// The container and image names of the daemon.
-const DAEMON_NAMES: [&str; 2] = ["kube-vip", "vipcast"];
-
-/// Where a process serves its status.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Address {
-    host: String,
-    port: u16,
-}
-
-impl Address {
-    /// Parses `HOST[:PORT]`.
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let (host, port) = match text.trim_matches(['[', ']']) {
-            host if host.parse::<IpAddr>().is_ok() => (host, DEFAULT_PORT),
-            _ => split_host_port(text).unwrap_or((text, DEFAULT_PORT)),
-        };
-        let is_host = host.parse::<IpAddr>().is_ok() || is_dns_subdomain(&host.to_lowercase());
-        if port == 0 || !is_host {
-            return Err("expected a value such as 10.0.0.1, cp1:2113 or [fd00::1]:2112");
-        }
-        Ok(Self { host: host.to_owned(), port })
-    }
-
-    /// The address in a published status page URL. Only an IP address is accepted, as vipcast publishes it.
-    fn from_page_url(url: &str) -> Option<Self> {
-        let address: SocketAddr = url.strip_prefix("http://")?.strip_suffix('/')?.parse().ok()?;
-        Some(Self { host: address.ip().to_string(), port: address.port() })
-    }
-
-    const fn port(&self) -> u16 {
-        self.port
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
-    }
-}
+use crate::settings::options::{CONFIG_FILE, HTTP};
+use crate::settings::split_host_port;
 
 /// One process. A node can run two: one for the control plane and one for Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Instance {
     /// Unknown for an address from the command line.
     pub(super) node: Option<String>,
+    /// Where it serves its status, if that is known.
     pub(super) address: Option<Address>,
     pub(super) pod: Option<PodInfo>,
     pub(super) report: Option<LeaseReport>,
@@ -117,78 +78,14 @@ impl Instance {
     }
 }
 
-/// A pod. Few fields are needed, and the typed object would add much code to the binary.
-#[derive(Debug, Deserialize)]
-pub(super) struct Pod(Value);
-
-impl Pod {
-    fn text(&self, pointer: &str) -> Option<&str> {
-        self.0.pointer(pointer)?.as_str()
-    }
-
-    /// The daemon's container, if this is a scheduled host-network pod that has one.
-    fn container(&self) -> Option<&Value> {
-        let uses_host_network = self.0.pointer("/spec/hostNetwork") == Some(&Value::Bool(true));
-        let has_ended = matches!(self.text("/status/phase"), Some("Succeeded" | "Failed"));
-        if !uses_host_network || has_ended {
-            return None;
-        }
-        items(self.0.pointer("/spec/containers")).find(|container| is_daemon(container))
-    }
-
-    /// Why a container is not running, such as `CrashLoopBackOff`.
-    fn waiting_reason(&self) -> Option<&str> {
-        let mut statuses = items(self.0.pointer("/status/containerStatuses"));
-        statuses.find_map(|status| status.pointer("/state/waiting/reason")?.as_str())
-    }
-}
-
-/// Whether the container or its image has one of the daemon's names.
-fn is_daemon(container: &Value) -> bool {
-    let text = |key: &str| container.get(key).and_then(Value::as_str).unwrap_or_default();
-    let last_segment = text("image").rsplit('/').next().unwrap_or_default();
-    let image = last_segment.split([':', '@']).next().unwrap_or_default();
-    DAEMON_NAMES.contains(&text("name")) || DAEMON_NAMES.contains(&image)
-}
-
-fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
-    list.and_then(Value::as_array).into_iter().flatten()
-}
-
-/// The value of an option in a container's environment or arguments.
-fn option<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
-    // As in the daemon, a variable takes precedence over a flag.
-    if let Some(value) = variable(container, spec) {
-        return Some(value);
-    }
-
-    // The flag is either `--flag=value` or `--flag value`.
-    let flag = format!("--{}", spec.flag);
-    let mut args = items(container.get("args")).filter_map(Value::as_str).skip_while(|arg| !arg.starts_with(&flag));
-    match args.next()?.split_once('=') {
-        Some((_, value)) => Some(value),
-        None => args.next(),
-    }
-}
-
-fn variable<'a>(container: &'a Value, spec: &Spec) -> Option<&'a str> {
-    for entry in items(container.get("env")) {
-        let name = entry.get("name").and_then(Value::as_str);
-        if name.is_some_and(|name| spec.variables.contains(&name)) {
-            return entry.get("value")?.as_str();
-        }
-    }
-    None
-}
-
 /// The processes that have a candidate Lease, a pod, or both.
 pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<Instance> {
     // One process has a Lease for the control plane and one for Services. The newer one takes precedence.
-    let mut candidates: Vec<Instance> = leases.iter().filter_map(candidate).collect();
+    let mut candidates: Vec<Instance> = leases.iter().filter_map(from_candidate_lease).collect();
     candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
     let mut instances = Instances::new();
     for instance in candidates {
-        let key = (instance.node.clone(), instance.port());
+        let key = ProcessKey { node: instance.node.clone(), port: instance.port() };
         instances.insert(key, instance);
     }
 
@@ -198,21 +95,27 @@ pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<
     instances.into_values().collect()
 }
 
-/// Processes by node name and status port.
-type Instances = BTreeMap<(Option<String>, Option<u16>), Instance>;
+/// Identifies a process. Those on one node differ in their status port.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ProcessKey {
+    node: Option<String>,
+    port: Option<u16>,
+}
+
+type Instances = BTreeMap<ProcessKey, Instance>;
 
 /// Attaches a daemon's pod to the instance that its Lease describes, or adds an instance. Ignores other pods.
 fn add_pod(instances: &mut Instances, pod: &Pod, namespace: &str) {
-    let Some(container) = pod.container() else { return };
-    let Some(node) = pod.text("/spec/nodeName") else { return };
-    let Some(name) = pod.text("/metadata/name") else { return };
+    let Some(container) = pod.daemon_container() else { return };
+    let Some(node) = pod.node_name() else { return };
+    let Some(name) = pod.name() else { return };
     let node = Some(node.to_owned());
 
     let Listener { host, port } = status_listener(instances, container, &node);
-    let host = host.or(pod.text("/status/podIP"));
+    let host = host.or(pod.ip());
     let address = host.zip(port).map(|(host, port)| Address { host: host.to_owned(), port });
 
-    let mut key = (node.clone(), port);
+    let mut key = ProcessKey { node: node.clone(), port };
     // With --nodeName, the Lease may name the node differently.
     if !instances.contains_key(&key)
         && address.is_some()
@@ -234,14 +137,14 @@ struct Listener<'a> {
     port: Option<u16>,
 }
 
-fn status_listener<'a>(instances: &Instances, container: &'a Value, node: &Option<String>) -> Listener<'a> {
-    if let Some(text) = option(container, &HTTP) {
+fn status_listener<'a>(instances: &Instances, container: Container<'a>, node: &Option<String>) -> Listener<'a> {
+    if let Some(text) = container.option(&HTTP) {
         return parse_listener(text);
     }
 
     // A configuration file may set another port, which only the Lease reveals.
-    let may_have_other_port =
-        option(container, &CONFIG_FILE).is_some() && !instances.contains_key(&(node.clone(), Some(DEFAULT_PORT)));
+    let at_default_port = ProcessKey { node: node.clone(), port: Some(DEFAULT_PORT) };
+    let may_have_other_port = container.option(&CONFIG_FILE).is_some() && !instances.contains_key(&at_default_port);
     if may_have_other_port
         && let Some(unmatched) = instances.values().find(|instance| instance.node == *node && instance.pod.is_none())
     {
@@ -266,7 +169,7 @@ fn is_loopback_host(host: &str) -> bool {
 }
 
 /// The process that a candidate Lease describes. `None` for any other Lease.
-fn candidate(lease: &Lease) -> Option<Instance> {
+fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
     let labels = lease.metadata.labels.as_ref()?;
     if !labels.contains_key(LEASE) {
         return None;

@@ -1,4 +1,7 @@
-//! Requests the status of each process, directly and through the API server.
+//! Requests the status of each process.
+//!
+//! A workstation may not be able to reach the nodes, so a process has several paths: each of its addresses, and then
+//! the API server's pod proxy. The requests are hedged, and the first status wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,9 +13,10 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::Sleep;
 
+use super::address::Address;
 use super::api::{self, Api, get};
-use super::discovery::{self, Address, Instance};
-use super::overview::NodeResponse;
+use super::data::NodeResponse;
+use super::discovery::{self, Instance};
 use crate::daemon::status::document::NodeStatus;
 use crate::integrations::hedge::{self, AttemptError, Next, Policy};
 use crate::integrations::http::Client;
@@ -140,6 +144,7 @@ pub(super) async fn first_success<T: Send + 'static>(
     }
 }
 
+/// Starts an attempt, with the error type that [`hedge::call`] expects.
 fn start<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, AttemptError>> + use<T> {
     let request = attempt.map(|attempt| attempt());
     async move {
@@ -153,8 +158,10 @@ fn start<T>(attempt: Option<&Attempt<T>>) -> impl Future<Output = Result<T, Atte
 
 /// Starts the next attempt after a failure, and all remaining ones after [`FALLBACK_DELAY`].
 struct InOrder {
+    /// The indexes of the attempts that have not started.
     untried: Range<usize>,
     delay: Pin<Box<Sleep>>,
+    /// By index, so that they are reported in the order of the paths.
     errors: BTreeMap<usize, String>,
 }
 

@@ -125,6 +125,7 @@ fn is_default_route_interface(interface: &str) -> bool {
     for line in table.lines().skip(1) {
         let mut columns = line.split_whitespace();
         let Some(device) = columns.next() else { continue };
+        // The destination is in hexadecimal.
         if columns.next() == Some("00000000") {
             default_interfaces.push(device);
         }
@@ -135,14 +136,14 @@ fn is_default_route_interface(interface: &str) -> bool {
 /// Probes each VIP for address conflicts.
 async fn check_conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
     let addresses = config.vip_addresses();
-    let found = match probe(interface, &addresses).await {
-        Ok(found) => found,
+    let hosts_by_vip = match probe(interface, &addresses).await {
+        Ok(hosts) => hosts,
         Err(error) => return vec![Check::unknown("LAN", format!("failed to probe: {error}"))],
     };
 
     let mut checks = Vec::new();
     for vip in addresses {
-        let hosts = found.get(&vip).map(Vec::as_slice).unwrap_or_default();
+        let hosts = hosts_by_vip.get(&vip).map(Vec::as_slice).unwrap_or_default();
         checks.push(conflict_result(vip, hosts, local.contains(&vip), lease));
     }
     checks

@@ -131,8 +131,8 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) ->
     let check = describe_probe(subject, peer, reached);
     let reachability = match check.verdict {
         Verdict::Good => Reachability::Usable,
-        _ if is_unreachable => Reachability::Unreachable,
-        _ => Reachability::Other,
+        Verdict::Unknown | Verdict::Warning | Verdict::Wrong if is_unreachable => Reachability::Unreachable,
+        Verdict::Unknown | Verdict::Warning | Verdict::Wrong => Reachability::Other,
     };
     PeerCheck { check, reachability }
 }

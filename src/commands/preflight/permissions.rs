@@ -1,14 +1,11 @@
 //! Preflight checks of the RBAC permissions that the configuration needs.
+//!
+//! Each feature contributes [`Requirement`]s, and each verb is tested with an access review, which changes nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use http::StatusCode;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Api, ListParams};
-
 use super::{Check, Verdict};
-use crate::controller::ipam::pool::Pool;
 use crate::controller::metallb::access;
 use crate::integrations::kube::nodes::WITHOUT_ADDRESSES;
 use crate::integrations::kube::rbac::{self, Permission, Rule};
@@ -16,18 +13,23 @@ use crate::integrations::kube::{CallError, Endpoint};
 use crate::settings::{Config, LeaseStoreKind, PoolName, ProviderConfig, ServicesConfig};
 
 /// Timeout of one API request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An API group and a resource in it.
-type Resource = (&'static str, &'static str);
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Resource {
+    /// Empty for the core API group.
+    group: &'static str,
+    name: &'static str,
+}
 
-const LEASES: Resource = ("coordination.k8s.io", "leases");
-const ENDPOINT_SLICES: Resource = ("discovery.k8s.io", "endpointslices");
-const ENDPOINTS: Resource = ("", "endpoints");
-const SERVICES: Resource = ("", "services");
-const NODES: Resource = ("", "nodes");
+const LEASES: Resource = Resource { group: "coordination.k8s.io", name: "leases" };
+const ENDPOINT_SLICES: Resource = Resource { group: "discovery.k8s.io", name: "endpointslices" };
+const ENDPOINTS: Resource = Resource { group: "", name: "endpoints" };
+const SERVICES: Resource = Resource { group: "", name: "services" };
+const SERVICE_STATUS: Resource = Resource { group: "", name: "services/status" };
+const NODES: Resource = Resource { group: "", name: "nodes" };
 
-const READ_VERBS: &[&str] = &["list", "watch"];
+pub(super) const READ_VERBS: &[&str] = &["list", "watch"];
 const ELECTION_VERBS: &[&str] = &["get", "list", "watch", "create", "update"];
 
 /// The permissions that one feature needs on one resource.
@@ -84,7 +86,7 @@ impl<'a> Requirement<'a> {
     }
 
     async fn denied(&self, resource: Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
-        let (group, resource) = resource;
+        let Resource { group, name: resource } = resource;
         let mut denied = Vec::new();
         for &verb in self.verbs {
             let permission = Permission { group, resource, verb };
@@ -107,6 +109,7 @@ fn requirements(config: &Config) -> Vec<Requirement<'_>> {
         requirements.push(Requirement { alternative: Some(ENDPOINTS), verdict: Verdict::Warning, ..requirement });
     }
 
+    // Several features read Nodes. The permission is reported once, with the most severe impact.
     if let Some(namespace) = &config.metallb_namespace {
         requirements.extend(metallb_requirements(namespace));
         requirements.push(Requirement::new(NODES, READ_VERBS, None, "advertisements select no node"));
@@ -149,8 +152,9 @@ fn metallb_requirements(namespace: &str) -> Vec<Requirement<'_>> {
     let mut requirements = Vec::new();
     for (access, namespace) in scoped.chain([(&access::NAMESPACES, None)]) {
         let verdict = if access.is_optional { Verdict::Warning } else { Verdict::Wrong };
-        for resource in access.resources {
-            let requirement = Requirement::new((access.group, resource), access.verbs, namespace, access.impact);
+        for &name in access.resources {
+            let resource = Resource { group: access.group, name };
+            let requirement = Requirement::new(resource, access.verbs, namespace, access.impact);
             requirements.push(Requirement { verdict, ..requirement });
         }
     }
@@ -172,43 +176,9 @@ fn service_requirements(services: &ServicesConfig) -> Vec<Requirement<'_>> {
         Requirement { alternative: Some(alternative), ..endpoints },
     ];
     if services.writes_status {
-        requirements.push(Requirement::new(
-            ("", "services/status"),
-            &["update"],
-            namespace,
-            "external IPs stay pending",
-        ));
+        requirements.push(Requirement::new(SERVICE_STATUS, &["update"], namespace, "external IPs stay pending"));
     }
     requirements
-}
-
-/// Checks that the pool ConfigMap exists and is readable.
-pub(super) async fn check_pool(config: &Config, PoolName { namespace, name }: &PoolName, endpoint: &Endpoint) -> Check {
-    let check = format!("pool {namespace}/{name}");
-    let api = Api::<ConfigMap>::namespaced(endpoint.client.clone(), namespace);
-    // The same request as the daemon's, which a rule with resourceNames permits.
-    let list = ListParams::default().fields(&format!("metadata.name={name}"));
-    let rule =
-        Rule { group: "", resource: "configmaps", verbs: READ_VERBS, namespace: Some(namespace), name: Some(name) };
-
-    match tokio::time::timeout(REQUEST_TIMEOUT, api.list(&list)).await {
-        Ok(Ok(found)) if !found.items.is_empty() => {
-            let mut pools = found.items.into_iter().filter_map(|map| map.data).map(Pool::new);
-            let is_strict = pools.any(|pool| pool.is_strict());
-            let advice = "strict: \"true\" is recommended, because any Service can otherwise request any address";
-            Check::pass(check, format!("ConfigMap found; {}", if is_strict { "strict mode is on" } else { advice }))
-        }
-        Ok(Ok(_)) => Check::warning(check, "ConfigMap not found")
-            .remedy("create the ConfigMap; no addresses are allocated until it exists")
-            .command(format!("kubectl -n {namespace} create configmap {name} --from-literal range-global=FIRST-LAST")),
-        Ok(Err(kube::Error::Api(status))) if status.code == StatusCode::FORBIDDEN.as_u16() => {
-            Check::fail(check, "the account cannot read the ConfigMap")
-                .remedy(rule.to_string())
-                .command(grant_command(config))
-        }
-        Ok(Err(error)) => Check::unknown(check, format!("failed to read the ConfigMap: {}", CallError::from(error))),
-        Err(_) => Check::unknown(check, "timed out reading the ConfigMap"),
-    }
 }
 
 /// Reports each missing permission with its impact and the rule that grants it.
@@ -223,7 +193,7 @@ pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<C
             Ok(verbs) => verbs,
             Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],
         };
-        let Requirement { resource: (group, resource), namespace, .. } = requirement;
+        let Requirement { resource: Resource { group, name: resource }, namespace, .. } = requirement;
         let Impact { severity, text } = requirement.impact_of(&verbs);
         verdict = verdict.max(severity);
         let scope = namespace.map(|namespace| format!(" in {namespace}")).unwrap_or_default();
@@ -238,7 +208,7 @@ pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<C
 }
 
 /// The command that replaces the role with one that grants everything the configuration needs.
-fn grant_command(config: &Config) -> String {
+pub(super) fn grant_command(config: &Config) -> String {
     let mut flags = Vec::new();
     if let Some(services) = &config.services {
         flags.push(" --services".to_owned());

@@ -1,4 +1,8 @@
 //! Runs an operation on each of the node's processes, and combines the results.
+//!
+//! A node can run one process for the control plane and one for Services, each with a control socket. Here `own` is the
+//! socket that the flag, the variable or the default selects, and `others` are the sockets beside it. A command acts on
+//! all of them unless it names one.
 
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
@@ -42,6 +46,7 @@ pub(in crate::commands::cli) enum Error {
 pub(in crate::commands::cli) struct Caller {
     /// The value of `control_socket`. Like `--controlSocket`, it selects one process.
     pub variable: Option<String>,
+    /// Whether it runs in vipcast's container rather than on the host.
     pub is_in_image: bool,
 }
 

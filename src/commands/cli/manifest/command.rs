@@ -25,83 +25,87 @@ const OUTPUT_HELP: &str = "\
 
 /// `manifest`, `kubeadm`, `sample`.
 pub(in super::super) fn commands() -> [Clap; 3] {
-    let pod =
-        |name: &'static str, about: &'static str| with_options(name, about).args([in_cluster(), image(), password()]);
-    let config = value(CONFIG, "PATH", "kubeconfig path; accepted for compatibility and ignored");
+    let pod = |name: &'static str, about: &'static str| {
+        leaf_command(name, about).args([in_cluster_arg(), image_arg(), password_arg()])
+    };
+    let config = value_arg(CONFIG, "PATH", "kubeconfig path; accepted for compatibility and ignored");
     [
-        group("manifest", "Generate a Kubernetes manifest").subcommands([
+        parent_command("manifest", "Generate a Kubernetes manifest").subcommands([
             pod("pod", "Generate a static pod for /etc/kubernetes/manifests"),
             pod("daemonset", "Generate a DaemonSet")
-                .arg(switch(TAINT, "run only on control-plane nodes, and tolerate their taints")),
-            with_options("rbac", "Generate the service account and its RBAC rules").args([
-                in_cluster(),
-                image(),
-                switch(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
-                switch(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
+                .arg(switch_arg(TAINT, "run only on control-plane nodes, and tolerate their taints")),
+            leaf_command("rbac", "Generate the service account and its RBAC rules").args([
+                in_cluster_arg(),
+                image_arg(),
+                switch_arg(ROLE, "generate Roles and RoleBindings instead of a ClusterRole"),
+                switch_arg(ROLE_BINDING, "bind the ClusterRole only in the namespaces that need it"),
             ]),
             super::viewer::command(),
             super::crds::command(),
         ]),
-        group("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
+        parent_command("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
             pod("init", "Generate the static pod for the first node"),
             pod(JOIN, "Generate the static pod for a joining node").arg(config),
         ]),
-        group("sample", "Generate sample files in the format of kube-vip 0.1").subcommands([
-            with_options("config", "Generate a configuration file for `start -c`").arg(image()),
-            with_options("manifest", "Generate a pod that reads that file").arg(image()),
+        parent_command("sample", "Generate sample files in the format of kube-vip 0.1").subcommands([
+            leaf_command("config", "Generate a configuration file for `start -c`").arg(image_arg()),
+            leaf_command("manifest", "Generate a pod that reads that file").arg(image_arg()),
         ]),
     ]
 }
 
 /// A parent command, which also accepts flags before its subcommand.
-fn group(name: &'static str, about: &'static str) -> Clap {
+fn parent_command(name: &'static str, about: &'static str) -> Clap {
     Clap::new(name)
         .about(about)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .args(options().map(|arg| arg.hide(true)))
+        .args(daemon_options().map(|arg| arg.hide(true)))
 }
 
-fn with_options(name: &'static str, about: &'static str) -> Clap {
+/// A command that generates a manifest from the options of the daemon.
+fn leaf_command(name: &'static str, about: &'static str) -> Clap {
     // `kubeadm join` defines its own `--config`, so omit the daemon option with that alias.
-    let options = options().filter(|arg| {
+    let options = daemon_options().filter(|arg| {
         let aliases = arg.get_all_aliases().unwrap_or_default();
         name != JOIN || !aliases.contains(&CONFIG)
     });
     Clap::new(name).about(about).args(options).after_help(OUTPUT_HELP)
 }
 
-fn options() -> impl Iterator<Item = Arg> {
-    args::options("").into_iter().filter(|arg| !MANIFEST_FLAGS.contains(&arg.get_id().as_str()))
+fn daemon_options() -> impl Iterator<Item = Arg> {
+    args::global_options().into_iter().filter(|arg| !MANIFEST_FLAGS.contains(&arg.get_id().as_str()))
 }
 
-fn switch(name: &'static str, help: &'static str) -> Arg {
+/// A boolean flag in Go's syntax: `--flag` or `--flag=BOOL`.
+fn switch_arg(name: &'static str, help: &'static str) -> Arg {
     let arg = Arg::new(name).long(name).value_name("BOOL").action(ArgAction::Set).num_args(0..=1).require_equals(true);
-    arg.default_missing_value("true").value_parser(boolean).help_heading("Manifest").help(help)
+    arg.default_missing_value("true").value_parser(parse_bool).help_heading("Manifest").help(help)
 }
 
 /// Parses a Go boolean.
-fn boolean(text: &str) -> Result<bool, &'static str> {
+fn parse_bool(text: &str) -> Result<bool, &'static str> {
     go_bool(text).ok_or("expected true or false")
 }
 
-fn value(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+fn value_arg(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help_heading("Manifest").help(help)
 }
 
-fn in_cluster() -> Arg {
-    switch(IN_CLUSTER, "use the service account kube-vip instead of a kubeconfig")
+fn in_cluster_arg() -> Arg {
+    switch_arg(IN_CLUSTER, "use the service account kube-vip instead of a kubeconfig")
 }
 
-fn image() -> Arg {
-    value(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
+fn image_arg() -> Arg {
+    value_arg(IMAGE, "IMAGE", "container image; the tag defaults to this version [default: vipcast]")
 }
 
-fn password() -> Arg {
-    switch(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
+fn password_arg() -> Arg {
+    switch_arg(PASSWORD, "include passwords and tokens in the manifest instead of referring to files or a Secret")
 }
 
-/// The requested output, and the matches that may contain daemon options, in command-line order.
+/// Interprets the command `name`, whose arguments are in `group`. Also returns the matches of both command levels, in
+/// command-line order, because each may contain daemon options.
 pub(in super::super) fn request<'a>(
     name: &str,
     group: &'a ArgMatches,
@@ -112,7 +116,9 @@ pub(in super::super) fn request<'a>(
         ("manifest", "rbac") => ManifestKind::Rbac { role: is_set(own, ROLE), rolebinding: is_set(own, ROLE_BINDING) },
         ("sample", "config") => ManifestKind::SampleConfig,
         ("sample", "manifest") => ManifestKind::SampleManifest,
-        _ => ManifestKind::Pod,
+        ("manifest", "pod") | ("kubeadm", "init" | JOIN) => ManifestKind::Pod,
+        // `viewer` and `crds` take none of the daemon's options, and have their own generators.
+        _ => return None,
     };
     let request = ManifestRequest {
         what,

@@ -1,13 +1,17 @@
-//! The container's variables, in kube-vip's order.
-
-use std::collections::BTreeMap;
+//! Turns options into the container's environment variables, or into arguments if they have no variable.
+//!
+//! The result follows kube-vip's generator, both in its order and in the defaults that it spells out.
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 
 use super::options::Options;
 use super::secrets::{Secrets, Substitution};
 use crate::settings::go_bool;
-use crate::settings::options::{CONFIG_FILE, ELECTION_TYPE, Kind, OPTIONS, Spec, named};
+use crate::settings::options::{
+    ARP, BGP, CONFIG_FILE, CONTROL_PLANE, ELECTION_TYPE, KUBECONFIG, Kind, LB_METHOD, LB_PORT, LEADER_ELECTION,
+    LEASE_DURATION, LEASE_NAME, LOAD_BALANCER, LOCAL_AS, NAMESPACE, NODE_NAME, OPTIONS, PEER_ADDRESS, PEER_AS, PORT,
+    RENEW_DEADLINE, RETRY_PERIOD, SERVICES, SERVICES_LEASE, Spec,
+};
 
 /// The order of kube-vip v1.2.3, and of v0.3.7 for removed variables. Others follow in option table order.
 const VARIABLE_ORDER: &[&str] = &[
@@ -95,25 +99,19 @@ const VARIABLE_ORDER: &[&str] = &[
     "debounce_time",
 ];
 
-/// Defaults that are written explicitly if an option is enabled, for readability and because defaults can change. The
-/// listed value is kube-vip's default, used if the option table has none.
-const COMPANION_DEFAULTS: &[(&str, &[(&str, &str)])] = &[
-    ("cp_enable", &[("cp_namespace", "")]),
-    ("svc_enable", &[("svc_leasename", "plndr-svcs-lock")]),
-    (
-        "vip_leaderelection",
-        &[("vip_leasename", ""), ("vip_leaseduration", ""), ("vip_renewdeadline", ""), ("vip_retryperiod", "")],
-    ),
-    ("bgp_enable", &[("bgp_as", "")]),
-    ("bgp_peeraddress", &[("bgp_peeras", "")]),
-    ("lb_enable", &[("lb_port", "6443"), ("lb_fwdmethod", "local")]),
+/// For each option that enables a feature, the options whose defaults are then written out, for readability and
+/// because defaults can change.
+static FEATURE_DEFAULTS: [(&Spec, &[&Spec]); 6] = [
+    (&CONTROL_PLANE, &[&NAMESPACE]),
+    (&SERVICES, &[&SERVICES_LEASE]),
+    (&LEADER_ELECTION, &[&LEASE_NAME, &LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD]),
+    (&BGP, &[&LOCAL_AS]),
+    (&PEER_ADDRESS, &[&PEER_AS]),
+    (&LOAD_BALANCER, &[&LB_PORT, &LB_METHOD]),
 ];
 
-/// Always written, as in kube-vip.
-const ALWAYS_WRITTEN: &[(&str, &str)] = &[("vip_arp", "false"), ("port", "6443")];
-
-/// Supplied by the kubeconfig mount and the downward API instead.
-const SET_BY_POD_SPEC: &[&str] = &["k8s_config_file", "vip_nodename"];
+/// kube-vip's default for `--lbForwardingMethod`. The option table has none, because vipcast does not use the option.
+const DEFAULT_LB_METHOD: &str = "local";
 
 /// The container's environment and arguments.
 pub(super) struct Environment {
@@ -122,94 +120,92 @@ pub(super) struct Environment {
     pub arguments: Vec<String>,
 }
 
+impl Environment {
+    fn add(&mut self, options: &Options<'_>, spec: &Spec, text: &str) {
+        let value = match go_bool(text) {
+            Some(is_on) if spec.kind == Kind::Switch => is_on.to_string(),
+            Some(_) | None => text.to_owned(),
+        };
+        // kube-vip reads this variable too late, so pass a flag.
+        let needs_flag = spec.is_one_of(&[&CONFIG_FILE]) && !options.is_vipcast();
+        // An option with several variables is written once, under the first.
+        match spec.variables.first() {
+            Some(&name) if !needs_flag => {
+                self.variables.push(EnvVar { name: name.to_owned(), value: Some(value), value_from: None });
+            }
+            Some(_) | None => self.arguments.push(format!("--{}={value}", spec.flag)),
+        }
+    }
+}
+
 /// The explicit options and their related defaults, with the substitutions of [`Secrets`].
 pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
     let mut environment = Environment { variables: Vec::new(), arguments: Vec::new() };
-    let companions = companion_defaults(options);
+    let written_defaults = written_defaults(options);
 
-    // An option with several variables is written once, under the first.
-    for name in VARIABLE_ORDER {
-        if *name == "vip_nodename" {
+    for spec in options_in_order() {
+        if spec.is_one_of(&[&NODE_NAME]) {
             environment.variables.push(node_name());
-        } else if let Some(spec) = named(name).filter(|spec| spec.variables.first() == Some(name)) {
-            add_option(&mut environment, options, secrets, spec, companions.get(name).copied());
+            continue;
         }
-    }
+        // The kubeconfig is mounted at the default path instead.
+        if spec.is_one_of(&[&KUBECONFIG]) {
+            continue;
+        }
 
-    for &spec in OPTIONS {
-        let is_ordered = spec.variables.first().is_some_and(|name| VARIABLE_ORDER.contains(name));
-        if !is_ordered {
-            add_option(&mut environment, options, secrets, spec, None);
+        let text = match secrets.substitution(spec) {
+            Some(Substitution::Replace(text)) => text.as_str(),
+            Some(Substitution::Omit) => continue,
+            None if options.is_given(spec) => options.raw.get(spec).text,
+            None if !spec.is_one_of(&written_defaults) => continue,
+            None if spec.is_one_of(&[&LB_METHOD]) => DEFAULT_LB_METHOD,
+            None => spec.default,
+        };
+        if !text.is_empty() {
+            environment.add(options, spec, text);
         }
     }
     environment
 }
 
-/// The defaults that kube-vip's manifests spell out next to the enabled options, by variable.
-fn companion_defaults(options: &Options<'_>) -> BTreeMap<&'static str, &'static str> {
-    let mut defaults = BTreeMap::new();
-    if options.is_given(&CONFIG_FILE) && options.is_vipcast() {
+/// All options, those of [`VARIABLE_ORDER`] first.
+fn options_in_order() -> Vec<&'static Spec> {
+    let mut specs = OPTIONS.to_vec();
+    specs.sort_by_key(|spec| {
+        let position = VARIABLE_ORDER.iter().position(|name| spec.variables.first() == Some(name));
+        position.unwrap_or(VARIABLE_ORDER.len())
+    });
+    specs
+}
+
+/// The options that are written even if they have their default value.
+fn written_defaults(options: &Options<'_>) -> Vec<&'static Spec> {
+    if options.has_config_file() && options.is_vipcast() {
         // Explicit defaults would override the file.
-        return defaults;
+        return Vec::new();
     }
 
-    for (option, companions) in COMPANION_DEFAULTS {
-        let is_on = options.text(option).is_some_and(|text| go_bool(text) != Some(false));
-        if is_on {
-            defaults.extend(companions.iter().copied());
+    // kube-vip always writes these two.
+    let mut specs = vec![&ARP, &PORT];
+    for (feature, defaults) in FEATURE_DEFAULTS {
+        let is_enabled = options.first_value(feature).is_some_and(|text| go_bool(text) != Some(false));
+        if is_enabled {
+            specs.extend_from_slice(defaults);
         }
     }
-    defaults.extend(ALWAYS_WRITTEN.iter().copied());
 
     if options.has_provider() {
         // The provider supplies the local AS.
-        defaults.remove("bgp_as");
+        specs.retain(|spec| !spec.is_one_of(&[&LOCAL_AS]));
     }
     if options.raw.get(&ELECTION_TYPE).text == "members" {
         // The member election has its own default timers.
-        defaults.retain(|name, _| !["vip_leaseduration", "vip_renewdeadline", "vip_retryperiod"].contains(name));
+        specs.retain(|spec| !spec.is_one_of(&[&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD]));
     }
-    defaults
+    specs
 }
 
-/// Adds an option if it is set, or if it has a `companion_default` from [`companion_defaults`].
-fn add_option(
-    environment: &mut Environment,
-    options: &Options<'_>,
-    secrets: &Secrets,
-    spec: &'static Spec,
-    companion_default: Option<&str>,
-) {
-    let name = spec.variables.first().copied();
-    let text = match secrets.substitution(spec) {
-        Some(Substitution::Replace(text)) => text.as_str(),
-        Some(Substitution::Omit) => return,
-        None if options.is_given(spec) => options.raw.get(spec).text,
-        None => match companion_default {
-            Some(kube_vip_default) if spec.default.is_empty() => kube_vip_default,
-            Some(_) => spec.default,
-            None => return,
-        },
-    };
-    if text.is_empty() || name.is_some_and(|name| SET_BY_POD_SPEC.contains(&name)) {
-        return;
-    }
-
-    let text = match go_bool(text) {
-        Some(is_on) if spec.kind == Kind::Switch => is_on.to_string(),
-        Some(_) | None => text.to_owned(),
-    };
-    // kube-vip reads this variable too late, so pass a flag.
-    let needs_flag = name == Some("config_file") && !options.is_vipcast();
-    match name {
-        Some(name) if !needs_flag => {
-            environment.variables.push(EnvVar { name: name.to_owned(), value: Some(text), value_from: None })
-        }
-        Some(_) | None => environment.arguments.push(format!("--{}={text}", spec.flag)),
-    }
-}
-
-/// The node that the pod runs on.
+/// The node that the pod runs on, from the downward API.
 fn node_name() -> EnvVar {
     let field = ObjectFieldSelector { api_version: None, field_path: "spec.nodeName".to_owned() };
     let value_from = Some(EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() });

@@ -6,6 +6,7 @@ use k8s_openapi::api::apps::v1::{DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 
+use super::image::Image;
 use super::options::Options;
 
 /// The name of kube-vip's DaemonSet, so that applying the manifest replaces it.
@@ -43,11 +44,9 @@ pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
 }
 
 /// The image tag if it is a valid label value, otherwise the program's version.
-fn version(image: &str) -> String {
-    let last_segment = image.rsplit('/').next().unwrap_or_default();
-    let name = last_segment.split('@').next().unwrap_or_default();
-    match name.split_once(':') {
-        Some((_, tag)) if is_label_value(tag) => tag.to_owned(),
+fn version(image: &Image) -> String {
+    match image.tag() {
+        Some(tag) if is_label_value(tag) => tag.to_owned(),
         Some(_) | None => env!("CARGO_PKG_VERSION").to_owned(),
     }
 }

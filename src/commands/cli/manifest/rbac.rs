@@ -5,9 +5,12 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Ro
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::options::Options;
-use super::yaml;
+use super::{Manifest, yaml};
 use crate::controller::metallb::Kind;
 use crate::controller::metallb::access::{self, Access};
+use crate::settings::options::{
+    ENDPOINTS as ENABLE_ENDPOINTS, LEASE_NAME, NODE_LABELING as ENABLE_NODE_LABELING, SERVICES_NAMESPACE, SERVICES_POOL,
+};
 
 /// The name of the service account, and of its Roles and RoleBindings.
 const NAME: &str = "kube-vip";
@@ -26,6 +29,18 @@ const DISCOVERY: &str = "discovery.k8s.io";
 const NETWORKING: &str = "networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
+/// Where the service account gets its permissions.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// Everywhere, by a ClusterRole and a ClusterRoleBinding.
+    Cluster,
+    /// In the namespaces that it uses, by a ClusterRole and a RoleBinding in each (`--rolebinding`).
+    RoleBindings,
+    /// In the namespaces that it uses, by a Role and a RoleBinding in each (`--role`).
+    Roles,
+}
+
+/// A `PolicyRule` that can be a constant.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Rule {
     group: &'static str,
@@ -84,29 +99,31 @@ const KUBE_VIP_RULES: [Rule; 7] = [
     Rule::new(NETWORKING, &["servicecidrs"], &["list", "get", "watch"]),
 ];
 
-/// The YAML documents and notes for the operator.
-///
-/// The default is a ClusterRole with a ClusterRoleBinding. `role` selects a Role per namespace instead, and
-/// `rolebinding` binds the ClusterRole per namespace.
-pub(super) fn documents(options: &Options<'_>, role: bool, rolebinding: bool) -> (Vec<String>, Vec<String>) {
+/// The service account with its roles and bindings.
+pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
     let account = ServiceAccount { metadata: meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
     documents.extend(metallb_role(options));
-    if role {
-        documents.extend(namespaced_roles(options));
-        return (documents, role_notes(options));
-    }
+    let mut notes = Vec::from_iter(options.file_warning.clone());
 
-    documents.push(yaml::document(&cluster_role(options)));
-    if rolebinding {
-        for (namespace, _) in by_namespace(options) {
-            let binding = binding(NAME, namespace, options.namespace(), role_ref("ClusterRole", CLUSTER_ROLE));
-            documents.push(yaml::document(&binding));
+    match scope {
+        Scope::Cluster => {
+            documents.push(yaml::document(&cluster_role(options)));
+            documents.push(yaml::document(&cluster_binding(options.namespace())));
         }
-    } else {
-        documents.push(yaml::document(&cluster_binding(options.namespace())));
+        Scope::RoleBindings => {
+            documents.push(yaml::document(&cluster_role(options)));
+            for (namespace, _) in by_namespace(options) {
+                let binding = binding(NAME, namespace, options.namespace(), role_ref("ClusterRole", CLUSTER_ROLE));
+                documents.push(yaml::document(&binding));
+            }
+        }
+        Scope::Roles => {
+            documents.extend(namespaced_roles(options));
+            notes.extend(role_notes(options));
+        }
     }
-    (documents, Vec::new())
+    Manifest { yaml: documents.join("---\n"), notes }
 }
 
 /// The access to MetalLB's namespace. It includes Secrets, so it is never part of the ClusterRole.
@@ -123,7 +140,7 @@ fn role_notes(options: &Options<'_>) -> Vec<String> {
     let nodes = "note: a Role cannot grant access to nodes; --drainOnCordon, --enableNodeLabeling, node \
                  annotations and the protection of node addresses from Services need the ClusterRole";
     let mut notes = vec![nodes.to_owned()];
-    if options.has_services() && options.text("svc_namespace").is_none() {
+    if options.has_services() && options.first_value(&SERVICES_NAMESPACE).is_none() {
         let services = "note: watching Services in all namespaces needs the ClusterRole; with svc_namespace, a Role in \
                         that namespace is enough";
         notes.push(services.to_owned());
@@ -140,10 +157,10 @@ fn cluster_role(options: &Options<'_>) -> ClusterRole {
 }
 
 fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
-    if !is_supported(options) {
+    if !options.runs_supported_mode() {
         return KUBE_VIP_RULES.to_vec();
     }
-    let nodes = if options.is_on_by("enable_node_labeling") { NODE_LABELING } else { NODES };
+    let nodes = if options.is_on(&ENABLE_NODE_LABELING) { NODE_LABELING } else { NODES };
     let mut rules = vec![LEASES, API_SERVER_DISCOVERY, nodes, EVENTS];
     if options.metallb_namespace().is_some() {
         rules.extend([Rule::of(&access::NAMESPACES), CRDS]);
@@ -164,9 +181,13 @@ fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
     }
 }
 
-/// Whether the manifest runs vipcast in a supported mode.
-fn is_supported(options: &Options<'_>) -> bool {
-    options.is_vipcast() && !options.is_unsupported()
+/// The lease's namespace with a service account: the one in `--leaseName`, or else the pod's. As in kube-vip,
+/// `--namespace` is ignored then.
+fn lease_namespace<'a>(options: &'a Options<'_>) -> &'a str {
+    match options.first_value(&LEASE_NAME).and_then(|name| name.split_once('/')) {
+        Some((namespace, _)) => namespace,
+        None => options.namespace(),
+    }
 }
 
 /// The rules for Services and their namespaces, if Services are enabled.
@@ -174,13 +195,13 @@ fn service_rules<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Rule)> {
     if !options.has_services() {
         return Vec::new();
     }
-    let namespace = options.text("svc_namespace").unwrap_or(options.namespace());
+    let namespace = options.first_value(&SERVICES_NAMESPACE).unwrap_or(options.namespace());
     let mut rules = vec![(namespace, LEASES), (namespace, EVENTS)];
     rules.extend(SERVICES.map(|rule| (namespace, rule)));
-    if options.is_on_by("enable_endpoints") {
+    if options.is_on(&ENABLE_ENDPOINTS) {
         rules.push((namespace, ENDPOINTS));
     }
-    if let Some(pool) = options.text("svc_pool") {
+    if let Some(pool) = options.first_value(&SERVICES_POOL) {
         rules.push((pool_namespace(pool), POOL));
     }
     rules
@@ -193,10 +214,10 @@ fn pool_namespace(pool: &str) -> &str {
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
 fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
-    if !is_supported(options) {
+    if !options.runs_supported_mode() {
         return kube_vip_by_namespace(options);
     }
-    let lease = options.lease_namespace();
+    let lease = lease_namespace(options);
     let base =
         [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY), (DEFAULT_NAMESPACE, EVENTS)];
     let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
@@ -214,7 +235,7 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
     let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
-    for (namespace, rule) in [(options.lease_namespace(), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
+    for (namespace, rule) in [(lease_namespace(options), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
         match namespaces.iter_mut().find(|(known, _)| *known == namespace) {
             // The pod's namespace already has these rules.
             Some(_) if namespace == options.namespace() => {}
@@ -244,7 +265,7 @@ fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
 /// Builds the policy rules, restricting ConfigMaps to the pool and CRDs to MetalLB's.
 fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
-    let pool = options.text("svc_pool").and_then(|name| name.rsplit('/').next());
+    let pool = options.first_value(&SERVICES_POOL).and_then(|name| name.rsplit('/').next());
     let mut policies = Vec::new();
     for rule in rules {
         let resource_names = if rule == POOL {

@@ -6,10 +6,14 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 
-use super::options::{Options, image};
+use super::image::Image;
+use super::options::Options;
 use super::{Manifest, ManifestRequest, option_error, yaml};
-use crate::settings::options::named;
-use crate::settings::{ConfigErrors, go_bool, listed};
+use crate::settings::options::{
+    ADD_PEERS, ARP, INTERFACE, LB_BACKENDS, LB_BIND, LB_NAME, LB_PORT, LB_TYPE, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS,
+    SINGLE_NODE, START_AS_LEADER, Spec, VIP,
+};
+use crate::settings::{ConfigErrors, listed};
 
 /// The configuration file's path, on the node and in the pod.
 const CONFIG: &str = "/etc/kube-vip/config.yaml";
@@ -64,76 +68,70 @@ struct Backend {
 /// # Errors
 /// If a value is malformed.
 pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
-    let peers_are_backends = is_on(options, "addPeersToLB");
+    let peers_are_backends = options.is_on(&ADD_PEERS);
+    // A load balancer without backends uses the members.
     let examples = if peers_are_backends { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
     let balancer = load_balancer(options, examples)?;
 
-    let local = text(options, "localPeer", "server1:192.168.0.1:10000");
-    let local_peer = peer(&local).ok_or_else(|| invalid_value(options, "localPeer", "id:address:port"))?;
-    let remote = text(options, "remotePeers", "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
-    let remote_peers = listed(&remote).map(peer).collect::<Option<_>>();
-    let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, "remotePeers", "id:address:port"))?;
+    let local = value_or(options, &LOCAL_PEER, "server1:192.168.0.1:10000");
+    let local_peer = parse_peer(&local).ok_or_else(|| invalid_value(options, &LOCAL_PEER, "id:address:port"))?;
+    let remote = value_or(options, &REMOTE_PEERS, "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
+    let remote_peers = listed(&remote).map(parse_peer).collect::<Option<_>>();
+    let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, &REMOTE_PEERS, "id:address:port"))?;
 
     let config = Config {
         local_peer,
         remote_peers,
         add_peers_as_backends: peers_are_backends,
-        vip: text(options, "vip", "192.168.0.75"),
-        gratuitous_arp: is_on(options, "arp"),
-        single_node: is_on(options, "singleNode"),
-        start_as_leader: is_on(options, "startAsLeader"),
-        interface: text(options, "interface", "eth0"),
-        member_key_file: text(options, "memberKeyFile", ""),
+        vip: value_or(options, &VIP, "192.168.0.75"),
+        gratuitous_arp: options.is_on(&ARP),
+        single_node: options.is_on(&SINGLE_NODE),
+        start_as_leader: options.is_on(&START_AS_LEADER),
+        interface: value_or(options, &INTERFACE, "eth0"),
+        member_key_file: value_or(options, &MEMBER_KEY, ""),
         load_balancers: vec![balancer],
     };
     Ok(Manifest { yaml: yaml::document(&config), notes: Vec::new() })
 }
 
 fn load_balancer(options: &Options<'_>, default_backends: &str) -> Result<LoadBalancer, ConfigErrors> {
-    let port = text(options, "lbPort", "8443");
-    let port = port.parse().map_err(|_| invalid_value(options, "lbPort", "a port"))?;
+    let port = value_or(options, &LB_PORT, "8443");
+    let port = port.parse().map_err(|_| invalid_value(options, &LB_PORT, "a port"))?;
 
-    let list = text(options, "lbBackends", default_backends);
-    let backends = listed(&list).map(backend).collect::<Option<_>>();
-    let backends = backends.ok_or_else(|| invalid_value(options, "lbBackends", "a list of address:port"))?;
+    let list = value_or(options, &LB_BACKENDS, default_backends);
+    let backends = listed(&list).map(parse_backend).collect::<Option<_>>();
+    let backends = backends.ok_or_else(|| invalid_value(options, &LB_BACKENDS, "a list of address:port"))?;
 
     Ok(LoadBalancer {
-        name: text(options, "lbName", "Example Load Balancer"),
-        kind: text(options, "lbType", "tcp"),
+        name: value_or(options, &LB_NAME, "Example Load Balancer"),
+        kind: value_or(options, &LB_TYPE, "tcp"),
         port,
-        bind_to_vip: is_on(options, "lbBindToVip"),
+        bind_to_vip: options.is_on(&LB_BIND),
         backends,
     })
 }
 
-fn invalid_value(options: &Options<'_>, flag: &str, expected: &str) -> ConfigErrors {
-    let Some(spec) = named(flag) else { return ConfigErrors(Vec::new()) };
-    option_error(spec, format!("{:?} is not {expected}", spec_text(options, flag)))
+fn invalid_value(options: &Options<'_>, spec: &'static Spec, expected: &str) -> ConfigErrors {
+    option_error(spec, format!("{:?} is not {expected}", options.raw.get(spec).text))
 }
 
-fn spec_text<'a>(options: &'a Options<'_>, flag: &str) -> &'a str {
-    match named(flag) {
-        Some(spec) if options.is_given(spec) => options.raw.get(spec).text,
-        Some(_) | None => "",
+/// The option's explicit value, or else `example`. The daemon's default does not apply to the sample.
+fn value_or(options: &Options<'_>, spec: &'static Spec, example: &str) -> String {
+    match options.first_value(spec) {
+        None | Some("") => example.to_owned(),
+        Some(value) => value.to_owned(),
     }
 }
 
-fn text(options: &Options<'_>, flag: &str, otherwise: &str) -> String {
-    let given = spec_text(options, flag);
-    if given.is_empty() { otherwise.to_owned() } else { given.to_owned() }
-}
-
-fn is_on(options: &Options<'_>, flag: &str) -> bool {
-    go_bool(spec_text(options, flag)) == Some(true)
-}
-
-fn peer(item: &str) -> Option<Peer> {
+/// Parses `ID:ADDRESS:PORT`.
+fn parse_peer(item: &str) -> Option<Peer> {
     let (rest, port) = item.rsplit_once(':')?;
     let (id, address) = rest.split_once(':')?;
     Some(Peer { id: id.to_owned(), address: address.to_owned(), port: port.parse().ok()? })
 }
 
-fn backend(item: &str) -> Option<Backend> {
+/// Parses `ADDRESS:PORT`.
+fn parse_backend(item: &str) -> Option<Backend> {
     let (address, port) = item.rsplit_once(':')?;
     Some(Backend { port: port.parse().ok()?, address: address.to_owned() })
 }
@@ -146,7 +144,7 @@ pub(super) fn manifest(request: &ManifestRequest) -> Pod {
     let capabilities = Capabilities { add: Some(added), drop: Some(list(&["ALL"])) };
     let container = Container {
         name: "kube-vip".to_owned(),
-        image: Some(image(request.image.as_deref())),
+        image: Some(Image::new(request.image.as_deref()).reference().to_owned()),
         image_pull_policy: Some("IfNotPresent".to_owned()),
         command: Some(list(&["/kube-vip", "start", "-c", CONFIG])),
         security_context: Some(SecurityContext { capabilities: Some(capabilities), ..SecurityContext::default() }),

@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use super::files::{operator_secret_files, own_directory};
 use super::options::Options;
 use super::{ManifestKind, option_error};
 use crate::settings::hooks::Url;
 use crate::settings::options::{
-    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL,
-    METAL_AUTH_TOKEN, METAL_KEY, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE, Spec, named,
+    BGP_PEER_OPTIONS, BGP_PEERS, GAIN_BODY, GAIN_COMMAND, GAIN_URL, Kind, LOSS_BODY, LOSS_COMMAND, LOSS_URL, METAL,
+    METAL_AUTH_TOKEN, METAL_KEY, METAL_KEY_FILE, METAL_PROJECT_ID, OPTIONS, PEER_ADDRESS, PEER_PASS, PEER_PASS_FILE,
+    PROVIDER_CONFIG, Spec,
 };
 use crate::settings::{ConfigErrors, with_password_file, without_passwords};
 
@@ -23,10 +25,6 @@ pub(super) const NAME: &str = "vipcast";
 const TOKEN_FILE: &str = "metal-token";
 /// The token file for kube-vip, in `--provider-config` format.
 const CLOUD_FILE: &str = "metal.json";
-/// Counts the root. A shallower directory, such as `/etc/kubernetes`, also holds the files of other programs.
-const MIN_DIRECTORY_DEPTH: usize = 4;
-/// Shallow directories that belong to vipcast, kube-vip or the cloud controller manager.
-const DEDICATED_DIRECTORIES: [&str; 3] = ["/etc/vipcast", "/etc/kube-vip", "/etc/cloud-sa"];
 
 /// How an option is changed in the manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,10 +38,11 @@ pub(super) enum Substitution {
 /// The options that were changed, and the files that replace their secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Secrets {
-    options: BTreeMap<&'static str, Substitution>,
-    /// The files to create, each with a description of its content.
+    /// By flag.
+    substitutions: BTreeMap<&'static str, Substitution>,
+    /// The files that the operator must create in [`DIRECTORY`]: a description of the content, by file name.
     pub files: BTreeMap<String, String>,
-    /// The operator's files that a DaemonSet mounts from the same Secret, by key.
+    /// The paths of the files that options already name, by file name. A DaemonSet mounts them from the same Secret.
     operator_files: BTreeMap<String, String>,
 }
 
@@ -52,7 +51,7 @@ impl Secrets {
     ///
     /// # Errors
     /// If the peer list is invalid, or the image cannot read password files.
-    pub fn take(options: &Options<'_>) -> Result<Self, ConfigErrors> {
+    pub fn extract(options: &Options<'_>) -> Result<Self, ConfigErrors> {
         let mut secrets = Self::default();
         if options.request.password_in_manifest {
             return Ok(secrets);
@@ -60,7 +59,7 @@ impl Secrets {
 
         reject_url_credentials(options)?;
 
-        if options.has(&PEER_PASS) {
+        if options.has_value(&PEER_PASS) {
             secrets.extract_peer_password(options);
         }
         if options.is_given(&BGP_PEERS) {
@@ -84,8 +83,8 @@ impl Secrets {
         let handled = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY]
             .map(|spec| spec.flag);
         for &spec in OPTIONS {
-            if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has(spec) {
-                self.options.insert(spec.flag, Substitution::Omit);
+            if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has_value(spec) {
+                self.substitutions.insert(spec.flag, Substitution::Omit);
             }
         }
     }
@@ -98,10 +97,13 @@ impl Secrets {
         if options.request.what == ManifestKind::Pod {
             return Ok(());
         }
-        for file in options.secret_files().into_iter().filter(|file| own_directory(file).is_some()) {
-            let Some(key) = Path::new(&file).file_name().and_then(|name| name.to_str()).map(str::to_owned) else {
+        for file in operator_secret_files(options) {
+            // Any other file is mounted from the node.
+            if own_directory(&file).is_none() {
                 continue;
-            };
+            }
+            let Some(name) = Path::new(&file).file_name() else { continue };
+            let key = name.to_string_lossy().into_owned();
             let is_generated = self.files.contains_key(&key);
             let previous = self.operator_files.insert(key.clone(), file.clone());
             let is_taken = previous.is_some_and(|previous| previous != file);
@@ -117,21 +119,21 @@ impl Secrets {
     }
 
     pub fn substitution(&self, spec: &Spec) -> Option<&Substitution> {
-        self.options.get(spec.flag)
+        self.substitutions.get(spec.flag)
     }
 
-    /// Registers a password file for the peer `owner`, and returns its path.
-    fn add_password_file(&mut self, owner: &str) -> String {
-        let file = format!("bgp-{}", file_name(owner));
+    /// Registers a password file for `peer`, and returns its path.
+    fn add_password_file(&mut self, peer: &str) -> String {
+        let file = format!("bgp-{}", file_name(peer));
         let path = format!("{DIRECTORY}/{file}");
-        self.files.insert(file, format!("the password of {owner}"));
+        self.files.insert(file, format!("the password of {peer}"));
         path
     }
 
     fn extract_peer_password(&mut self, options: &Options<'_>) {
         let path = self.add_password_file(options.raw.get(&PEER_ADDRESS).text);
-        self.options.insert(PEER_PASS.flag, Substitution::Omit);
-        self.options.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
+        self.substitutions.insert(PEER_PASS.flag, Substitution::Omit);
+        self.substitutions.insert(PEER_PASS_FILE.flag, Substitution::Replace(path));
     }
 
     fn extract_listed_passwords(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
@@ -141,12 +143,12 @@ impl Secrets {
             return Ok(());
         }
         let mut peer_options = options.raw.get(&BGP_PEER_OPTIONS).text.to_owned();
-        for owner in &redacted.owners {
-            let path = self.add_password_file(owner);
-            peer_options = with_password_file(&peer_options, owner, &path);
+        for peer in &redacted.owners {
+            let path = self.add_password_file(peer);
+            peer_options = with_password_file(&peer_options, peer, &path);
         }
-        self.options.insert(BGP_PEERS.flag, Substitution::Replace(redacted.peers));
-        self.options.insert(BGP_PEER_OPTIONS.flag, Substitution::Replace(peer_options));
+        self.substitutions.insert(BGP_PEERS.flag, Substitution::Replace(redacted.peers));
+        self.substitutions.insert(BGP_PEER_OPTIONS.flag, Substitution::Replace(peer_options));
         Ok(())
     }
 
@@ -154,26 +156,28 @@ impl Secrets {
     /// is already set. `PACKET_AUTH_TOKEN` may be meant for other programs and has the lowest precedence, so it must
     /// not produce a file that overrides the operator's.
     fn extract_metal_token(&mut self, options: &Options<'_>) {
-        let file_may_enable_metal = options.has(&METAL_KEY) && options.text("config_file").is_some();
-        let is_used = options.is_on_by("vip_packet") || file_may_enable_metal;
-        let uses_fallback = options.has(&METAL_AUTH_TOKEN) && options.text("provider_config").is_none();
-        let has_token = options.has(&METAL_KEY) || uses_fallback;
+        let file_may_enable_metal = options.has_value(&METAL_KEY) && options.has_config_file();
+        let is_used = options.is_on(&METAL) || file_may_enable_metal;
+        let uses_fallback = options.has_value(&METAL_AUTH_TOKEN) && options.first_value(&PROVIDER_CONFIG).is_none();
+        let has_token = options.has_value(&METAL_KEY) || uses_fallback;
         if !has_token || !is_used {
             return;
         }
         if options.is_vipcast() {
-            self.add_token_file(options, "metal_key_file", TOKEN_FILE, "the token".to_owned());
+            self.add_token_file(options, &METAL_KEY_FILE, TOKEN_FILE, "the token".to_owned());
         } else {
-            let project = options.text("vip_packetprojectid").unwrap_or("PROJECT");
+            let project = options.first_value(&METAL_PROJECT_ID).unwrap_or("PROJECT");
             let content = format!(r#"{{"apiKey": "TOKEN", "projectId": "{project}"}}"#);
-            self.add_token_file(options, "provider_config", CLOUD_FILE, content);
+            self.add_token_file(options, &PROVIDER_CONFIG, CLOUD_FILE, content);
         }
     }
 
-    /// Points the option `variable` to a new file, unless the operator has set that option.
-    fn add_token_file(&mut self, options: &Options<'_>, variable: &str, file: &str, content: String) {
-        let Some(spec) = named(variable).filter(|spec| !options.is_given(spec)) else { return };
-        self.options.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
+    /// Points the option `spec` to a new file, unless the operator has set that option.
+    fn add_token_file(&mut self, options: &Options<'_>, spec: &'static Spec, file: &str, content: String) {
+        if options.is_given(spec) {
+            return;
+        }
+        self.substitutions.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
         self.files.insert(file.to_owned(), content);
     }
 
@@ -224,14 +228,7 @@ fn reject_url_credentials(options: &Options<'_>) -> Result<(), ConfigErrors> {
 }
 
 /// Converts a peer's name to a valid file name and Secret key.
-fn file_name(owner: &str) -> String {
-    let bare = owner.trim_start_matches("unnumbered:").replace(['[', ']'], "");
+fn file_name(peer: &str) -> String {
+    let bare = peer.trim_start_matches("unnumbered:").replace(['[', ']'], "");
     bare.replace(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'), "-")
-}
-
-/// The file's directory, if it is specific enough to mount, unlike `/etc` or `/`.
-pub(super) fn own_directory(path: &str) -> Option<&str> {
-    let directory = Path::new(path).parent()?.to_str()?;
-    let is_deep = Path::new(directory).components().count() >= MIN_DIRECTORY_DEPTH;
-    (is_deep || DEDICATED_DIRECTORIES.contains(&directory)).then_some(directory)
 }

@@ -1,0 +1,91 @@
+//! The flags and variables that the process started with, from which its configuration is built at startup and again
+//! at each reload.
+
+use std::ffi::OsString;
+
+use super::args::DaemonArgs;
+use super::{facts, file};
+use crate::integrations::kube::local::parse_kubernetes_addr;
+use crate::settings::options::{KUBERNETES_ADDRESS, OPTIONS, Spec, named};
+use crate::settings::{
+    Checked, Command, ConfigErrors, Finding, HostFacts, RawConfig, RuntimeInputs, check, intended_variable,
+};
+
+/// The subcommand with its flags and variables. Files are not included, because they can change.
+pub(super) struct Invocation {
+    pub(super) command: Command,
+    pub(super) raw: RawConfig,
+}
+
+impl Invocation {
+    /// Combines the flags with the environment.
+    pub(super) fn new(DaemonArgs { command, flags, warning }: DaemonArgs) -> Result<Self, ConfigErrors> {
+        let mut raw = RawConfig::new(flags, environment()?);
+        if let Some(warning) = warning {
+            raw.warn(warning);
+        }
+        if command == Command::Start {
+            raw = raw.with_file_first();
+        }
+        Ok(Self { command, raw })
+    }
+
+    /// Builds the configuration from the current file and host state.
+    pub(super) fn read(&self, inputs: &RuntimeInputs) -> Result<Checked, ConfigErrors> {
+        let raw = file::merge(&self.raw, inputs)?;
+        let facts = facts::read(&raw, inputs);
+        self.check(&raw, &facts)
+    }
+
+    /// Builds the configuration for `check`. If `offline`, it is for another host,
+    /// and only the configuration file must exist locally.
+    pub(super) fn read_for_check(&self, offline: bool) -> Result<Checked, ConfigErrors> {
+        let inputs = RuntimeInputs::default();
+        let raw = file::merge(&self.raw, &inputs)?;
+        let facts = if offline { HostFacts::elsewhere(&raw) } else { facts::read(&raw, &inputs) };
+        self.check(&raw, &facts)
+    }
+
+    fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
+        check(raw, self.command, facts).map(|checked| check_kubernetes_addr(raw, checked))
+    }
+}
+
+/// Adds a warning if the Kubernetes client cannot use `kubernetes_addr`.
+fn check_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
+    if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
+        checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
+    }
+    checked
+}
+
+/// The variables of this process that concern vipcast.
+pub(super) fn environment() -> Result<Vec<(String, String)>, ConfigErrors> {
+    #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
+    let all = std::env::vars_os();
+    variables(all)
+}
+
+/// Selects the known variables and likely misspellings of them.
+pub(super) fn variables(
+    all: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<Vec<(String, String)>, ConfigErrors> {
+    let mut variables = Vec::new();
+    let mut errors = Vec::new();
+    for (name, value) in all {
+        let Some(name) = name.to_str() else { continue };
+        let is_known = OPTIONS.iter().any(|spec| spec.variables.contains(&name));
+        if !is_known && intended_variable(name).is_none() {
+            continue;
+        }
+        match value.into_string() {
+            Ok(value) => variables.push((name.to_owned(), value)),
+            // The value of an option that has no effect must not prevent startup.
+            Err(value) if !named(name).is_some_and(Spec::is_shown) => {
+                variables.push((name.to_owned(), value.to_string_lossy().into_owned()));
+            }
+            Err(_) => errors.push(Finding { subject: name.to_owned(), text: "the value is not UTF-8".to_owned() }),
+        }
+    }
+    if errors.is_empty() { Ok(variables) } else { Err(ConfigErrors(errors)) }
+}

@@ -1,0 +1,127 @@
+//! What a pod needs in order to run with its options: capabilities, a kubeconfig and time to shut down.
+//!
+//! For vipcast's image, each configuration that a node may run is validated as the daemon would, and the pod gets what
+//! any of them needs. If a configuration cannot be evaluated here, the pod gets the most that any could need.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::options::Options;
+use crate::settings::options::{ARP, BGP, CONFIG_FILE, DDNS, LB_METHOD, METAL_KEY_FILE, PROVIDER_CONFIG, TABLE};
+use crate::settings::{
+    Checked, Command, Config, ConfigErrors, Finding, GRACE_PERIOD, HostFacts, LeaseStoreKind, SHUTDOWN_ALLOWANCE,
+    check, shutdown,
+};
+
+/// Every capability that some feature uses.
+const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW", "SYS_NICE"];
+/// The longest `graceful-shutdown` that a peer can have.
+const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
+
+pub(super) struct Requirements {
+    /// The Linux capabilities to add.
+    pub capabilities: BTreeSet<&'static str>,
+    /// Whether to mount a kubeconfig. A pod that does not use Kubernetes must not wait for that file.
+    pub needs_kubeconfig: bool,
+    /// Whether to run privileged, because kube-vip's masquerading writes to /proc/sys.
+    pub is_privileged: bool,
+    /// `terminationGracePeriodSeconds`.
+    pub grace_seconds: u64,
+    /// The findings of the validation that do not prevent a manifest.
+    pub warnings: Vec<String>,
+}
+
+impl Requirements {
+    /// # Errors
+    /// If vipcast would reject the options on every node.
+    pub fn derive(options: &Options<'_>) -> Result<Self, ConfigErrors> {
+        let mut requirements = Self {
+            capabilities: ["NET_ADMIN"].into(),
+            needs_kubeconfig: true,
+            is_privileged: options.raw.get(&LB_METHOD).text == "masquerade",
+            grace_seconds: GRACE_PERIOD.as_secs(),
+            warnings: Vec::new(),
+        };
+        // ARP and DHCP use packet sockets. kube-vip's own manifests grant this capability in every mode.
+        if options.is_on(&ARP) || options.is_on(&DDNS) || !options.is_vipcast() {
+            requirements.capabilities.insert("NET_RAW");
+        }
+
+        if options.has_unread_file() {
+            requirements.assume_worst_case();
+        } else if options.runs_supported_mode() {
+            requirements.add_configurations(options)?;
+        }
+        Ok(requirements)
+    }
+
+    fn assume_worst_case(&mut self) {
+        self.capabilities.extend(ALL_CAPABILITIES);
+        self.grace_seconds = (MAX_GRACEFUL_SHUTDOWN + SHUTDOWN_ALLOWANCE).as_secs();
+    }
+
+    /// Validates every configuration and collects what any of them needs.
+    fn add_configurations(&mut self, options: &Options<'_>) -> Result<(), ConfigErrors> {
+        let error_prefix = if options.configurations().len() > 1 {
+            "the pod would exit on a node whose overrides do not fix this: "
+        } else {
+            "the pod would fail to start: "
+        };
+
+        self.needs_kubeconfig = false;
+        for raw in options.configurations() {
+            match check(raw, Command::Manager, &HostFacts::elsewhere(raw)) {
+                Ok(checked) => self.add_valid(checked),
+                Err(errors) if is_validation_conclusive(options) => return Err(errors),
+                Err(ConfigErrors(errors)) => {
+                    // Only a valid configuration can show that it needs no kubeconfig.
+                    self.needs_kubeconfig = true;
+                    if options.has_read_file() {
+                        self.assume_worst_case();
+                    }
+                    self.add_warnings(error_prefix, &errors);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_valid(&mut self, Checked { config, mut warnings, .. }: Checked) {
+        self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
+        if needs_kubeconfig(&config) {
+            self.needs_kubeconfig = true;
+        }
+
+        let peers = &config.bgp.peers;
+        self.grace_seconds = self.grace_seconds.max(shutdown::required_seconds(peers));
+        // The manifest sets the grace period, so the advice to extend it does not apply.
+        if let Some(advice) = shutdown::grace_period_warning(peers) {
+            warnings.retain(|warning| warning.text != advice);
+        }
+        self.add_warnings("", &warnings);
+    }
+
+    /// Adds each finding once, although several configurations may have it.
+    fn add_warnings(&mut self, prefix: &str, findings: &[Finding]) {
+        for finding in findings {
+            let warning = format!("warning: {prefix}{finding}");
+            if !self.warnings.contains(&warning) {
+                self.warnings.push(warning);
+            }
+        }
+    }
+}
+
+fn needs_kubeconfig(config: &Config) -> bool {
+    let reads_node = config.depends_on_labels || config.provider.is_some();
+    reads_node || config.lease_store == LeaseStoreKind::Kubernetes || config.needs_kubernetes()
+}
+
+/// Whether an error prevents the manifest: the options select a mode, and no file on the node can change the result.
+fn is_validation_conclusive(options: &Options<'_>) -> bool {
+    let has_mode_switch = [&BGP, &ARP, &TABLE].into_iter().any(|mode| options.is_on(mode));
+    let has_mode = has_mode_switch || options.metallb_namespace().is_some();
+    let file_options = [&CONFIG_FILE, &PROVIDER_CONFIG, &METAL_KEY_FILE];
+    let depends_on_files = file_options.into_iter().any(|spec| options.first_value(spec).is_some());
+    has_mode && !depends_on_files
+}

@@ -1,0 +1,92 @@
+//! What `vipcast status --cluster` has read from the API server and from the nodes. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::discovery::Instance;
+use super::nodes::NodeError;
+use crate::controller::metallb::Object;
+use crate::daemon::status::document::NodeStatus;
+use crate::settings::listed;
+
+/// Everything that was read.
+#[derive(Debug, Default)]
+pub(super) struct ClusterData {
+    pub(super) responses: Vec<NodeResponse>,
+    pub(super) leases: Vec<Lease>,
+    /// The Services of type LoadBalancer.
+    pub(super) services: Vec<Service>,
+    /// The data of the pool ConfigMaps, by `NAMESPACE/NAME`.
+    pub(super) pools: BTreeMap<String, BTreeMap<String, String>>,
+    /// The IPAddressPools.
+    pub(super) pool_objects: Vec<Object>,
+    /// What could not be read.
+    pub(super) warnings: Vec<String>,
+}
+
+/// A process and its status, or why it could not be reached.
+#[derive(Debug)]
+pub(super) struct NodeResponse {
+    pub(super) instance: Instance,
+    pub(super) status: Result<NodeStatus, NodeError>,
+}
+
+impl NodeResponse {
+    /// The node's name. Empty if it is unknown.
+    pub(super) fn node(&self) -> &str {
+        match &self.status {
+            Ok(status) => &status.node,
+            Err(_) => self.instance.node.as_deref().unwrap_or_default(),
+        }
+    }
+}
+
+/// A Service, as the API server returns it.
+#[derive(Debug, Deserialize)]
+pub(super) struct Service(Value);
+
+impl Service {
+    fn text(&self, pointer: &str) -> Option<&str> {
+        self.0.pointer(pointer)?.as_str()
+    }
+
+    pub(super) fn is_load_balancer(&self) -> bool {
+        self.text("/spec/type") == Some("LoadBalancer")
+    }
+
+    /// `NAMESPACE/NAME`.
+    pub(super) fn name(&self) -> String {
+        ["/metadata/namespace", "/metadata/name"].map(|pointer| self.text(pointer).unwrap_or_default()).join("/")
+    }
+
+    fn address_annotation(&self) -> Option<&str> {
+        self.text("/metadata/annotations/kube-vip.io~1loadbalancerIPs")
+    }
+
+    /// Whether it is meant for vipcast or kube-vip rather than for another load balancer.
+    pub(super) fn is_ours(&self) -> bool {
+        if self.text("/metadata/annotations/kube-vip.io~1ignore") == Some("true") {
+            return false;
+        }
+        match self.text("/spec/loadBalancerClass") {
+            Some(class) => class.starts_with("kube-vip.io/"),
+            None => self.address_annotation().is_some(),
+        }
+    }
+
+    /// The addresses that it requests or has.
+    pub(super) fn addresses(&self) -> BTreeSet<IpAddr> {
+        let requested = self.address_annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
+        let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array).into_iter().flatten();
+        let assigned = ingress.filter_map(|entry| entry.get("ip")?.as_str());
+        requested
+            .chain(assigned)
+            .filter_map(|text| text.parse().ok())
+            .filter(|ip: &IpAddr| !ip.is_unspecified())
+            .collect()
+    }
+}

@@ -1,0 +1,55 @@
+//! Preflight check of the server behind the VIP: runs the daemon's health check once.
+
+use super::api::vips;
+use super::host::is_root;
+use super::{Check, Verdict};
+use crate::integrations::kube::{HttpProber, ProbeError, validity};
+use crate::ownership::health::monitor;
+use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
+use crate::settings::Config;
+
+/// `None` if the health check is off.
+pub(super) async fn run_check(config: &Config) -> Option<Check> {
+    let check = config.health.as_ref()?;
+    let name = "health check";
+    let mut prober = HttpProber::new(monitor::probe_target(check, config, vips(config)));
+    let url = check.target.url();
+    Some(match tokio::time::timeout(check.timeout, prober.check()).await {
+        Ok(Ok(())) => check_vip_port(config, name, &url).await,
+        // The check is misconfigured, unless this user just cannot read its credentials.
+        Ok(Err(ProbeError::Fault(why))) => {
+            // Missing credentials may still appear, but invalid ones must be fixed.
+            let awaits_credentials = config.election.is_some() && validity(&config.kubeconfig).is_err();
+            let verdict = if !is_root() {
+                Verdict::Unknown
+            } else if awaits_credentials {
+                Verdict::Warning
+            } else {
+                Verdict::Wrong
+            };
+            Check::new(name, verdict, format!("{url}: {why}"))
+        }
+        Ok(Err(ProbeError::Failed(why) | ProbeError::Refused(why))) => {
+            Check::warning(name, format!("{url}: {why}")).remedy("this node is unhealthy until the URL returns 200")
+        }
+        Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))
+            .remedy("this node is unhealthy until the URL returns 200"),
+    })
+}
+
+/// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.
+async fn check_vip_port(config: &Config, name: &'static str, url: &str) -> Check {
+    let reachability = match VipPort::new(config, vips(config)) {
+        Some(vip_port) => vip_port.reachability().await,
+        None => Reachability::Reachable,
+    };
+    match reachability {
+        Reachability::Reachable => Check::pass(name, format!("{url} returns 200")),
+        Reachability::NeedsForwarding(vip) => {
+            Check::warning(name, format!("{url} returns 200, but nothing would accept connections to {vip}"))
+                .remedy("add --enableLoadBalancer, unless a proxy or a DNAT rule forwards the VIP to the API server")
+        }
+        Reachability::LoopbackOnly(vip) => Check::warning(name, loopback_only(vip))
+            .remedy("this node is unhealthy for the control-plane VIP, as a worker should be"),
+    }
+}
