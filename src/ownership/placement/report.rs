@@ -113,6 +113,15 @@ impl Profile {
     pub(crate) fn link(&self, name: &str) -> Option<&Attachment> {
         self.links.iter().find(|link| link.names.iter().any(|known| known == name))
     }
+
+    /// The links on which the node announces by ARP and NDP, unless a Service names an interface.
+    pub(crate) fn default_links(&self) -> Vec<&Attachment> {
+        // Only a control plane with BGP uses `lo`. L2 advertisements then use the interface of each address's subnet.
+        if self.interface == "lo" {
+            return self.links.iter().collect();
+        }
+        self.link(&self.interface).into_iter().collect()
+    }
 }
 
 /// A reason to prefer other nodes, from least to most severe. None of them stops the last node from serving.

@@ -144,14 +144,11 @@ pub(crate) fn candidates<'a>(
 
 /// Whether `contact` is on a link on which the node with `profile` announces.
 fn is_on_link(profile: &Profile, contact: &Contact) -> bool {
-    let ip = contact.address.ip();
-    match profile.interface.as_str() {
-        // Without ARP, no successor has to probe the owner's host.
-        "" => true,
-        // Only a control plane with BGP uses `lo`. L2 advertisements then use the interface of each address's subnet.
-        "lo" => profile.links.iter().any(|link| link.contains(ip)),
-        name => profile.link(name).is_some_and(|link| link.contains(ip)),
+    // Without ARP, no successor has to probe the owner's host.
+    if profile.interface.is_empty() {
+        return true;
     }
+    profile.default_links().iter().any(|link| link.contains(contact.address.ip()))
 }
 
 impl Succession {

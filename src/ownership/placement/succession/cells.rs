@@ -134,11 +134,11 @@ fn is_assignable(report: &Report) -> bool {
 
 /// In ARP mode, the subnet on which the member receives heartbeats. Only nodes on it can probe its host.
 fn network(report: &Report, contact: &Contact) -> Option<(IpAddr, u8)> {
-    let link = report.profile.link(&report.profile.interface)?;
     let has_contact = |(ip, length): &(IpAddr, u8)| {
         IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()))
     };
-    link.subnets.iter().copied().find(has_contact)
+    let links = report.profile.default_links();
+    links.iter().flat_map(|link| &link.subnets).copied().find(has_contact)
 }
 
 /// The cells of the members of one network. It moves as few as it can, because a move changes successors.

@@ -2,6 +2,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::ownership::election::elector::Moment;
+use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::placement::report::Stored;
+use crate::ownership::placement::roster::{ObservedLease, Source};
 
 /// Applies one review to `members`, and returns how many of them have changed their cell.
 fn review(members: &mut BTreeMap<String, Option<Cell>>) -> usize {
@@ -30,6 +34,43 @@ fn one_member_that_joins_or_leaves_moves_at_most_half_a_cell() {
             assert!(review(&mut members) <= 1 + MAX_SIZE / 2);
             assert_eq!(review(&mut members), 0);
         }
+    }
+}
+
+/// The Lease of a member without a cell, whose `eth0` has the address 10.0.`subnet`.`host`/24.
+fn member_lease(interface: &str, subnet: u8, host: u8) -> ObservedLease {
+    let node = format!("n{subnet}-{host}");
+    let contact = Contact::new(node.clone(), ([10, 0, subnet, host], 7470).into(), Key([host; 32]));
+    let links = serde_json::json!([
+        {"names": ["lo"], "hasCarrier": true, "subnets": []},
+        {"names": ["eth0"], "hasCarrier": true, "subnets": [[format!("10.0.{subnet}.0"), 24]]},
+    ]);
+    let report = serde_json::json!({
+        "node": node, "instance": node, "epoch": 1, "state": "active", "durationSeconds": 5,
+        "profile": {"interface": interface, "links": links}, "contact": contact, "cell": {},
+    });
+    let report = Stored { version: Version("1".to_owned()), value: serde_json::from_value(report).unwrap() };
+    ObservedLease { report, renewed: None }
+}
+
+#[test]
+fn a_cell_stays_within_one_subnet_only_if_addresses_are_announced_by_arp() {
+    let at = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(0) };
+    let without_arp = "";
+    for (interface, expected) in
+        [("eth0", [1, 1, 1, 2, 2, 2]), ("lo", [1, 1, 1, 2, 2, 2]), (without_arp, [1, 1, 1, 1, 1, 1])]
+    {
+        let mut roster = Roster::default();
+        for subnet in 1..=2 {
+            for host in 1..=3 {
+                roster.observe(at, member_lease(interface, subnet, host), Source::Event);
+            }
+        }
+
+        let mut assigner = Assigner::default();
+        assigner.update(at.now, Duration::from_secs(1), &roster);
+        let cells: Vec<Cell> = assigner.moves().into_values().collect();
+        assert_eq!(cells, expected.map(Cell), "interface {interface:?}");
     }
 }
 
