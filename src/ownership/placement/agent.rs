@@ -1,10 +1,17 @@
 //! One node's part in placement: member, follower of the plan and, while it holds the Services lease, coordinator.
 //!
-//! The agent performs no I/O. It takes watch events, responses and the time, and returns requests. Early or repeated
-//! calls are harmless.
+//! The agent performs no I/O. The caller passes in watch events and responses, and then calls [`Agent::poll`], which
+//! returns the requests to send. Early or repeated calls are harmless. If an input has changed or a timer is due, a
+//! poll first *evaluates*: it derives the addresses that this node serves, its report and, on the coordinator, the next
+//! plan. The parent module defines the terms.
 
+mod absence;
+mod cells;
+mod commands;
 mod coordinator;
 mod failover;
+mod failures;
+mod grants;
 mod legacy;
 mod types;
 mod watch_check;
@@ -25,63 +32,64 @@ use super::storage::{Form, PlanStore};
 use super::succession::Succession;
 use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until, lifetime};
-use crate::base::vip::{Assignment, ObjectName, Role};
+use crate::base::vip::ObjectName;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::record::Version;
+use commands::SentCommand;
+use failures::RequestFailures;
 pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use watch_check::WatchCheck;
-
-#[derive(Clone, Debug)]
-struct SentCommand {
-    /// The version that the command replaces.
-    version: Option<Version>,
-    /// When its result arrived; `None` while it is in flight.
-    completed_at: Option<Instant>,
-}
 
 #[derive(Debug)]
 pub(crate) struct Agent {
     settings: AgentSettings,
-    membership: Membership,
-    roster: Roster,
-    /// The scope of the last list.
-    listed: Option<WatchScope>,
-    store: PlanStore,
-    mode: PlacementMode,
-    /// The revision of the plan when this node fell back to leases.
-    fell_back_at: Option<u64>,
-    duties: Duties,
-    tracker: ProgressTracker,
-    progress: Progress,
-    recoveries: Recoveries,
-    /// The profile to publish, as of the last evaluation.
-    profile: Profile,
     /// Whether an input has changed since the last evaluation.
     is_dirty: bool,
     evaluated_at: Instant,
-    /// The last failure of a request, until one of its kind succeeds.
-    member_failure: Option<RequestFailure>,
-    command_failure: Option<RequestFailure>,
-    /// How often the member Lease was denied since the last successful write.
-    denials: u32,
-    grace: Grace,
+    failures: RequestFailures,
+
+    // What the watch has shown.
+    roster: Roster,
+    plan_store: PlanStore,
+    /// The scope of the current watch. `None` until its first list.
+    listed_scope: Option<WatchScope>,
+
+    // This node as a member.
+    membership: Membership,
+    duties: Duties,
+    progress_tracker: ProgressTracker,
+    recoveries: Recoveries,
+    /// The profile to publish, as of the last evaluation.
+    profile: Profile,
+    /// The progress to publish, as of the last evaluation.
+    progress: Progress,
+    /// Whether the process is shutting down, and has given up its epoch.
     is_released: bool,
+
+    // This node as the coordinator.
     is_coordinator: bool,
+    /// `None` if there is no election.
     planner: Option<Planner>,
+    grace: Grace,
+    /// What the last evaluation has decided to store and to revoke.
     decision: Decision,
-    /// The form in which to store the decision.
-    form: Form,
-    /// The last command, until the watch shows its effect.
-    sent: Option<SentCommand>,
+    decision_form: Form,
+    last_command: Option<SentCommand>,
     watch_check: WatchCheck,
+
+    // Coexistence with kube-vip and older releases.
+    mode: PlacementMode,
+    /// The revision of the plan when this node fell back to leases.
+    fallback_revision: Option<u64>,
     /// Since when no older vipcast has been present, while the plan is suspended.
     upgraded_since: Option<Instant>,
+
+    // Early takeover and holdover.
     succession: Succession,
     /// Whether the watch covered all members at the last renewal.
-    knows_members: bool,
+    knows_all_members: bool,
     /// Whether requests for the member Lease were failing at the last poll.
-    was_failing: bool,
-    /// Whether too many nodes own addresses for this one to have successors.
+    was_api_failing: bool,
+    /// Whether this node names no successors, because its only candidate is the coordinator of a large cluster.
     is_unmonitored: bool,
 }
 
@@ -97,32 +105,30 @@ impl Agent {
             membership,
             planner,
             grace: Grace::new(lease.retry_period),
-            store: PlanStore::new(settings.limits),
+            plan_store: PlanStore::new(settings.limits),
             settings,
             roster: Roster::default(),
-            listed: None,
+            listed_scope: None,
             mode: PlacementMode::Pending,
-            fell_back_at: None,
+            fallback_revision: None,
             duties: Duties::default(),
-            tracker: ProgressTracker::default(),
+            progress_tracker: ProgressTracker::default(),
             progress: Progress::default(),
             recoveries: Recoveries::default(),
             profile: Profile::default(),
             is_dirty: true,
             evaluated_at: start,
-            member_failure: None,
-            command_failure: None,
-            denials: 0,
+            failures: RequestFailures::default(),
             is_released: false,
             is_coordinator: false,
             decision: Decision::default(),
-            form: Form::Whole,
-            sent: None,
+            decision_form: Form::Whole,
+            last_command: None,
             watch_check: WatchCheck::default(),
             upgraded_since: None,
             succession: Succession::default(),
-            knows_members: false,
-            was_failing: false,
+            knows_all_members: false,
+            was_api_failing: false,
             is_unmonitored: false,
         }
     }
@@ -145,21 +151,12 @@ impl Agent {
 
     /// The plan, if it is in force.
     pub(crate) fn plan(&self) -> Option<&Plan> {
-        if self.mode == PlacementMode::Placed { self.store.plan() } else { None }
+        if self.mode == PlacementMode::Placed { self.plan_store.plan() } else { None }
     }
 
+    /// The addresses that this node serves under the plan.
     pub(crate) const fn duties(&self) -> &Map<IpAddr, Duty> {
         self.duties.all()
-    }
-
-    /// This node's part in an address for which it has `duty`.
-    pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
-        Assignment {
-            role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
-            term: duty.term,
-            prepend: duty.prepend,
-            stale_until: Some(duty.since + Duration::from_secs(self.profile.stale_seconds)),
-        }
     }
 
     /// Why Services are not served. Only the coordinator knows.
@@ -169,18 +166,18 @@ impl Agent {
 
     /// The failure of the last request, if any.
     pub(crate) fn failure(&self) -> Option<&RequestFailure> {
-        self.member_failure.as_ref().or(self.command_failure.as_ref())
+        self.failures.current()
     }
 
-    /// The records to watch, if any.
+    /// The records to watch, if any. `is_holder` is whether this node holds the Services lease.
     pub(crate) fn scope(&self, profile: Option<&Profile>, is_holder: bool) -> Option<WatchScope> {
         if self.planner.is_some() {
-            let is_large = self.store.plan().is_some_and(|plan| plan.is_large);
+            let is_large = self.plan_store.plan().is_some_and(|plan| plan.is_large);
             return Some(if is_large && !is_holder { self.follower_scope() } else { WatchScope::All });
         }
 
-        // Without an election, a node needs to know the others only to decide whether it may yield.
-        if self.is_denied() {
+        // Without an election, only an impaired node watches others: those for which it would withdraw its routes.
+        if self.failures.is_denied() {
             return None;
         }
         let impairments = &profile?.impairments;
@@ -192,7 +189,7 @@ impl Agent {
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
     pub(crate) fn restart_watch(&mut self, scope: Option<WatchScope>) {
-        self.listed = None;
+        self.listed_scope = None;
         if scope.is_none() {
             self.roster = Roster::default();
         }
@@ -205,7 +202,7 @@ impl Agent {
 
     /// Marks the local state of an address as changed.
     pub(crate) fn invalidate_address(&mut self, address: IpAddr) {
-        if self.tracker.invalidate(address) {
+        if self.progress_tracker.invalidate(address) {
             self.is_dirty = true;
         }
     }
@@ -218,17 +215,17 @@ impl Agent {
     pub(crate) fn handle_event(&mut self, at: Moment, event: WatchEvent) {
         match event {
             WatchEvent::List { scope, plan, shards, members } => {
-                self.listed = Some(scope);
+                self.listed_scope = Some(scope);
                 self.roster.replace(at, members);
-                self.store.replace_shards(shards);
+                self.plan_store.replace_shards(shards);
                 self.handle_event(at, WatchEvent::Plan(plan));
             }
             WatchEvent::Plan(lease) => {
-                self.store.observe_head(lease);
+                self.plan_store.observe_head(lease);
                 self.is_dirty = true;
             }
             WatchEvent::Shard { slot, lease } => {
-                let is_changed = self.store.observe_shard(slot, lease);
+                let is_changed = self.plan_store.observe_shard(slot, lease);
                 self.is_dirty |= is_changed;
             }
             WatchEvent::Member(lease) => {
@@ -242,27 +239,20 @@ impl Agent {
         }
     }
 
-    /// Applies the response to a [`Request`].
+    /// Applies the response to a request for the member Lease.
     pub(crate) fn handle_response(&mut self, at: Moment, response: Response) {
-        // A read or a conflict does not show that writes work, so an earlier failure stands.
-        let failure = match &response {
-            Response::Failed(RequestFailure::Conflict) | Response::Read(_) => self.member_failure.clone(),
-            Response::Failed(failure) => Some(failure.clone()),
-            Response::Wrote(_) => None,
-        };
-        match response {
-            Response::Failed(RequestFailure::Unavailable(_)) => self.grace.note_outage(at.now),
-            Response::Failed(RequestFailure::Denied(_)) => self.denials = self.denials.saturating_add(1),
-            Response::Wrote(_) => self.note_renewal(at.now),
-            Response::Failed(RequestFailure::Conflict) | Response::Read(_) => {}
-        }
-        self.update_membership(at, response);
-
         // The status shows the failure, and a denial can change the mode.
-        if failure.is_some() || self.member_failure.is_some() {
+        let involves_failure = self.failures.record_response(&response);
+        if involves_failure {
             self.is_dirty = true;
         }
-        self.member_failure = failure;
+
+        match response {
+            Response::Failed(RequestFailure::Unavailable(_)) => self.grace.note_outage(at.now),
+            Response::Wrote(_) => self.note_renewal(at.now),
+            Response::Failed(RequestFailure::Conflict | RequestFailure::Denied(_)) | Response::Read(_) => {}
+        }
+        self.update_membership(at, response);
     }
 
     /// Notes a successful write of the member Lease.
@@ -278,8 +268,7 @@ impl Agent {
         if self.is_coordinator && now < self.grace.until() {
             self.is_dirty = true;
         }
-        self.knows_members = self.listed == Some(WatchScope::All);
-        self.denials = 0;
+        self.knows_all_members = self.listed_scope == Some(WatchScope::All);
     }
 
     /// Applies a response to the membership, and ends the duties if their epoch is over.
@@ -295,12 +284,13 @@ impl Agent {
         if self.membership.is_denied_briefly(at.now) {
             self.grace.note_outage(at.now);
         }
-        // Failures to bind count again once renewals are on time.
+        // Failures to bind are not reported while renewals are late, and count again now.
         if was_late && !self.is_late(at.now) {
             self.is_dirty = true;
         }
 
-        if previous_epoch != self.membership.epoch() || was_taken != self.membership.is_taken() {
+        let has_epoch_ended = previous_epoch != self.membership.epoch() || was_taken != self.membership.is_taken();
+        if has_epoch_ended {
             match previous_extension {
                 // An ARP owner in holdover yields each address when it receives the next owner's announcement.
                 Some(extension) if self.settings.announce_mode.uses_arp() => self.duties.hand_over(extension.until),
@@ -310,29 +300,10 @@ impl Agent {
         }
     }
 
-    /// Applies the result of a [`Command`].
-    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
-        if let Some(sent) = &mut self.sent {
-            sent.completed_at = Some(now);
-        }
-        if matches!(result, Err(RequestFailure::Unavailable(_))) {
-            self.grace.note_outage(now);
-        }
-
-        // A conflict is no failure: the watch will show the newer version.
-        let failure = result.err().filter(|failure| *failure != RequestFailure::Conflict);
-        if failure.is_none() {
-            self.watch_check.confirm(now);
-        }
-        if failure != self.command_failure {
-            self.command_failure = failure;
-            self.is_dirty = true;
-        }
-    }
-
+    /// Evaluates if necessary, and returns the requests to send and when to poll again.
     pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
-        self.update_failover(at.now);
+        self.poll_failover(at.now);
         let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|due| at.now >= due);
         if is_changed {
             self.evaluate(at, inputs, profile);
@@ -342,8 +313,8 @@ impl Agent {
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
-        let is_watch_stale = self.watch_check.is_missed(at.now, &self.roster);
-        let command = self.command(at.now);
+        let is_watch_stale = self.watch_check.take_miss(at.now, &self.roster);
+        let command = self.next_command(at.now);
 
         let deadlines = [
             request.deadline(),
@@ -371,25 +342,21 @@ impl Agent {
         if has_addresses || is_needed { MemberState::Active } else { MemberState::Idle }
     }
 
+    /// When the first timer is due that needs an evaluation.
     fn next_evaluation(&self) -> Option<Instant> {
         let deadlines = [
             self.roster.next_expiry(self.evaluated_at),
             self.duties.deadline(),
-            self.tracker.deadline(),
+            self.progress_tracker.deadline(),
             self.decision.deadline,
             self.recoveries.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
 
-    /// Whether too little of the entitlement is left to bind an address with a lifetime.
+    /// Whether renewals are so late that too little of the entitlement is left to bind an address with a lifetime.
     fn is_late(&self, now: Instant) -> bool {
         self.membership.until().is_none_or(|until| lifetime(Until::At(until), now).is_none())
-    }
-
-    fn is_denied(&self) -> bool {
-        matches!(self.member_failure, Some(RequestFailure::Denied(_)))
-            || matches!(self.command_failure, Some(RequestFailure::Denied(_)))
     }
 
     /// Derives the mode, the duties, this node's report and, on the coordinator, the next plan.
@@ -409,6 +376,7 @@ impl Agent {
 
         let was_coordinator = self.is_coordinator;
         self.is_coordinator = inputs.term.is_some();
+        // A new coordinator may have missed an API outage, after which the owners need time to renew.
         if self.is_coordinator && !was_coordinator && self.has_long_expired_owner(at.now) {
             self.grace.note_outage(at.now);
         }
@@ -416,13 +384,13 @@ impl Agent {
         self.update_duties(at.now, inputs);
         self.evaluate_failover(at.now, inputs, profile);
         self.progress.replaces = self.replaced().map(ToString::to_string).collect();
-        self.progress.is_absent = self.membership.is_absent();
-        self.progress.follows_leases = self.follows_service_leases().then(|| self.fell_back_at.unwrap_or_default());
+        self.progress.is_absent = self.is_absent();
+        self.progress.follows_leases = self.ignored_revision();
 
         self.decision = self.decide(at, inputs).unwrap_or_default();
-        self.form = self.choose_form(at.now);
+        self.decision_form = self.choose_form(at.now);
         if !self.is_coordinator {
-            self.command_failure = None;
+            self.failures.set_command_failure(None);
             self.upgraded_since = None;
             if was_coordinator && let Some(planner) = &mut self.planner {
                 planner.forget();
@@ -432,14 +400,11 @@ impl Agent {
 
     /// Derives this node's duties and its progress from the plan.
     fn update_duties(&mut self, now: Instant, inputs: &AgentInputs<'_>) {
-        // A process that starts just after an API outage learns of its replacement together with the plan.
-        if self.duties.all().is_empty() && self.is_reported_replaced(now) {
-            self.membership.begin_absence();
-        }
+        self.begin_absence_if_replaced(now);
 
         // If another process holds the member Lease, the plan's assignments to this node are that process's.
         let follows_plan = self.mode == PlacementMode::Placed && !self.membership.is_taken();
-        let plan = if follows_plan { self.store.plan() } else { None };
+        let plan = if follows_plan { self.plan_store.plan() } else { None };
         let node = &self.settings.node;
         self.duties.update(&DutyInputs {
             now,
@@ -447,12 +412,12 @@ impl Agent {
             plan,
             epoch: self.membership.epoch(),
             is_store_failing: self.membership.session().store().is_failing(now),
-            is_absent: self.membership.is_absent(),
+            is_absent: self.is_absent(),
         });
 
         let is_late = self.is_late(now);
         let inputs = ProgressInputs { now, node, plan, duties: self.duties.all(), is_late, local: inputs.local };
-        self.tracker.update(&inputs, &mut self.progress);
+        self.progress_tracker.update(&inputs, &mut self.progress);
     }
 }
 
@@ -461,7 +426,7 @@ impl Agent {
     /// Makes the next evaluation derive everything again, as the reference for the incremental one.
     pub(crate) fn forget(&mut self) {
         self.duties.invalidate();
-        self.tracker.forget();
+        self.progress_tracker.forget();
         if let Some(planner) = &mut self.planner {
             planner.forget();
         }

@@ -1,4 +1,12 @@
 //! Chooses the node for each address: the placement policy, apart from the protocol that moves addresses.
+//!
+//! The choice is made per *unit*: the demands that must be served by one node, because they share a Service, an address
+//! or a lease name. Among the nodes that can serve a unit, health decides first, then the Service's preference, and
+//! then the load. A move interrupts clients, so a unit leaves its node only for:
+//!
+//! - a healthier node, unless that has just had the same fault;
+//! - a preferred node, if the Service asks to fail back;
+//! - a *newcomer*, a node that has only just joined, if the unit was placed recently.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -39,13 +47,14 @@ pub(crate) struct Load {
 /// The outcome for one unit.
 #[derive(Debug, Default)]
 pub(crate) struct Choice<'a> {
+    /// `None` if no node can serve any of its demands.
     pub(crate) node: Option<Node>,
     /// The demands that the node cannot serve, each with the reason.
     pub(crate) unserved: Vec<(&'a Demand, String)>,
     /// Whether a change of any member may alter the choice, and not only one of the chosen node.
-    pub(crate) is_contested: bool,
+    pub(crate) depends_on_all_members: bool,
     /// Whether only the load keeps the unit from moving to a newcomer.
-    pub(crate) is_balanced: bool,
+    pub(crate) depends_on_load: bool,
     /// When a fail-back becomes due.
     pub(crate) deadline: Option<Instant>,
 }
@@ -93,8 +102,8 @@ struct Rank {
     is_not_coordinator: bool,
 }
 
-/// An owner that other nodes outrank.
-struct Displaced<'a> {
+/// An owner that is less healthy than another eligible node, or has lost its carrier.
+struct ImpairedOwner<'a> {
     member: &'a Member,
     lacks_carrier: bool,
 }
@@ -108,29 +117,43 @@ struct CurrentPlacement<'a> {
     newcomers: Option<&'a BTreeSet<Node>>,
 }
 
+/// Whether a node justifies moving a unit away from an equally healthy one.
+enum MoveVerdict {
+    Move,
+    Stay,
+    /// The node is a newcomer, and the load decides.
+    ByLoad {
+        evens_out: bool,
+    },
+    /// The unit fails back to the node once that has been healthy for long enough.
+    FailBackAt(Instant),
+}
+
 /// One round of choices, which tracks the load as it goes.
 pub(crate) struct Chooser<'a> {
     inputs: PlannerInputs<'a>,
     strategy: Strategy,
     coordinator: Node,
-    alive: Members<'a>,
+    /// The members that can be given an address, ordered by name.
+    candidates: Members<'a>,
+    /// The penalty of the healthiest candidate.
     lowest_penalty: Option<Penalty>,
     /// The number of addresses per node.
     load: BTreeMap<Node, usize>,
-    average: usize,
+    average_load: usize,
 }
 
 impl<'a> Chooser<'a> {
     pub(crate) fn new(strategy: Strategy, coordinator: Node, load: Load, inputs: PlannerInputs<'a>) -> Self {
-        let alive: Vec<_> = inputs.candidates().collect();
-        let lowest_penalty = alive.iter().map(|(_, member)| member.report.profile.penalty()).min();
-        let average = load.total / alive.len().max(1);
-        Self { inputs, strategy, coordinator, alive, lowest_penalty, load: load.by_node, average }
+        let candidates: Vec<_> = inputs.candidates().collect();
+        let lowest_penalty = candidates.iter().map(|(_, member)| member.report.profile.penalty()).min();
+        let average_load = load.total / candidates.len().max(1);
+        Self { inputs, strategy, coordinator, candidates, lowest_penalty, load: load.by_node, average_load }
     }
 
     /// Whether `node` can be given an address.
     pub(crate) fn is_candidate(&self, node: &Node) -> bool {
-        self.alive.binary_search_by_key(&node, |(name, _)| *name).is_ok()
+        self.candidates.binary_search_by_key(&node, |(name, _)| *name).is_ok()
     }
 
     /// Whether `node` suspects no fault, and no candidate is healthier.
@@ -149,16 +172,18 @@ impl<'a> Chooser<'a> {
         newcomers: Option<&BTreeSet<Node>>,
     ) -> Choice<'d> {
         let hints = UnitHints::of(unit);
-        let is_contested = hints.fails_back() || !current.is_some_and(|node| self.is_ideal(node, unit));
-        let mut choice = Choice { node: current.cloned(), is_contested, ..Choice::default() };
-        if !is_contested && newcomers.is_none() {
+        let is_on_ideal_node = current.is_some_and(|node| self.is_ideal(node, unit));
+        let depends_on_all_members = hints.fails_back() || !is_on_ideal_node;
+        let mut choice = Choice { node: current.cloned(), depends_on_all_members, ..Choice::default() };
+        if !depends_on_all_members && newcomers.is_none() {
             return choice;
         }
 
-        // A fault that the other nodes share is no reason to move.
         let (mut eligible, unserved) = self.eligible(unit, current);
         choice.unserved = unserved;
-        if let Some(owner) = current.and_then(|node| self.displaced(node, unit, &eligible, &choice.unserved)) {
+
+        // A fault that the other nodes share is no reason to move.
+        if let Some(owner) = current.and_then(|node| self.impaired_owner(node, unit, &eligible, &choice.unserved)) {
             eligible.retain(|(_, other)| self.is_better(other, &owner, unit));
             if eligible.is_empty() {
                 return choice;
@@ -173,8 +198,8 @@ impl<'a> Chooser<'a> {
         if let Some(current) = current
             && eligible.iter().any(|(node, _)| *node == current)
         {
-            let stay = CurrentPlacement { node: current, hints, size: unit.len(), newcomers };
-            eligible.retain(|(node, member)| self.is_improvement(node, member, &stay, &mut choice));
+            let placement = CurrentPlacement { node: current, hints, size: unit.len(), newcomers };
+            eligible = self.improvements(eligible, &placement, &mut choice);
             if eligible.is_empty() {
                 return choice;
             }
@@ -186,42 +211,58 @@ impl<'a> Chooser<'a> {
         choice
     }
 
-    /// Whether `node` justifies moving a unit whose node is as healthy. Notes in `choice` what could change that.
-    fn is_improvement(
+    /// The `nodes` that justify moving a unit whose node is as healthy. Notes in `choice` what could change that.
+    fn improvements(
         &self,
-        node: &Node,
-        member: &Member,
-        stay: &CurrentPlacement<'_>,
+        nodes: Members<'a>,
+        placement: &CurrentPlacement<'_>,
         choice: &mut Choice<'_>,
-    ) -> bool {
-        if node == stay.node || !member.report.profile.suspected.is_empty() {
-            return false;
+    ) -> Members<'a> {
+        let mut improvements = Vec::new();
+        for (node, member) in nodes {
+            let is_improvement = match self.judge_move(node, member, placement) {
+                MoveVerdict::Move => true,
+                MoveVerdict::Stay => false,
+                MoveVerdict::ByLoad { evens_out } => {
+                    choice.depends_on_load = true;
+                    evens_out
+                }
+                MoveVerdict::FailBackAt(due) => {
+                    choice.deadline = Some(choice.deadline.map_or(due, |deadline| deadline.min(due)));
+                    false
+                }
+            };
+            if is_improvement {
+                improvements.push((node, member));
+            }
+        }
+        improvements
+    }
+
+    fn judge_move(&self, node: &Node, member: &Member, placement: &CurrentPlacement<'_>) -> MoveVerdict {
+        if node == placement.node || !member.report.profile.suspected.is_empty() {
+            return MoveVerdict::Stay;
         }
 
-        let order = stay.hints.preference(node).cmp(&stay.hints.preference(stay.node));
+        let order = placement.hints.preference(node).cmp(&placement.hints.preference(placement.node));
         let is_preferred = order.is_lt();
-        let is_newcomer = stay.newcomers.is_some_and(|newcomers| newcomers.contains(node));
+        let is_newcomer = placement.newcomers.is_some_and(|newcomers| newcomers.contains(node));
         if is_newcomer {
             // The load decides only between equally preferred nodes, and only if addresses are spread.
             if order.is_ne() || self.strategy == Strategy::Pack {
-                return is_preferred;
+                return if is_preferred { MoveVerdict::Move } else { MoveVerdict::Stay };
             }
-            choice.is_balanced = true;
             // A move must even out the load, so the owner keeps at least the average.
-            let remaining = self.load(stay.node).saturating_sub(stay.size);
-            return remaining >= self.average && self.load(node) < remaining;
+            let remaining = self.load(placement.node).saturating_sub(placement.size);
+            return MoveVerdict::ByLoad { evens_out: remaining >= self.average_load && self.load(node) < remaining };
         }
-        if !is_preferred || !stay.hints.fails_back() {
-            return false;
+        if !is_preferred || !placement.hints.fails_back() {
+            return MoveVerdict::Stay;
         }
 
         // The delay keeps a flapping node from attracting the address each time.
         let due = member.steady_since + FAIL_BACK_DELAY;
-        let is_due = self.inputs.at.now >= due;
-        if !is_due {
-            choice.deadline = Some(choice.deadline.map_or(due, |deadline| deadline.min(due)));
-        }
-        is_due
+        if self.inputs.at.now >= due { MoveVerdict::Move } else { MoveVerdict::FailBackAt(due) }
     }
 
     fn rank(&self, node: &Node, member: &Member, hints: UnitHints<'_>) -> Rank {
@@ -243,13 +284,13 @@ impl<'a> Chooser<'a> {
     }
 
     /// The unit's owner, if its health or its carrier is about to cost it the unit.
-    fn displaced(
+    fn impaired_owner(
         &self,
         node: &Node,
         unit: &[&Demand],
         eligible: &Members<'a>,
         unserved: &[(&Demand, String)],
-    ) -> Option<Displaced<'a>> {
+    ) -> Option<ImpairedOwner<'a>> {
         if !self.is_candidate(node) {
             return None;
         }
@@ -261,6 +302,7 @@ impl<'a> Chooser<'a> {
             match self.obstacle(node, member, demand) {
                 None => {}
                 Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
+                // The owner is no longer eligible, so the unit has to move whatever the other nodes' health.
                 Some(
                     Obstacle::NoEndpoint
                     | Obstacle::NotAdvertised
@@ -272,12 +314,12 @@ impl<'a> Chooser<'a> {
                 }
             }
         }
-        let is_displaced = lacks_carrier || lowest < self.penalty(member, unit);
-        is_displaced.then_some(Displaced { member, lacks_carrier })
+        let is_outranked = lacks_carrier || lowest < self.penalty(member, unit);
+        is_outranked.then_some(ImpairedOwner { member, lacks_carrier })
     }
 
     /// Whether `other` is a better place than `owner`, apart from the faults that they share.
-    fn is_better(&self, other: &Member, owner: &Displaced<'_>, unit: &[&Demand]) -> bool {
+    fn is_better(&self, other: &Member, owner: &ImpairedOwner<'_>, unit: &[&Demand]) -> bool {
         // Until the grace period ends, reports may have been delayed by an API outage.
         let shared = recovery::shared(owner.member, other, self.inputs.grace.until());
         if owner.lacks_carrier && !shared.contains(&Impairment::Disconnected) {
@@ -303,10 +345,10 @@ impl<'a> Chooser<'a> {
             && unit.iter().all(|demand| self.obstacle(node, member, demand).is_none())
     }
 
-    /// The nodes that can serve the unit. A demand that would leave no node is skipped, so that it cannot take down
-    /// the older Services that it shares an address with.
+    /// The nodes that can serve the unit, and the demands that they cannot serve. A demand that would leave no node is
+    /// skipped, so that it cannot take down the older Services that it shares an address with.
     fn eligible<'d>(&self, unit: &[&'d Demand], current: Option<&Node>) -> (Members<'a>, Vec<(&'d Demand, String)>) {
-        let mut nodes = self.alive.clone();
+        let mut nodes = self.candidates.clone();
         // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
         nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
 
@@ -324,7 +366,7 @@ impl<'a> Chooser<'a> {
                 continue;
             }
 
-            let mut staying = self.alive.iter().filter(|(_, member)| !member.report.profile.is_leaving());
+            let mut staying = self.candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
             let is_servable_alone = staying.any(|node| obstacle(node).is_none());
             if is_servable_alone {
                 let reason = format!(
@@ -334,8 +376,9 @@ impl<'a> Chooser<'a> {
                 );
                 unserved.push((*demand, reason));
             } else {
-                let furthest = self.alive.iter().filter_map(obstacle).max();
-                unserved.push((*demand, explain(demand, furthest.as_ref())));
+                // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
+                let closest = self.candidates.iter().filter_map(obstacle).max();
+                unserved.push((*demand, explain(demand, closest.as_ref())));
             }
         }
 
@@ -376,7 +419,7 @@ impl<'a> Chooser<'a> {
 
     fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
         let mut failing =
-            self.alive.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
+            self.candidates.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
         failing.nth(1).is_some()
     }
 

@@ -1,4 +1,8 @@
-//! Derives from the plan which addresses this node serves. Only changed entries are evaluated.
+//! Derives from the plan which addresses this node serves. Each is a *duty*.
+//!
+//! A duty begins when the plan assigns the address to this node's current epoch. It can outlast that assignment: in a
+//! planned move the old owner serves until its successor has announced, so that clients see no gap. Only changed
+//! entries are evaluated.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +23,9 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Duty {
     pub(crate) term: u64,
+    /// The AS prepend count of the route.
     pub(crate) prepend: u8,
+    /// Whether the address is probed for conflicts first, defended, or yielded to a successor.
     pub(crate) tenure: Tenure,
     /// When the duty ends even if the node keeps renewing its Lease.
     pub(crate) limit: Option<Instant>,
@@ -28,42 +34,54 @@ pub(crate) struct Duty {
 }
 
 impl Duty {
-    fn limited(self, limit: Instant) -> Self {
+    /// The same duty, ending by `limit` at the latest.
+    fn with_limit(self, limit: Instant) -> Self {
         Self { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self }
     }
 
-    /// What remains of the duty under `entry`, unless the entry renews it. `is_stalled` if the API is down.
-    fn remainder(self, now: Instant, entry: Option<&Entry>, node: &str, is_stalled: bool) -> Option<Self> {
-        // A duty that is already ending runs until its limit.
-        let if_limited = if self.limit.is_some() { Some(self) } else { None };
-        let Some(entry) = entry else { return if_limited };
-        let is_owner = *entry.owner == *node;
-        match &entry.phase {
-            Phase::Offered { .. } if is_owner => self.yielding(now, is_stalled),
-            Phase::Releasing { .. } if is_owner => None,
-            _ if is_owner => if_limited,
-            Phase::Moving { from, .. } if **from == *node => self.yielding(now, is_stalled),
+    /// What remains of the duty once the plan's `entry` no longer assigns the address to `node` for good.
+    fn wind_down(self, now: Instant, entry: Option<&Entry>, node: &str, is_api_down: bool) -> Option<Self> {
+        let Some(entry) = entry else { return self.run_out() };
+        if *entry.owner == *node {
+            return match entry.phase {
+                Phase::Offered { .. } => self.await_successor(now, is_api_down),
+                Phase::Releasing { .. } => None,
+                // The assignment is to an earlier epoch of this node.
+                Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } => self.run_out(),
+            };
+        }
+
+        let is_successor_starting = matches!(&entry.phase, Phase::Moving { from, .. } if **from == *node);
+        if is_successor_starting {
+            self.await_successor(now, is_api_down)
+        } else if self.tenure == Tenure::Ending {
             // The successor has confirmed its announcement.
-            _ if self.tenure == Tenure::Ending => Some(self.limited(overlap_end(now))),
-            _ => None,
+            Some(self.with_limit(overlap_end(now)))
+        } else {
+            None
         }
     }
 
+    /// A duty that is already ending runs until its limit, and any other ends at once.
+    const fn run_out(self) -> Option<Self> {
+        if self.limit.is_some() { Some(self) } else { None }
+    }
+
     /// The duty while the successor starts.
-    fn yielding(self, now: Instant, is_stalled: bool) -> Option<Self> {
-        let duty = self.ending(now + HANDOVER_LIMIT)?;
+    fn await_successor(self, now: Instant, is_api_down: bool) -> Option<Self> {
+        let duty = self.begin_handover(now + HANDOVER_LIMIT)?;
         // While the API is down, nobody knows whether the successor has started. The entitlement and holdover still
         // limit the duty, and a successor's announcement wins.
-        Some(if is_stalled { Self { limit: None, ..duty } } else { duty })
+        Some(if is_api_down { Self { limit: None, ..duty } } else { duty })
     }
 
     /// The duty during a handover. An address that still needs a conflict probe is not served at all.
-    fn ending(self, limit: Instant) -> Option<Self> {
+    fn begin_handover(self, limit: Instant) -> Option<Self> {
         if self.tenure == Tenure::First {
             return None;
         }
         let ending = Self { tenure: Tenure::Ending, ..self };
-        Some(ending.limited(limit))
+        Some(ending.with_limit(limit))
     }
 }
 
@@ -73,6 +91,7 @@ pub(crate) struct DutyInputs<'a> {
     pub(crate) node: &'a str,
     /// Without a plan, only the duties that are already ending remain.
     pub(crate) plan: Option<&'a Plan>,
+    /// This node's epoch, once it has read its member Lease.
     pub(crate) epoch: Option<Epoch>,
     pub(crate) is_store_failing: bool,
     /// Whether the node serves nothing, because a successor may have taken its addresses.
@@ -83,14 +102,17 @@ pub(crate) struct DutyInputs<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Context {
     /// Whether the plan names this node's current epoch. Assignments are valid only for that one.
-    is_assignable: bool,
-    is_stalled: bool,
+    is_epoch_current: bool,
+    /// Whether the API is down while that epoch lasts, which suspends [`HANDOVER_LIMIT`].
+    is_api_down: bool,
     is_absent: bool,
 }
 
+/// This node's duties, and the inputs from which they were last derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Duties {
     all: Map<IpAddr, Duty>,
+    /// The duties that have a limit, ordered by it.
     limits: Schedule<Instant>,
     /// The inputs of the last update. Without a context, the next one evaluates all addresses.
     entries: Map<IpAddr, Entry>,
@@ -109,12 +131,12 @@ impl Duties {
 
     /// Ends all duties by `limit`, because their epoch is over.
     pub(crate) fn retire(&mut self, limit: Instant) {
-        self.replace_all(|duty| Some(duty.limited(limit)));
+        self.replace_all(|duty| Some(duty.with_limit(limit)));
     }
 
     /// Like [`Self::retire`], but yields each address to the first node that announces it.
     pub(crate) fn hand_over(&mut self, limit: Instant) {
-        self.replace_all(|duty| duty.ending(limit));
+        self.replace_all(|duty| duty.begin_handover(limit));
     }
 
     /// Makes the next update evaluate all addresses.
@@ -124,12 +146,12 @@ impl Duties {
 
     /// Follows the plan.
     pub(crate) fn update(&mut self, inputs: &DutyInputs<'_>) {
-        let named = inputs.plan.and_then(|plan| plan.epochs.get(inputs.node).copied());
-        let is_assignable = inputs.epoch.is_some() && named == inputs.epoch;
-        let is_stalled = is_assignable && inputs.is_store_failing;
-        let context = Context { is_assignable, is_stalled, is_absent: inputs.is_absent };
+        let epoch_in_plan = inputs.plan.and_then(|plan| plan.epochs.get(inputs.node).copied());
+        let is_epoch_current = inputs.epoch.is_some() && epoch_in_plan == inputs.epoch;
+        let is_api_down = is_epoch_current && inputs.is_store_failing;
+        let context = Context { is_epoch_current, is_api_down, is_absent: inputs.is_absent };
         for address in self.take_changes(inputs, context) {
-            let duty = self.duty(inputs, context, address);
+            let duty = self.evaluate(inputs, context, address);
             self.put(address, duty);
         }
     }
@@ -149,11 +171,12 @@ impl Duties {
         dirty
     }
 
-    fn duty(&self, inputs: &DutyInputs<'_>, context: Context, address: IpAddr) -> Option<Duty> {
+    /// The duty for one address: a regular one if the plan assigns it to this node, or what remains of an earlier one.
+    fn evaluate(&self, inputs: &DutyInputs<'_>, context: Context, address: IpAddr) -> Option<Duty> {
         let now = inputs.now;
         let before = self.all.get(&address).copied();
         let entry = self.entries.get(&address);
-        if context.is_assignable
+        if context.is_epoch_current
             && let Some(Entry { owner, term, prepend, needs_probe, phase }) = entry
             && **owner == *inputs.node
             && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. })
@@ -166,11 +189,11 @@ impl Duties {
             return Some(Duty { term: *term, prepend: *prepend, tenure, limit: None, since });
         }
 
-        let duty = before?.remainder(now, entry, inputs.node, context.is_stalled)?;
+        let duty = before?.wind_down(now, entry, inputs.node, context.is_api_down)?;
         // A node that does not serve has nothing to overlap with its successor.
-        let is_pointless = context.is_absent && duty.tenure == Tenure::Ending;
+        let is_overlap_needless = context.is_absent && duty.tenure == Tenure::Ending;
         let is_over = duty.limit.is_some_and(|limit| now >= limit);
-        if is_pointless || is_over { None } else { Some(duty) }
+        if is_overlap_needless || is_over { None } else { Some(duty) }
     }
 
     fn replace_all(&mut self, replace: impl Fn(Duty) -> Option<Duty>) {

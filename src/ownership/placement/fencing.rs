@@ -1,4 +1,7 @@
 //! Decides whether the routes of placed addresses need the AS path fence.
+//!
+//! A new owner's route must beat the stale route of a failed one. A lower MED does that only if routers compare the two
+//! nodes' MEDs. Otherwise owners prepend their AS, and each new owner prepends it one step less often.
 
 use super::report::Profile;
 use super::roster::Roster;

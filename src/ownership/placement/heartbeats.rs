@@ -9,10 +9,11 @@ use crate::base::clock::now;
 use crate::base::publish::Receiver;
 use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
 
+/// The agent's two registrations with the failure detector, and the takeovers that are still to be logged.
 pub(crate) struct Heartbeats {
-    /// This node's heartbeats and their state.
+    /// Requests the heartbeats to this node's successors, and reports their state.
     own: Client,
-    /// The other members, which change less often.
+    /// Lists the other members. It is separate because it is large and changes less often.
     directory: Client,
     pub(crate) evidence: Receiver<Evidence>,
     records: Records,
@@ -26,13 +27,15 @@ impl Heartbeats {
     pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
         let own = liveness.client(records.member(node).to_string());
+        // It holds no lease, and so needs no name in the status.
         let directory = liveness.client(String::new());
         Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
     }
 
-    /// Applies the result of a command.
+    /// Applies the result of a command. An early takeover counts only once its revocation has succeeded.
     pub(crate) fn handle_result(&mut self, has_succeeded: bool) {
-        if let Some(node) = self.revoking.take()
+        let revoked = self.revoking.take();
+        if let Some(node) = revoked
             && has_succeeded
         {
             self.record_takeover(Incident::EarlyTakeover, &node);
@@ -44,6 +47,7 @@ impl Heartbeats {
         self.own.report(agent.protection(now()));
         self.own.set_interest(agent.interest(now()));
         if let Some(Command::Revoke { report, .. }) = command {
+            // A revocation after the Lease has expired is no early takeover.
             self.revoking = agent.has_failed(&report.node).then(|| report.node.clone());
         }
         if !is_changed {

@@ -1,7 +1,14 @@
 //! Maintains this node's member Lease, and derives how long the node may serve addresses.
 //!
-//! A successful write of an active record entitles the node to serve, by the rules of [`Session`]. The coordinator
-//! revokes an epoch only after observing no change for the whole lease duration.
+//! A successful write of an active report *entitles* the node to serve until a deadline, by the rules of [`Session`].
+//! The plan assigns addresses to an *epoch*, one uninterrupted membership of the node. The coordinator revokes an epoch
+//! after observing no change for the whole lease duration; the node's next write then conflicts, and it starts a new
+//! one.
+//!
+//! The session also *fences* the node, which suspends the entitlement, when its successors stop acknowledging
+//! heartbeats. They may then revoke the epoch early.
+
+mod requests;
 
 use std::time::Duration;
 
@@ -14,6 +21,8 @@ use crate::ownership::election::record::Version;
 use crate::ownership::liveness::{AnnounceMode, Extension};
 use crate::ownership::session::{HoldoverPolicy, Session, is_same_host};
 use crate::settings::LeaseConfig;
+pub(super) use requests::NextRequest;
+pub(crate) use requests::{Request, RequestFailure, Response};
 
 /// The minimum interval between writes, which batches progress reports.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,62 +31,6 @@ const SUSPICION_TIME: Duration = Duration::from_millis(500);
 
 /// Limits the lease duration that another process's report can make this one wait for.
 const MAX_FOREIGN_DURATION: Duration = Duration::from_secs(3600);
-
-/// When the next request to the API is due.
-pub(super) enum NextRequest<T> {
-    Send(T),
-    /// Poll again at this time.
-    At(Instant),
-    /// A request is in flight, or there is nothing to send.
-    Idle,
-}
-
-impl<T> NextRequest<T> {
-    pub(super) const fn deadline(&self) -> Option<Instant> {
-        match self {
-            Self::At(at) => Some(*at),
-            Self::Send(_) | Self::Idle => None,
-        }
-    }
-
-    /// The request to send now, if any.
-    pub(super) fn into_due(self) -> Option<T> {
-        match self {
-            Self::Send(request) => Some(request),
-            Self::At(_) | Self::Idle => None,
-        }
-    }
-}
-
-/// A request for this node's member Lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
-    Read,
-    /// Replaces `version`, or creates the Lease.
-    Write {
-        version: Option<Version>,
-        report: Box<Report>,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Response {
-    /// The Lease, if it exists. Its report is `None` if it cannot be parsed.
-    Read(Option<Stored<Option<Box<Report>>>>),
-    Wrote(Version),
-    Failed(RequestFailure),
-}
-
-/// Why a request for a placement record failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RequestFailure {
-    /// The record has changed or was deleted.
-    Conflict,
-    /// The API rejects the request, for this reason.
-    Denied(String),
-    /// No API server responded. A write may have been applied.
-    Unavailable(String),
-}
 
 /// What this node wants to publish.
 #[derive(Clone, Copy, Debug)]
@@ -114,8 +67,9 @@ struct InFlight {
 pub(crate) struct Membership {
     config: LeaseConfig,
     node: String,
+    /// Identifies this process, and its host.
     instance: String,
-    known: StoredLease,
+    stored: StoredLease,
     /// `None` until the first read.
     epoch: Option<Epoch>,
     session: Session,
@@ -124,7 +78,9 @@ pub(crate) struct Membership {
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
-    not_before: Instant,
+    /// No request is sent before this time. It batches writes and paces retries.
+    earliest_request_at: Instant,
+    /// When the Lease is written even if nothing has changed.
     renew_at: Instant,
     /// `None` in a small cluster.
     cell: Option<CellReport>,
@@ -145,12 +101,12 @@ impl Membership {
             config,
             node: node.to_owned(),
             instance: instance.to_owned(),
-            known: StoredLease::Unknown,
+            stored: StoredLease::Unknown,
             epoch: None,
             inherited_until: None,
             in_flight: None,
             denied_since: None,
-            not_before: start,
+            earliest_request_at: start,
             renew_at: start,
             cell: None,
         }
@@ -186,23 +142,14 @@ impl Membership {
         self.session.extension(now)
     }
 
-    /// Whether this node serves nothing, because a successor may have taken its addresses.
-    pub(crate) const fn is_absent(&self) -> bool {
-        self.session.is_absent()
-    }
-
-    /// Stops serving until it is known that no successor serves this node's addresses.
-    pub(super) fn begin_absence(&mut self) {
-        self.session.begin_absence();
-    }
-
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
     pub(crate) const fn has_local_twin(&self) -> bool {
-        matches!(self.known, StoredLease::Taken { is_same_host: true, .. })
+        matches!(self.stored, StoredLease::Taken { is_same_host: true, .. })
     }
 
+    /// Whether another process with this node's name holds the Lease.
     pub(crate) const fn is_taken(&self) -> bool {
-        matches!(self.known, StoredLease::Taken { .. })
+        matches!(self.stored, StoredLease::Taken { .. })
     }
 
     /// When the request in flight was sent.
@@ -217,7 +164,7 @@ impl Membership {
 
     /// The state in the last confirmed write.
     pub(crate) fn stored_state(&self) -> Option<MemberState> {
-        match &self.known {
+        match &self.stored {
             StoredLease::Writable { report, .. } => report.as_ref().map(|report| report.state),
             StoredLease::Unknown | StoredLease::Taken { .. } => None,
         }
@@ -236,12 +183,12 @@ impl Membership {
         if self.in_flight.is_some() {
             return NextRequest::Idle;
         }
-        if now < self.not_before {
-            return NextRequest::At(self.not_before);
+        if now < self.earliest_request_at {
+            return NextRequest::At(self.earliest_request_at);
         }
-        let Some(epoch) = self.epoch else { return NextRequest::Send(self.read(now)) };
-        let StoredLease::Writable { version, report: stored } = &self.known else {
-            return NextRequest::Send(self.read(now));
+        let Some(epoch) = self.epoch else { return NextRequest::Send(self.start_read(now)) };
+        let StoredLease::Writable { version, report: stored } = &self.stored else {
+            return NextRequest::Send(self.start_read(now));
         };
 
         // The epoch must not be revoked while a previous process's addresses may still be bound.
@@ -257,18 +204,14 @@ impl Membership {
             return NextRequest::At(write_at);
         }
 
-        // Nobody has revoked the epoch, so the other nodes may have lost their path too. Fenced nodes are silent and
-        // look healthy, and the first one to report must not lose its addresses to them.
-        let is_disconnected = |profile: &Profile| profile.impairments.contains(&Impairment::Disconnected);
-        let was_disconnected = stored.as_ref().is_some_and(|stored| is_disconnected(&stored.profile));
-        let is_tentative = self.session.is_fenced() && is_disconnected(content.profile) && !was_disconnected;
+        let is_tentative = self.is_disconnection_tentative(stored.as_deref(), content.profile);
+        let version = version.clone();
         let mut report = Box::new(self.report(now, epoch, content));
         if is_tentative {
             report.profile.impairments.remove(&Impairment::Disconnected);
             report.profile.suspected.insert(Impairment::Disconnected);
         }
 
-        let version = version.clone();
         self.session.sending_write(now, report.group.clone());
         // An idle epoch can be revoked as soon as the write is stored.
         if state != MemberState::Active {
@@ -278,14 +221,24 @@ impl Membership {
         NextRequest::Send(Request::Write { version, report })
     }
 
-    fn read(&mut self, now: Instant) -> Request {
+    /// Whether a lost connection in `profile` is first reported as a mere suspicion.
+    ///
+    /// This node is fenced and nobody has revoked its epoch, so the other nodes may have lost their path too. Fenced
+    /// nodes are silent and look healthy, and the first one to report must not lose its addresses to them.
+    fn is_disconnection_tentative(&self, stored: Option<&Report>, profile: &Profile) -> bool {
+        let is_disconnected = profile.impairments.contains(&Impairment::Disconnected);
+        let was_reported = stored.is_some_and(|stored| stored.profile.impairments.contains(&Impairment::Disconnected));
+        self.session.is_fenced() && is_disconnected && !was_reported
+    }
+
+    fn start_read(&mut self, now: Instant) -> Request {
         self.in_flight = Some(InFlight { sent: now, report: None, is_tentative: false });
         self.session.sending_read(now);
         Request::Read
     }
 
-    /// Whether `stored` has everything that must not wait for the next renewal. The successors can, and so can the
-    /// coordinator's moves, because every node receives its writes.
+    /// Whether `stored` has everything that must not wait for the next renewal. A change of the successors can wait. So
+    /// can the coordinator's requests to change cells, whose writes are costly because every node receives them.
     fn is_up_to_date(&self, stored: &Report, content: ReportContent<'_>) -> bool {
         let cell_id = |cell: &CellReport| cell.id;
         stored.state == content.state
@@ -311,6 +264,7 @@ impl Membership {
         }
     }
 
+    /// Applies the response to the request in flight.
     pub(crate) fn handle(&mut self, at: Moment, response: Response) {
         let Some(InFlight { sent, report, is_tentative }) = self.in_flight.take() else { return };
         self.denied_since = match response {
@@ -325,11 +279,12 @@ impl Membership {
             (Response::Wrote(version), Some(report)) => {
                 // The time counts from now, because the fault may have delayed this write and those of the others.
                 if is_tentative {
-                    self.not_before = at.now + SUSPICION_TIME;
+                    self.earliest_request_at = at.now + SUSPICION_TIME;
                 }
                 self.handle_write(at.now, sent, version, report);
             }
-            (Response::Wrote(_), None) => self.known = StoredLease::Unknown,
+            // A read cannot have this response, so nothing is known about the Lease.
+            (Response::Wrote(_), None) => self.stored = StoredLease::Unknown,
             (Response::Failed(failure), _) => self.handle_failure(at.now, sent, &failure),
         }
     }
@@ -344,20 +299,21 @@ impl Membership {
 
         let period = if is_active { self.config.retry_period } else { PERIOD };
         self.renew_at = sent + period;
-        self.not_before = self.not_before.max(sent + MIN_INTERVAL);
-        self.known = StoredLease::Writable { version: Some(version), report: Some(report) };
+        self.earliest_request_at = self.earliest_request_at.max(sent + MIN_INTERVAL);
+        self.stored = StoredLease::Writable { version: Some(version), report: Some(report) };
     }
 
     fn handle_failure(&mut self, now: Instant, sent: Instant, failure: &RequestFailure) {
-        self.not_before = match failure {
+        self.earliest_request_at = match failure {
             RequestFailure::Conflict => sent + MIN_INTERVAL,
             RequestFailure::Unavailable(_) => self.session.retry_at(sent),
             RequestFailure::Denied(_) if self.is_denied_briefly(now) => self.session.retry_at(sent),
+            // Only an operator can fix the permissions, so retries are rare.
             RequestFailure::Denied(_) => sent + self.config.duration,
         };
         // The stored version is unknown now, so the next request is a read.
         if !self.is_taken() {
-            self.known = StoredLease::Unknown;
+            self.stored = StoredLease::Unknown;
         }
     }
 
@@ -372,54 +328,59 @@ impl Membership {
         }
     }
 
-    /// Applies a consistent read.
+    /// Applies a consistent read, which decides whether the epoch continues.
     fn handle_read(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
         let version = stored.as_ref().map(|stored| stored.version.clone());
         let report = stored.and_then(|stored| stored.value);
-        let is_first = self.epoch.is_none() && !self.is_taken();
-        if is_first && let Some(previous) = &report {
+        let is_first_read = self.epoch.is_none() && !self.is_taken();
+        if is_first_read && let Some(previous) = &report {
             self.inherit(at.now, previous);
         }
 
         match report.filter(|report| report.state != MemberState::Revoked) {
+            // The epoch continues.
             Some(report) if report.instance == self.instance => {}
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
-            Some(report) if is_first && is_same_host(&report.instance, &self.instance) => {
+            Some(report) if is_first_read && is_same_host(&report.instance, &self.instance) => {
                 self.epoch = Some(report.epoch);
                 self.inherited_until = (report.state == MemberState::Active).then(|| at.now + self.config.duration);
             }
             // Another process has this node's name.
-            Some(report) if !is_first || report.state == MemberState::Active => {
-                if let Some(version) = &version
-                    && self.defer_to(at.now, version, &report)
-                {
-                    return;
+            Some(report) if !is_first_read || report.state == MemberState::Active => {
+                if let Some(version) = &version {
+                    let free_at = self.foreign_expiry(at.now, version, &report);
+                    if at.now < free_at {
+                        self.defer_to(at.now, version, &report, free_at);
+                        return;
+                    }
                 }
                 self.renew_epoch(at);
             }
             // The Lease is missing, revoked, or left idle by another host.
             Some(_) | None => self.renew_epoch(at),
         }
-        self.known = StoredLease::Writable { version, report: None };
+        self.stored = StoredLease::Writable { version, report: None };
     }
 
-    /// Leaves the Lease to the process that wrote `report`, unless it has stayed unchanged until it has expired.
-    /// Returns whether the Lease is still taken.
-    fn defer_to(&mut self, now: Instant, version: &Version, report: &Report) -> bool {
-        let free_at = match &self.known {
-            StoredLease::Taken { version: known, free_at, .. } if known == version => *free_at,
-            _ if report.state == MemberState::Active => now + report.duration().min(MAX_FOREIGN_DURATION),
-            _ => now + GONE_AFTER,
-        };
-        if now >= free_at {
-            return false;
+    /// When the Lease that another process has written expires, counted from when this version was first read.
+    fn foreign_expiry(&self, now: Instant, version: &Version, report: &Report) -> Instant {
+        if let StoredLease::Taken { version: known, free_at, .. } = &self.stored
+            && known == version
+        {
+            return *free_at;
         }
+        match report.state {
+            MemberState::Active => now + report.duration().min(MAX_FOREIGN_DURATION),
+            MemberState::Idle | MemberState::Revoked => now + GONE_AFTER,
+        }
+    }
 
+    /// Leaves the Lease to the process that wrote `report`, and keeps reading it until `free_at`.
+    fn defer_to(&mut self, now: Instant, version: &Version, report: &Report, free_at: Instant) {
         let is_same_host = is_same_host(&report.instance, &self.instance);
-        self.known = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
+        self.stored = StoredLease::Taken { version: version.clone(), free_at, is_same_host };
         self.session.relinquish();
         self.session.store_answered(now);
-        self.not_before = free_at.min(now + self.config.retry_period);
-        true
+        self.earliest_request_at = free_at.min(now + self.config.retry_period);
     }
 }

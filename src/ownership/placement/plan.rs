@@ -1,4 +1,11 @@
 //! The plan: the owner of every placed address, and its stored form.
+//!
+//! The coordinator writes the plan. It advances an entry to the next [`Phase`] when the owner has acknowledged the
+//! last:
+//!
+//! ```text
+//! Starting ─► Settled ─► Offered ─► Moving (new owner) ─► Settled ─► Releasing ─► removed
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -16,6 +23,7 @@ pub(crate) const ENTRY_BUDGET: usize = WHOLE_PLAN_ADDRESSES * entry_size(&IpAddr
 
 /// The longest stored form of the entry for `address`, in bytes.
 pub(crate) const fn entry_size(address: &IpAddr) -> usize {
+    // The owner, the term, the prepend count and the phase, with their separators.
     const FIELDS: usize = 39;
     const IPV4_TEXT: usize = 15;
     const IPV6_TEXT: usize = 39;
@@ -30,7 +38,8 @@ pub(crate) type Node = Arc<str>;
 pub(crate) struct Plan {
     /// Increases with every write.
     pub(crate) revision: u64,
-    /// No address is placed until all active nodes have applied this revision. They may still follow a lost plan.
+    /// Set when a plan was lost, which nodes may still follow. No address is placed until all active nodes have applied
+    /// this revision. Otherwise zero.
     pub(crate) barrier: u64,
     /// Whether an older vipcast is present, so that the nodes use its per-Service leases instead.
     pub(crate) is_suspended: bool,

@@ -1,13 +1,24 @@
 //! The coordinator's protocol: revokes the epochs of failed nodes, and moves each address towards its chosen node.
 //!
-//! Each round starts from the stored plan, and evaluates only the addresses that `changes` finds. A rule that reads a
-//! new input must be matched there; the tests compare every round with one that evaluates all addresses.
+//! Each *round* starts from the stored plan and computes the next one, in these steps:
+//!
+//! 1. `owners` finds the owners that have failed, and revokes their epochs.
+//! 2. `changes` finds the addresses that need an evaluation. A rule that reads a new input must be matched there; the
+//!    tests compare every round with one that evaluates all addresses.
+//! 3. `round` advances the changes that owners have acknowledged.
+//! 4. `targets` and `spreading` choose a node for each address, and `steering` starts the changes that lead there.
+//! 5. `fence` maintains the AS path lengths.
+//!
+//! The entries of the new plan are kept in the `ledger`.
 
 mod changes;
 mod fence;
 mod ledger;
 mod owners;
+mod round;
+mod spreading;
 mod steering;
+mod targets;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +30,7 @@ use super::choice::Strategy;
 use super::demand::Demands;
 use super::fencing::Fence;
 use super::grace::Grace;
-use super::plan::{Entry, Node, Phase, Plan};
+use super::plan::{Node, Plan};
 use super::report::{Attachment, MemberState};
 use super::roster::{Member, Roster};
 use super::schedule::Schedule;
@@ -29,10 +40,10 @@ use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::elector::Moment;
-use crate::ownership::election::record::LAST_TERM;
 use crate::settings::LeaseConfig;
 use changes::Cache;
 use owners::OwnerStatus;
+use round::Round;
 
 /// With more members than this, only the coordinator watches all of them.
 pub(crate) const SMALL_CLUSTER: usize = 16;
@@ -99,146 +110,40 @@ pub(crate) struct Planner {
     strategy: Strategy,
     /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
     configured_fence: Option<u8>,
-    /// Whether addresses are probed for conflicts before their first use.
-    probes: bool,
+    /// With ARP, addresses are probed for conflicts before their first use, and successors take them in an outage.
+    uses_arp: bool,
+    /// The term of the Services lease in the last round.
+    term: u64,
+    /// Since when no node has been eligible for a placed address.
+    ineligible_since: BTreeMap<IpAddr, Instant>,
+    /// Until when new entries may be served by kube-vip or an older vipcast.
+    inherits_until: Option<Instant>,
+
+    // The state of `owners`.
     /// Since when each owner has been missing, or idle with an unacknowledged change.
     silent_since: BTreeMap<Node, Instant>,
     /// Since when each owner has been unable to read the plan.
     uninformed_since: BTreeMap<Node, Instant>,
-    /// Since when no node has been eligible for a placed address.
-    ineligible_since: BTreeMap<IpAddr, Instant>,
-    /// When recently created entries stop being spread to newcomers.
+    /// The active members that had not acknowledged [`Plan::barrier`] in the last round.
+    behind_barrier: BTreeSet<Node>,
+    /// Until when a node without a member Lease may be following a lost plan.
+    missing_until: Option<Instant>,
+
+    // The state of `spreading`.
+    /// When recently created entries stop being spread to nodes that have just joined.
     spread_until: Schedule<Instant>,
     /// The nodes that have served an address and have had their share of the recent ones.
     established_nodes: BTreeSet<Node>,
+
+    // The state of `fence`.
     /// The addresses that this coordinator placed without the fence, and whose owners have not failed since.
     unfenced: BTreeSet<IpAddr>,
-    /// The term of the Services lease in the last round.
-    term: u64,
-    /// Since when each address that is kept only for its fence has had no owner.
+    /// Since when each address that is kept only for its prepend count has had no owner.
     vacant_since: BTreeMap<IpAddr, Instant>,
     /// When the routes of all previous owners have expired.
     stale_until: Option<Instant>,
-    /// Until when new entries may be served by kube-vip or an older vipcast.
-    inherits_until: Option<Instant>,
-    /// The active members that had not passed the barrier in the last round.
-    behind: BTreeSet<Node>,
-    /// Until when a node without a member Lease may be following a lost plan.
-    missing_until: Option<Instant>,
+
     cache: Cache,
-}
-
-/// The state of one round. The entries that it makes are in the ledger.
-struct Round<'a> {
-    inputs: PlannerInputs<'a>,
-    /// The plan that it starts from.
-    stored: Plan,
-    /// The revision of the plan that it makes.
-    revision: u64,
-    fence: Fence,
-    /// The owners that are not known to be alive.
-    statuses: BTreeMap<Node, OwnerStatus>,
-    /// The addresses that it evaluates.
-    visited: BTreeSet<IpAddr>,
-    /// The entries of revoked owners, and released ones for which routers may still have an earlier owner's route.
-    orphans: BTreeMap<IpAddr, Entry>,
-    /// The Services that it evaluates, and why some of them are not served.
-    services: BTreeSet<ObjectName>,
-    unserved: BTreeMap<ObjectName, String>,
-    barrier: u64,
-    revoke: Vec<Node>,
-    deadline: Option<Instant>,
-}
-
-impl<'a> Round<'a> {
-    fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
-        let revision = next_revision(current, inputs.roster);
-        // If no node has ever applied a plan, none can be following a lost one.
-        let barrier = if revision > 1 { revision } else { 0 };
-        let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
-        Self {
-            inputs,
-            barrier: stored.barrier,
-            stored,
-            revision,
-            fence,
-            statuses: BTreeMap::new(),
-            visited: BTreeSet::new(),
-            orphans: BTreeMap::new(),
-            services: BTreeSet::new(),
-            unserved: BTreeMap::new(),
-            revoke: Vec::new(),
-            deadline: None,
-        }
-    }
-
-    /// Whether an owner may have failed. Its entries stay unchanged until its epoch is renewed or revoked.
-    fn is_suspect(&self, node: &Node) -> bool {
-        matches!(self.statuses.get(node), Some(OwnerStatus::Suspect | OwnerStatus::Uninformed))
-    }
-
-    /// The entry after the change that its owner has acknowledged. `None` once the address is released.
-    fn advance(&mut self, address: IpAddr, entry: Entry) -> Option<Entry> {
-        let inputs = self.inputs;
-        let since = self.revision;
-        let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
-
-        let is_informed = self.statuses.get(&entry.owner) != Some(&OwnerStatus::Uninformed);
-        let is_restarted = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
-        let is_applied = is_informed && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
-        let is_done = is_applied && !report.progress.is_pending(address);
-        Some(match &entry.phase {
-            Phase::Releasing { .. } if is_done => {
-                // If routers may have a stale route, the next owner must know the prepend count.
-                if entry.prepend < self.fence.full_prepend {
-                    self.orphans.insert(address, entry);
-                }
-                return None;
-            }
-            // The owner has agreed to yield. If its successor has failed meanwhile, it keeps the address.
-            Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
-                Some(member) if member.is_alive(inputs.at.now) => {
-                    self.reassign(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
-                }
-                Some(_) | None => self.restart(&entry),
-            },
-            // A new epoch starts without addresses, so the owner has to announce this one again.
-            Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => self.restart(&entry),
-            Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
-                Entry { needs_probe: false, phase: Phase::Settled, ..entry }
-            }
-            _ => entry,
-        })
-    }
-
-    /// The entry that makes the owner announce its address in a new term.
-    fn restart(&self, entry: &Entry) -> Entry {
-        self.reassign(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
-    }
-
-    /// Whether `at` has passed. If not, schedules a round for it.
-    fn poll_timer(&mut self, at: Instant) -> bool {
-        if self.inputs.at.now >= at {
-            return true;
-        }
-        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
-        false
-    }
-
-    /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
-    fn term(&self, previous: u64) -> u64 {
-        let lowest = self.inputs.term.max(previous + 1);
-        let term = self.inputs.at.wall.seconds().max(lowest);
-        term.min(LAST_TERM)
-    }
-
-    /// The entry that gives `previous`'s address to `owner`.
-    fn reassign(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
-        // A new owner needs a shorter AS path, because routers may still have its predecessor's route.
-        let prepend =
-            if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
-        Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
-    }
 }
 
 /// The revision of the plan that follows `plan`. It exceeds every acknowledgement, even after an etcd restore.
@@ -250,13 +155,13 @@ pub(crate) fn next_revision(plan: Option<&Plan>, roster: &Roster) -> u64 {
 }
 
 impl Planner {
-    pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, probes: bool) -> Self {
+    pub(crate) fn new(config: LeaseConfig, node: &str, strategy: Strategy, fence: Option<u8>, uses_arp: bool) -> Self {
         Self {
             config,
             node: node.into(),
             strategy,
             configured_fence: fence,
-            probes,
+            uses_arp,
             silent_since: BTreeMap::new(),
             uninformed_since: BTreeMap::new(),
             ineligible_since: BTreeMap::new(),
@@ -267,7 +172,7 @@ impl Planner {
             vacant_since: BTreeMap::new(),
             stale_until: None,
             inherits_until: None,
-            behind: BTreeSet::new(),
+            behind_barrier: BTreeSet::new(),
             missing_until: None,
             cache: Cache::default(),
         }
@@ -307,19 +212,20 @@ impl Planner {
 
         let mut changes = self.rebase(&round.stored);
         self.check_owners(&mut round);
-        self.add_changes(&mut round, &mut changes);
+        self.compare_inputs(&mut round, &mut changes);
         for address in &changes.addresses {
             self.visit(&mut round, *address);
         }
 
-        if !self.has_passed_barrier(&mut round) {
+        let has_passed_barrier = self.check_barrier(&mut round);
+        if !has_passed_barrier {
             // Nothing is placed, so the first round after the barrier has to evaluate everything.
             self.cache.context = None;
             self.cache.unserved = Map::new();
         } else if !changes.is_empty() {
             self.place(&mut round);
         }
-        self.keep_fences(&mut round);
+        self.keep_vacant_entries(&mut round);
         self.restore_fence(&mut round);
         round
     }
@@ -329,21 +235,21 @@ impl Planner {
         if !round.visited.insert(address) {
             return;
         }
-        self.cache.wakeups.put(address, None);
-        self.cache.contested.remove(&address);
-        self.cache.load_dependent.remove(&address);
-        self.cache.uncompared.remove(&address);
+        self.cache.clear_triggers(address);
 
         let entry = match self.cache.ledger.entries().get(&address).cloned() {
-            Some(entry) if round.statuses.get(&entry.owner) != Some(&OwnerStatus::Gone) => {
+            Some(entry) if round.status_of(&entry.owner) == OwnerStatus::Gone => {
+                // Routers may keep the failed owner's route.
+                self.unfenced.remove(&address);
+                round.orphans.insert(address, entry);
+                None
+            }
+            Some(entry) => {
                 let entry = self.adjust_fence(round, address, entry);
                 round.advance(address, entry)
             }
-            orphan => {
+            None => {
                 self.unfenced.remove(&address);
-                if let Some(entry) = orphan {
-                    round.orphans.insert(address, entry);
-                }
                 None
             }
         };
@@ -351,7 +257,7 @@ impl Planner {
     }
 
     /// Whether `at` has passed. If not, schedules an evaluation of `address` for it.
-    fn poll_timer(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
+    fn is_due_or_wake(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
         if now < at {
             self.wake(address, at);
         }
@@ -364,6 +270,7 @@ impl Planner {
         self.cache.wakeups.put(address, Some(earliest));
     }
 
+    /// Turns the ledger and the findings of the round into a decision.
     fn conclude(&mut self, mut round: Round<'_>) -> Decision {
         for service in round.services {
             let reason = round.unserved.remove(&service);

@@ -1,6 +1,8 @@
 //! Derives what this node reports about its addresses: acknowledgements, failures and conflicts.
 //!
-//! Only the addresses whose entry, duty or local state has changed are evaluated.
+//! The coordinator completes a change of the plan once the owner has acknowledged its revision and no longer lists the
+//! address as *pending*. It moves an address away from a node that lists it as *failed*. Only the addresses whose
+//! entry, duty or local state has changed are evaluated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -49,10 +51,13 @@ impl LocalState {
     }
 }
 
+/// A failure to announce one address. It is reported if it lasts, and then remembered after the address has moved, so
+/// that it does not return at once.
 #[derive(Clone, Debug)]
 struct AnnounceFailure {
     /// When the failure starts to count.
-    from: Instant,
+    counts_from: Instant,
+    /// Whether it was still observed at that time.
     is_reported: bool,
     reason: String,
     /// When it is forgotten; `None` until this node has lost the duty and another has succeeded.
@@ -64,9 +69,9 @@ impl AnnounceFailure {
     fn observe(known: Option<Self>, now: Instant, state: LocalState) -> Option<Self> {
         match state {
             LocalState::Failed(reason) => {
-                let from = known.as_ref().map_or(now + FAILURE_DELAY, |known| known.from);
+                let counts_from = known.as_ref().map_or(now + FAILURE_DELAY, |known| known.counts_from);
                 let until = known.and_then(|known| known.until);
-                Some(Self { from, is_reported: from <= now, reason, until })
+                Some(Self { counts_from, is_reported: counts_from <= now, reason, until })
             }
             LocalState::Announced(_) => None,
             // A failure counts only if it lasts.
@@ -76,8 +81,8 @@ impl AnnounceFailure {
         }
     }
 
-    /// The failure, unless it is forgotten.
-    fn remembered(self, now: Instant, has_duty: bool, entry: Option<&Entry>) -> Option<Self> {
+    /// Keeps the failure while it matters, and starts its expiry once another node serves the address.
+    fn unless_forgotten(self, now: Instant, has_duty: bool, entry: Option<&Entry>) -> Option<Self> {
         if !has_duty && !self.is_reported {
             return None;
         }
@@ -91,7 +96,7 @@ impl AnnounceFailure {
     }
 
     fn deadline(&self, now: Instant) -> Option<Instant> {
-        if now < self.from { Some(self.from) } else { self.until }
+        if now < self.counts_from { Some(self.counts_from) } else { self.until }
     }
 }
 
@@ -129,6 +134,7 @@ pub(crate) struct ProgressTracker {
     dirty: BTreeSet<IpAddr>,
     /// The revision that this node has to acknowledge for each of them.
     awaited: Schedule<u64>,
+    /// Those of them that are not yet announced or not yet withdrawn.
     pending: BTreeSet<IpAddr>,
     conflicts: BTreeMap<IpAddr, String>,
     failures: BTreeMap<IpAddr, AnnounceFailure>,
@@ -208,13 +214,14 @@ impl ProgressTracker {
         }
 
         let has_duty = inputs.duties.contains_key(&address);
-        let failure = failure.and_then(|failure| failure.remembered(inputs.now, has_duty, entry));
+        let failure = failure.and_then(|failure| failure.unless_forgotten(inputs.now, has_duty, entry));
         self.timers.put(address, failure.as_ref().and_then(|failure| failure.deadline(inputs.now)));
         if let Some(failure) = failure {
             self.failures.insert(address, failure);
         }
     }
 
+    /// Copies the lists into `progress`, each up to its limit.
     fn report(&self, progress: &mut Progress) {
         // A truncated list names the first address that it omits, and all higher ones count as pending.
         let mut pending = self.pending.iter().copied();

@@ -1,40 +1,35 @@
 //! Stores the plan and the member reports in Lease objects, which kube-vip's RBAC rules already allow.
+//!
+//! Each record is JSON in one annotation, and the Lease's labels decide which nodes' watches show it. This module names
+//! and decodes the Leases, `watching` turns them into events for the agent, and `writing` carries out its requests.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod watching;
+mod writing;
+
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
 
-use super::agent::{Command, WatchEvent, WatchScope};
-use super::membership::{Request, RequestFailure, Response};
+use super::agent::WatchScope;
 use super::report::{Impairment, MemberState, Report, Stored};
-use super::roster::ObservedLease;
-use super::storage::{Head, PlanWrite, SLOTS, Shard, ShardLease};
 use super::succession::Cell;
-use crate::base::publish;
 use crate::base::vip::ObjectName;
-use crate::integrations::kube::{self, CallError, Rejection, Selector, WatchUpdate};
 use crate::ownership::election::names::{candidate_lease, label_value};
-use crate::ownership::election::record::{MicroTime, Version};
-use crate::ownership::election::store::LeaseStore;
+use crate::ownership::election::record::Version;
 use crate::settings::{LeaseConfig, ServicesConfig};
 
 /// The annotation with a member's [`Report`].
 const REPORT: &str = "vipcast.io/member";
-/// The annotation with the [`Head`] of the plan.
+/// The annotation with the head of the plan: all of a small plan, or the index of a sharded one.
 const PLAN: &str = "vipcast.io/plan";
-/// The annotation with a [`Shard`].
+/// The annotation with a shard of a large plan.
 const SHARD: &str = "vipcast.io/plan-shard";
 /// The class that kube-vip and vipcast serve by default.
 const DEFAULT_CLASS: &str = "kube-vip.io/kube-vip-class";
 
 impl WatchScope {
-    const ALL: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
+    /// The scopes that have a label of their own.
+    const LABELED: [Self; 4] = [Self::All, Self::Broadcast, Self::Healthy, Self::Proxied];
 
     /// The label that selects the records in this scope.
     const fn label(self) -> &'static str {
@@ -46,10 +41,12 @@ impl WatchScope {
         }
     }
 
+    /// Whether a watch with this scope shows the member Lease with `report`.
     fn includes(self, report: &Report, is_coordinator: bool) -> bool {
         let mut impairments = report.profile.impairments.iter();
         match self {
             Self::All => true,
+            // The narrower scopes leave out a member whose epoch has ended.
             _ if report.state == MemberState::Revoked => false,
             Self::Broadcast => is_coordinator,
             Self::Cell(cell) => is_coordinator || report.cell() == Some(cell),
@@ -112,6 +109,7 @@ impl Records {
         ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.base), "plan"))
     }
 
+    /// The Lease for shards with the number `slot`.
     fn shard(&self, slot: usize) -> ObjectName {
         let name = candidate_lease(&format!("{}-placement", self.base), &format!("shard-{slot}"));
         ObjectName::new(&self.namespace, &name)
@@ -121,238 +119,17 @@ impl Records {
     fn cell_value(&self, cell: Cell) -> String {
         label_value(&format!("{}-cell-{cell}", self.base))
     }
-
-    fn selector(&self, scope: WatchScope) -> String {
-        let label = scope.label();
-        let value = label_value(&self.base);
-        if let WatchScope::Cell(cell) = scope {
-            return format!("{label} in ({value},{})", self.cell_value(cell));
-        }
-        format!("{label}={value}")
-    }
-
-    /// Lists and watches the records in `scope`. The stream lists again after `idle` without an event.
-    pub(crate) fn watch(
-        &self,
-        store: Box<dyn LeaseStore>,
-        scope: WatchScope,
-        idle: publish::Receiver<Duration>,
-    ) -> BoxStream<'static, WatchEvent> {
-        let select = Selector::Labels(self.selector(scope));
-        let updates = store.watch(kube::WatchScope { namespace: self.namespace.clone(), select }, self.timeout, idle);
-        let records = self.clone();
-        updates.filter_map(move |update| std::future::ready(records.event(scope, update))).boxed()
-    }
-
-    fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
-        let plan_name = self.plan();
-        Some(match update {
-            WatchUpdate::All { items, .. } => {
-                let members = items.iter().filter_map(|lease| self.observed_lease(lease)).collect();
-                let shards = items.iter().filter_map(|lease| self.shard_lease(lease)).collect();
-                let plan = items.iter().find(|lease| is_named(lease, &plan_name)).map(stored_head);
-                WatchEvent::List { scope, plan, shards, members }
-            }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) if is_named(&lease, &plan_name) => {
-                WatchEvent::Plan(Some(stored_head(&lease)))
-            }
-            WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => match self.shard_lease(&lease) {
-                Some((slot, lease)) => WatchEvent::Shard { slot, lease: Some(lease) },
-                None => WatchEvent::Member(Box::new(self.observed_lease(&lease)?)),
-            },
-            WatchUpdate::Gone(lease) if is_named(&lease, &plan_name) => WatchEvent::Plan(None),
-            WatchUpdate::Gone(lease) => match self.shard_lease(&lease) {
-                Some((slot, _)) => WatchEvent::Shard { slot, lease: None },
-                None => WatchEvent::MemberGone(self.observed_lease(&lease)?.report.value.node),
-            },
-        })
-    }
-
-    /// The slot and content of a shard's Lease. `None` for any other Lease.
-    fn shard_lease(&self, lease: &Lease) -> Option<(usize, ShardLease)> {
-        if annotation(lease, REPORT).is_some() {
-            return None;
-        }
-        let slot = (0..SLOTS).find(|slot| is_named(lease, &self.shard(*slot)))?;
-        let value = annotation(lease, SHARD).and_then(Shard::decode).map(Arc::new);
-        Some((slot, Stored { version: PlanVersion::of(lease).encode(), value }))
-    }
-
-    /// `None` for a Lease that is not the member Lease of the node that it names.
-    fn observed_lease(&self, lease: &Lease) -> Option<ObservedLease> {
-        let report = report(lease)?;
-        if !is_named(lease, &self.member(&report.node)) {
-            return None;
-        }
-        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
-        Some(ObservedLease {
-            report: stored(lease, report),
-            renewed: renewed.map(|time| MicroTime(time.0.as_microsecond())),
-        })
-    }
-
-    /// Sends a request for this node's member Lease. `last` is the stored Lease, whose foreign metadata is preserved.
-    pub(crate) async fn send(
-        &self,
-        store: &mut dyn LeaseStore,
-        last: &mut Option<Lease>,
-        node: &str,
-        is_coordinator: bool,
-        request: Request,
-    ) -> Response {
-        match request {
-            Request::Read => match store.get(self.member(node), self.timeout).await {
-                Ok(lease) => {
-                    *last = lease;
-                    let member = last.as_ref().map(|lease| stored(lease, report(lease).map(Box::new)));
-                    Response::Read(member)
-                }
-                Err(error) => Response::Failed(failure(error)),
-            },
-            Request::Write { version, report } => {
-                let previous = last.clone().unwrap_or_default();
-                let lease = self.member_lease(previous, version, &report, is_coordinator);
-                match self.put(store, lease).await {
-                    Ok(written) => {
-                        let version = resource_version(&written);
-                        *last = Some(written);
-                        Response::Wrote(version)
-                    }
-                    Err(error) => Response::Failed(failure(error)),
-                }
-            }
-        }
-    }
-
-    /// Executes a command of the coordinator.
-    pub(crate) async fn execute(&self, store: &mut dyn LeaseStore, command: Command) -> Result<(), RequestFailure> {
-        match command {
-            Command::Plan(write) => self.write_plan(store, *write).await,
-            Command::Revoke { version, report } => {
-                // The Lease is read for its owner reference; the write still requires the version that expired.
-                let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
-                let lease = lease.ok_or(RequestFailure::Conflict)?;
-                let is_coordinator = false;
-                let lease = self.member_lease(lease, Some(version), &report, is_coordinator);
-                self.put_or_relabel(store, lease, self.plan()).await
-            }
-        }
-    }
-
-    async fn write_plan(&self, store: &mut dyn LeaseStore, write: PlanWrite) -> Result<(), RequestFailure> {
-        for shard in write.shards {
-            let name = self.shard(shard.slot);
-            let lease = self.plan_lease(&name, SHARD, shard.text, shard.version.as_ref());
-            self.put_or_relabel(store, lease, name).await?;
-        }
-        let lease = self.plan_lease(&self.plan(), PLAN, write.head.encode(), write.version.as_ref());
-        self.put_or_relabel(store, lease, self.plan()).await
-    }
-
-    /// Writes a Lease. A conflict may mean that the watch does not show `name`, because it has lost its labels.
-    async fn put_or_relabel(
-        &self,
-        store: &mut dyn LeaseStore,
-        lease: Lease,
-        name: ObjectName,
-    ) -> Result<(), RequestFailure> {
-        match self.put(store, lease).await.map_err(failure) {
-            Err(RequestFailure::Conflict) => {
-                self.relabel(store, name).await?;
-                Err(RequestFailure::Conflict)
-            }
-            result => result.map(drop),
-        }
-    }
-
-    /// Writes a Lease. A creation that is "not found" lacks its namespace, which no retry fixes.
-    async fn put(&self, store: &mut dyn LeaseStore, lease: Lease) -> Result<Lease, CallError> {
-        let is_new = lease.metadata.resource_version.is_none();
-        store.put(lease, self.timeout).await.map_err(|error| match error {
-            CallError::Answer(Rejection::NotFound(message)) if is_new => CallError::Denied(message),
-            error => error,
-        })
-    }
-
-    /// Restores the labels by which all nodes watch the head or a shard.
-    async fn relabel(&self, store: &mut dyn LeaseStore, name: ObjectName) -> Result<(), RequestFailure> {
-        let Some(mut lease) = store.get(name, self.timeout).await.map_err(failure)? else { return Ok(()) };
-        let labels = lease.metadata.labels.get_or_insert_default();
-        let before = labels.clone();
-        for scope in [WatchScope::All, WatchScope::Broadcast] {
-            labels.insert(scope.label().to_owned(), label_value(&self.base));
-        }
-        if *labels != before {
-            store.put(lease, self.timeout).await.map_err(failure)?;
-        }
-        Ok(())
-    }
-
-    /// The Lease of the head or a shard, which all nodes watch.
-    fn plan_lease(&self, name: &ObjectName, key: &str, text: String, replaced: Option<&Version>) -> Lease {
-        let mut lease = Lease::default();
-        if let Some(PlanVersion { version, uid }) = replaced.map(PlanVersion::decode) {
-            lease.metadata.resource_version = Some(version.0);
-            lease.metadata.uid = Some(uid);
-        }
-        let is_in = |scope| matches!(scope, WatchScope::All | WatchScope::Broadcast);
-        self.lease(lease, name, key, text, is_in)
-    }
-
-    fn member_lease(&self, mut lease: Lease, version: Option<Version>, report: &Report, is_coordinator: bool) -> Lease {
-        lease.metadata.resource_version = version.map(|version| version.0);
-        let text = serde_json::to_string(report).unwrap_or_default();
-        let is_in = |scope: WatchScope| scope.includes(report, is_coordinator);
-        let mut lease = self.lease(lease, &self.member(&report.node), REPORT, text, is_in);
-        if let Some(cell) = report.cell() {
-            let labels = lease.metadata.labels.get_or_insert_default();
-            // The coordinator keeps the label's broadcast value, because all nodes watch it.
-            labels.entry(WatchScope::Cell(cell).label().to_owned()).or_insert_with(|| self.cell_value(cell));
-        }
-        lease
-    }
-
-    /// Sets the name, content and labels of `lease`. `text` goes into the annotation `key`, and `is_in` selects the
-    /// scopes whose watches are to show the Lease.
-    fn lease(
-        &self,
-        mut lease: Lease,
-        name: &ObjectName,
-        key: &str,
-        text: String,
-        is_in: impl Fn(WatchScope) -> bool,
-    ) -> Lease {
-        let metadata = &mut lease.metadata;
-        metadata.namespace = Some(self.namespace.clone());
-        let (_, name) = name.parts();
-        metadata.name = Some(name.to_owned());
-        metadata.managed_fields = None;
-        metadata.annotations.get_or_insert_default().insert(key.to_owned(), text);
-
-        let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
-        for scope in WatchScope::ALL {
-            if is_in(scope) {
-                labels.insert(scope.label().to_owned(), label_value(&self.base));
-            } else {
-                labels.remove(scope.label());
-            }
-        }
-
-        // A holder would look like a leader in `kubectl get leases`.
-        lease.spec = Some(LeaseSpec { renew_time: Some(meta::MicroTime(Timestamp::now())), ..LeaseSpec::default() });
-        lease
-    }
 }
 
 fn annotation<'a>(lease: &'a Lease, key: &str) -> Option<&'a str> {
     lease.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-fn report(lease: &Lease) -> Option<Report> {
+fn decode_report(lease: &Lease) -> Option<Report> {
     serde_json::from_str(annotation(lease, REPORT)?).ok()
 }
 
-fn stored<T>(lease: &Lease, value: T) -> Stored<T> {
+fn with_version<T>(lease: &Lease, value: T) -> Stored<T> {
     Stored { version: resource_version(lease), value }
 }
 
@@ -360,30 +137,11 @@ fn resource_version(lease: &Lease) -> Version {
     Version(lease.metadata.resource_version.clone().unwrap_or_default())
 }
 
-/// The head in the plan's Lease. Its value is `None` if it cannot be parsed.
-fn stored_head(lease: &Lease) -> Stored<Option<Head>> {
-    Stored { version: PlanVersion::of(lease).encode(), value: annotation(lease, PLAN).and_then(Head::decode) }
-}
-
-/// Whether `lease` has this name. The namespace is not compared.
-fn is_named(lease: &Lease, name: &ObjectName) -> bool {
-    let (_, name) = name.parts();
-    lease.metadata.name.as_deref() == Some(name)
-}
-
-fn failure(error: CallError) -> RequestFailure {
-    match error {
-        CallError::Answer(
-            Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled | Rejection::NotFound(_),
-        ) => RequestFailure::Conflict,
-        CallError::Answer(_) | CallError::Denied(_) => RequestFailure::Denied(error.to_string()),
-        CallError::Failed(text) => RequestFailure::Unavailable(text),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::integrations::kube::WatchUpdate;
+    use crate::ownership::placement::agent::WatchEvent;
 
     #[test]
     fn the_watch_of_a_cell_selects_its_members_and_the_coordinator() {

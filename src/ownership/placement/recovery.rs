@@ -1,8 +1,11 @@
 //! Gives an owner time to recover from a fault that other nodes share.
 //!
-//! Each node reports the faults that it suspects and those that it has just recovered from. The coordinator does not
-//! hold such a fault against an owner when it compares the owner with that node. Nodes keep this history themselves,
-//! because the fault may also keep them from the API, and the coordinator may change.
+//! When a router restarts, all nodes lose their BGP session, and they reconnect in any order. The first one looks
+//! healthier than the owner, but moving the addresses to it would gain nothing.
+//!
+//! Each node therefore reports the impairments from which it has just recovered, as tracked by [`Recoveries`]. When the
+//! coordinator compares an owner with another node, it ignores those that they have [`shared`]. Nodes keep this history
+//! themselves, because the fault may also keep them from the API, and the coordinator may change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,15 +28,16 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// The faults of a node.
-    pub(crate) fn all(profile: &Profile) -> BTreeSet<Self> {
+    /// The faults that a node's profile shows.
+    pub(crate) fn of_profile(profile: &Profile) -> BTreeSet<Self> {
         let mut faults = BTreeSet::new();
         for &impairment in profile.impairments.union(&profile.suspected) {
             match impairment {
                 Impairment::NoProxy | Impairment::NotReady | Impairment::Disconnected => {
                     faults.insert(Self::Impaired(impairment));
                 }
-                Impairment::Excluded | Impairment::Failed | Impairment::Drained | Impairment::Leaving => {}
+                // An operator has caused these, or they concern a single address.
+                Impairment::Excluded | Impairment::Drained | Impairment::Leaving | Impairment::Failed => {}
             }
         }
         for link in profile.links.iter().filter(|link| !link.has_carrier) {
@@ -42,6 +46,7 @@ impl Fault {
         faults
     }
 
+    /// The impairment under which the end of this fault is reported.
     const fn impairment(&self) -> Impairment {
         match self {
             Self::Impaired(impairment) => *impairment,
@@ -50,85 +55,109 @@ impl Fault {
     }
 }
 
-/// The state of the other members when this node started.
+/// The state of the other members when this process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Start {
+enum ClusterAtStartup {
+    /// They have not been listed yet.
     #[default]
     Unknown,
-    Ordinary,
+    /// Nothing showed a shared loss of connectivity.
+    Normal,
+    /// All were disconnected or had just recovered, as during the restart of a router.
     AllDisconnected,
 }
 
-/// This node's recent recoveries.
+/// Tracks the faults from which this node has recently recovered.
+///
+/// A starting process has faults too, such as the lack of a BGP session. Their end is no recovery: it says nothing
+/// about the network, and would shield an owner that has a fault of its own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recoveries {
-    /// The faults that have lasted since startup. A node that starts shares nothing with a running owner.
-    initial: Option<BTreeSet<Fault>>,
-    /// The other current faults.
-    current: BTreeSet<Fault>,
+    /// The faults that have lasted since startup. `None` until the first update.
+    startup_faults: Option<BTreeSet<Fault>>,
+    /// The other current faults. The end of one is a recovery.
+    later_faults: BTreeSet<Fault>,
     /// Until when each recovery is reported.
-    until: BTreeMap<Impairment, Instant>,
-    start: Start,
+    reported_until: BTreeMap<Impairment, Instant>,
+    cluster_at_startup: ClusterAtStartup,
 }
 
 impl Recoveries {
-    /// Applies the first list of the other members. If they have all lost their connection, this node shares that fault
-    /// although it has only just started, and must not get their addresses merely because it connects first.
-    pub(crate) fn join<'a>(&mut self, now: Instant, others: impl Iterator<Item = &'a Profile>) {
-        if self.start != Start::Unknown {
+    /// Applies the first list of the other members, and ignores later ones.
+    ///
+    /// If they have all lost their connection, this node shares that fault although it has only just started. It must
+    /// not get their addresses merely because it connects first.
+    pub(crate) fn observe_first_list<'a>(&mut self, now: Instant, others: impl Iterator<Item = &'a Profile>) {
+        if self.cluster_at_startup != ClusterAtStartup::Unknown {
             return;
         }
-        self.start = Start::Ordinary;
 
         let others: Vec<&Profile> = others.collect();
-        let is_affected = |profile: &&Profile| {
-            let reported = [&profile.impairments, &profile.suspected, &profile.recovered];
-            reported.iter().any(|impairments| impairments.contains(&Impairment::Disconnected))
-        };
-        // The fault of a single node is its own.
-        if others.len() > 1 && others.iter().all(is_affected) {
-            self.start = Start::AllDisconnected;
-            self.until.insert(Impairment::Disconnected, now + RECOVERY_TIME);
+        // The fault of a single node may be its own.
+        let is_fault_shared = others.len() > 1 && others.into_iter().all(was_recently_disconnected);
+        if is_fault_shared {
+            self.cluster_at_startup = ClusterAtStartup::AllDisconnected;
+            // This node may have connected before it could list the members.
+            self.reported_until.insert(Impairment::Disconnected, now + RECOVERY_TIME);
+        } else {
+            self.cluster_at_startup = ClusterAtStartup::Normal;
         }
     }
 
-    /// Applies this node's profile, and returns the impairments that have ended recently.
+    /// Applies this node's profile, and returns the impairments to report as recently ended.
     pub(crate) fn update(&mut self, now: Instant, profile: &Profile) -> BTreeSet<Impairment> {
-        let faults = Fault::all(profile);
-        for ended in self.current.difference(&faults) {
-            self.until.insert(ended.impairment(), now + RECOVERY_TIME);
+        let faults = Fault::of_profile(profile);
+        for ended in self.later_faults.difference(&faults) {
+            self.reported_until.insert(ended.impairment(), now + RECOVERY_TIME);
         }
+        self.classify_faults(&faults);
 
-        // The end of a fault that has lasted since startup is no recovery, unless `join` found that all nodes share it.
-        let initial = self.initial.get_or_insert_with(|| faults.clone());
-        initial.retain(|fault| faults.contains(fault));
-        if self.start == Start::AllDisconnected {
-            initial.remove(&Fault::Impaired(Impairment::Disconnected));
+        self.reported_until.retain(|_, until| now < *until);
+        self.reported_until.keys().copied().collect()
+    }
+
+    /// Divides the current `faults` into those that have lasted since startup, and the later ones.
+    fn classify_faults(&mut self, faults: &BTreeSet<Fault>) {
+        let startup_faults = self.startup_faults.get_or_insert_with(|| faults.clone());
+        // A fault that ends and returns is a later one.
+        startup_faults.retain(|fault| faults.contains(fault));
+        // So is one that the other members had too, because the start has not caused it.
+        if self.cluster_at_startup == ClusterAtStartup::AllDisconnected {
+            startup_faults.remove(&Fault::Impaired(Impairment::Disconnected));
         }
-        self.current = &faults - initial;
-
-        self.until.retain(|_, until| now < *until);
-        self.until.keys().copied().collect()
+        self.later_faults = faults.difference(startup_faults).cloned().collect();
     }
 
     /// When the result of [`Self::update`] changes by itself.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.until.values().copied().min()
+        self.reported_until.values().copied().min()
     }
 }
 
-/// The impairments of `owner` that are no reason to move an address to `other`. Reports that arrived until
-/// `unordered_until` may have been delayed by an API outage, so their order means nothing.
-pub(crate) fn shared(owner: &Member, other: &Member, unordered_until: Instant) -> BTreeSet<Impairment> {
+/// Whether a member is disconnected, suspects that it is, or has just recovered from that.
+fn was_recently_disconnected(profile: &Profile) -> bool {
+    let lists = [&profile.impairments, &profile.suspected, &profile.recovered];
+    lists.iter().any(|impairments| impairments.contains(&Impairment::Disconnected))
+}
+
+/// The impairments of `owner` that are no reason to move an address to `other`, because that node suspects them too or
+/// has only just recovered from them.
+///
+/// `grace_until` is the end of the grace period after the last API outage.
+pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Instant) -> BTreeSet<Impairment> {
     let profile = &other.report.profile;
-    let mut shared = profile.suspected.clone();
-    // A fault that began after the other node had recovered is the owner's alone.
-    if owner.failed_at <= other.recovered_at.max(unordered_until) {
-        shared.extend(&profile.recovered);
+    let mut impairments = profile.suspected.clone();
+
+    // A fault that began after the other node had recovered is the owner's alone. An API outage delays reports, so
+    // their order means nothing until the grace period ends.
+    let failed_after_recovery = owner.failed_at > other.recovered_at && owner.failed_at > grace_until;
+    if !failed_after_recovery {
+        impairments.extend(&profile.recovered);
     }
-    // Announcements fail on an interface without carrier.
-    if shared.contains(&Impairment::Disconnected) {
-        shared.insert(Impairment::Failed);
+
+    // Announcements fail on an interface without carrier, so the owner's failure to announce has the same cause.
+    if impairments.contains(&Impairment::Disconnected) {
+        impairments.insert(Impairment::Failed);
     }
-    shared
+    impairments
 }

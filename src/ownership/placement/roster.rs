@@ -1,7 +1,8 @@
 //! The members that this node has observed, and their liveness.
 //!
-//! Expiry is measured on the local clock from the last observed change. A member's own timestamp only decides whether a
-//! member that has never been seen to change is worth trying.
+//! Expiry is measured on the local clock from the last observed change, so clock skew cannot end an epoch early. A
+//! member that appears only in a list may have failed long ago, and its own timestamp decides whether it can be given
+//! an address.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,28 +35,31 @@ pub(crate) enum Source {
     Event,
 }
 
+/// A member Lease, and the local times at which its changes were observed.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) report: Report,
     pub(crate) version: Version,
     /// When the version was first observed.
-    pub(crate) changed: Instant,
-    /// Whether the member was seen to change, or its timestamp is recent.
+    pub(crate) changed_at: Instant,
+    /// Whether the process was running when this version was observed, as a watch event or a recent timestamp shows.
     pub(crate) is_plausible: bool,
-    /// Since when the member has been alive with the same impairments.
+    /// Since when the member has been alive with the same impairments. A fail-back waits for that.
     pub(crate) steady_since: Instant,
-    /// When the member last reported a new fault, or was first observed.
+    /// When the member last reported a new fault, or was first observed. `recovery` compares this with `recovered_at`
+    /// of another member.
     pub(crate) failed_at: Instant,
     /// When it last reported the end of a fault, or was first observed.
     pub(crate) recovered_at: Instant,
 }
 
 impl Member {
+    /// When the member counts as failed, unless its Lease changes.
     pub(crate) fn expires_at(&self) -> Instant {
         match self.report.state {
-            MemberState::Active => self.changed + self.report.duration().min(MAX_DURATION),
-            MemberState::Idle => self.changed + GONE_AFTER,
-            MemberState::Revoked => self.changed,
+            MemberState::Active => self.changed_at + self.report.duration().min(MAX_DURATION),
+            MemberState::Idle => self.changed_at + GONE_AFTER,
+            MemberState::Revoked => self.changed_at,
         }
     }
 
@@ -65,15 +69,15 @@ impl Member {
     }
 
     /// Whether `next` has a fault that the member did not have.
-    fn fails_in(&self, next: &Profile) -> bool {
+    fn has_new_fault_in(&self, next: &Profile) -> bool {
         let profile = &self.report.profile;
-        profile != next && !Fault::all(next).is_subset(&Fault::all(profile))
+        profile != next && !Fault::of_profile(next).is_subset(&Fault::of_profile(profile))
     }
 
     /// Whether `next` shows the end of a fault, including one that the member could not report in time.
-    fn recovers_in(&self, next: &Profile) -> bool {
+    fn has_recovery_in(&self, next: &Profile) -> bool {
         let profile = &self.report.profile;
-        let has_lost_fault = profile != next && !Fault::all(profile).is_subset(&Fault::all(next));
+        let has_lost_fault = profile != next && !Fault::of_profile(profile).is_subset(&Fault::of_profile(next));
         has_lost_fault || !next.recovered.is_subset(&profile.recovered)
     }
 }
@@ -95,7 +99,7 @@ impl Roster {
         }
     }
 
-    /// Applies one Lease. Returns whether more than the heartbeat changed.
+    /// Applies one Lease. Returns whether anything has changed, apart from the renewal of a live member.
     pub(crate) fn observe(&mut self, at: Moment, lease: ObservedLease, source: Source) -> bool {
         let now = at.now;
         let ObservedLease { report: Stored { version, value: report }, renewed } = lease;
@@ -107,23 +111,23 @@ impl Roster {
         let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
         let is_plausible = source == Source::Event || is_recent;
         let failed_at = match before {
-            Some(before) if !before.fails_in(&report.profile) => before.failed_at,
+            Some(before) if !before.has_new_fault_in(&report.profile) => before.failed_at,
             Some(_) | None => now,
         };
         let recovered_at = match before {
-            Some(before) if !before.recovers_in(&report.profile) => before.recovered_at,
+            Some(before) if !before.has_recovery_in(&report.profile) => before.recovered_at,
             Some(_) | None => now,
         };
 
-        // A member that was not alive counts as new.
-        let before = before.filter(|before| before.is_alive(now) && is_plausible);
-        let is_changed = before.is_none_or(|before| before.report != report);
-        let steady_since = match before {
+        // A member that was not alive throughout counts as new.
+        let continued = if is_plausible { before.filter(|before| before.is_alive(now)) } else { None };
+        let is_changed = continued.is_none_or(|before| before.report != report);
+        let steady_since = match continued {
             Some(before) if before.report.profile.impairments == report.profile.impairments => before.steady_since,
             Some(_) | None => now,
         };
 
-        let member = Member { report, version, changed: now, is_plausible, steady_since, failed_at, recovered_at };
+        let member = Member { report, version, changed_at: now, is_plausible, steady_since, failed_at, recovered_at };
         self.members.insert(member.report.node.as_str().into(), member);
         is_changed
     }

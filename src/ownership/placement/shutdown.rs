@@ -1,4 +1,7 @@
 //! The steps by which a terminating process gives up its placed addresses.
+//!
+//! The daemon requests each [`ShutdownStage`] in turn through a [`ShutdownHandle`], and the placement task replies with
+//! its [`ShutdownProgress`].
 
 use std::time::Duration;
 
@@ -12,17 +15,23 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownStage {
     Run,
+    /// Move the addresses to other nodes, and keep serving until then.
     HandOver,
+    /// Decide whether the remaining addresses stay bound for the next process.
     Stop,
+    /// End this node's epoch, so that they can be reassigned at once.
     Release,
 }
 
-/// How far placement has come.
+/// The last stage that placement has completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownProgress {
     Running,
     HandedOver,
-    Stopped { lingers: bool },
+    Stopped {
+        /// Whether addresses without a successor stay bound until they expire.
+        lingers: bool,
+    },
     Released,
 }
 
@@ -35,6 +44,7 @@ pub(crate) struct ShutdownHandle {
 }
 
 impl ShutdownHandle {
+    /// Also returns the placement task's ends of the two channels.
     pub(crate) fn new(
         handover_timeout: Duration,
     ) -> (Self, publish::Receiver<ShutdownStage>, publish::Sender<ShutdownProgress>) {

@@ -1,7 +1,8 @@
 //! Keeps the plan in Leases: a small one whole, and a large one as a head and shards. Performs no I/O.
 //!
-//! The head is the only Lease that decides. It lists the recently changed entries, and names each shard by the digest
-//! of its text. A shard has no effect until a head names it, so every change still takes effect by one
+//! The *head* is the only Lease that decides. It lists the recently changed entries, and names each *shard* by the
+//! digest of its text. A shard's *index* says which addresses it holds, and its *slot* which Lease holds it: a new
+//! version goes into a free slot, and has no effect until a head names it. Every change therefore takes effect by one
 //! compare-and-swap. See "Stored plan" in docs/design/placement.md.
 
 mod format;
@@ -111,19 +112,29 @@ impl Layout {
     }
 }
 
+/// A head that names a shard which this node has never seen.
+#[derive(Clone, Debug)]
+struct IncompleteHead {
+    head: Head,
+    /// The empty plan from which a coordinator has to start instead.
+    replacement: Plan,
+}
+
 /// The stored plan as this node has observed it.
 #[derive(Clone, Debug)]
 pub(crate) struct PlanStore {
     limits: StorageLimits,
     head: Option<HeadLease>,
+    /// The shards' Leases, by slot.
     slots: BTreeMap<usize, ShardLease>,
-    /// Shards that were deleted or overwritten before the head that they were written for has arrived.
+    /// Shards that were deleted or overwritten before the head that they were written for has arrived, by slot.
     displaced: BTreeMap<usize, Arc<Shard>>,
     /// The last complete plan. It stays in force if its Leases are deleted or damaged.
     plan: Option<Plan>,
+    /// Where the entries of that plan are stored.
     layout: Layout,
-    /// A later head that names a shard which this node has never seen, and the plan that has to replace it.
-    incomplete: Option<(Head, Plan)>,
+    /// Set if the latest head is newer than `plan`, and cannot be resolved.
+    incomplete: Option<IncompleteHead>,
     /// Whether the head holds too many completed changes.
     is_head_full: bool,
     /// The indexes of the shards in `layout` that no Lease holds any more.
@@ -153,12 +164,12 @@ impl PlanStore {
     /// The plan that the next one has to start from. Other nodes may follow a head that is incomplete on this one, so
     /// the last complete plan must not be continued then.
     pub(crate) fn base(&self) -> Option<&Plan> {
-        self.incomplete.as_ref().map(|(_, replacement)| replacement).or(self.plan.as_ref())
+        self.incomplete.as_ref().map(|incomplete| &incomplete.replacement).or(self.plan.as_ref())
     }
 
     /// The nodes that an incomplete head names. They may follow it until they have acknowledged its replacement.
     pub(crate) fn lost_owners(&self) -> impl Iterator<Item = &Node> {
-        self.incomplete.iter().flat_map(|(head, _)| head.plan.epochs.keys())
+        self.incomplete.iter().flat_map(|incomplete| incomplete.head.plan.epochs.keys())
     }
 
     pub(crate) const fn form(&self) -> Form {
@@ -189,7 +200,8 @@ impl PlanStore {
     pub(crate) fn observe_shard(&mut self, slot: usize, lease: Option<ShardLease>) -> bool {
         // A head that has not arrived yet may name the shard that this event replaces.
         let revision = self.plan.as_ref().map_or(0, |plan| plan.revision);
-        if let Some(Stored { value: Some(shard), .. }) = self.slots.remove(&slot)
+        let replaced = self.slots.remove(&slot);
+        if let Some(Stored { value: Some(shard), .. }) = replaced
             && shard.revision > revision
         {
             self.displaced.insert(slot, shard);
@@ -200,7 +212,7 @@ impl PlanStore {
 
         // This may be the shard that an incomplete head lacks.
         let was_incomplete = self.incomplete.is_some();
-        if let Some((head, _)) = self.incomplete.take() {
+        if let Some(IncompleteHead { head, .. }) = self.incomplete.take() {
             self.resolve(head);
         }
         self.find_lost_shards();
@@ -221,7 +233,7 @@ impl PlanStore {
     fn resolve(&mut self, head: Head) {
         let Some(shards) = self.shards_of(&head) else {
             let replacement = head.placeholder();
-            self.incomplete = Some((head, replacement));
+            self.incomplete = Some(IncompleteHead { head, replacement });
             return;
         };
         let layout = Layout { form: head.form(), shards, recent: head.recent() };

@@ -1,23 +1,32 @@
-//! A successor's part in the failure of an owner: it revokes the owner's epoch early and, while the API is down, serves
-//! the owner's ARP addresses itself. That is the one case in which ownership changes without the lease store.
+//! A successor's part in the failure of an owner whose heartbeats it receives.
+//!
+//! - While the API works, the successor revokes the owner's epoch early, and the coordinator reassigns the addresses.
+//! - While the API is down, the failed owner leaves a *vacancy*. The successor then serves its ARP addresses as
+//!   *interim* addresses, until some node serves them under the plan. That is the one case in which ownership changes
+//!   without the lease store.
+//!
+//! See "Takeover during an outage" in docs/design/failover.md.
 
+mod candidates;
 mod cells;
+mod former_peers;
 mod takeover;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::plan::Node;
-use super::report::{MemberState, Penalty, Profile};
+use super::report::{MemberState, Profile};
 use super::roster::{Member, Roster};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::record::Version;
-use crate::ownership::liveness::{Contact, Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
-pub(crate) use cells::{Assigner, Cell, CellReport, FormerPeers, requested_cell};
+use crate::ownership::liveness::{Evidence, Extension, Guard, Holdover, Key, Opinion, Path, StoreHealth};
+pub(crate) use candidates::rank_candidates;
+pub(crate) use cells::{Assigner, Cell, CellReport, requested_cell};
+pub(crate) use former_peers::FormerPeers;
 pub(crate) use takeover::Addresses;
 use takeover::{ClusterView, Successor, Takeover, VacantOwner};
 
@@ -28,6 +37,7 @@ struct Vacancy {
     version: Version,
     /// A live successor that ranks before this node, and takes the addresses that it can serve.
     preceding_successor: Option<Node>,
+    /// Whether the owner's kernel has stopped answering ARP or NDP.
     is_host_silent: bool,
 }
 
@@ -43,7 +53,7 @@ pub(crate) struct Interim {
 
 /// An owner whose addresses this node serves.
 #[derive(Clone, Debug)]
-struct Replaced {
+struct ReplacedOwner {
     /// How many of them it serves.
     addresses: usize,
     /// The owner's member Lease at the takeover.
@@ -52,7 +62,7 @@ struct Replaced {
     is_late_renewal: bool,
 }
 
-impl Replaced {
+impl ReplacedOwner {
     /// A renewal that waited in the API can be stored after its sender has failed. Only one can, because each is a
     /// compare-and-swap, so the next one shows the owner's present state.
     fn discount_late_renewal(&mut self, owner: &Member) {
@@ -62,6 +72,7 @@ impl Replaced {
         }
     }
 
+    /// Whether the owner has renewed since the takeover, and serves again.
     fn has_resumed(&self, owner: &Member) -> bool {
         let has_renewed = owner.version != self.version && owner.report.state != MemberState::Revoked;
         has_renewed && !owner.report.progress.is_absent
@@ -90,96 +101,44 @@ impl TakeoverInputs<'_> {
     }
 }
 
+/// This node's state as a successor of other members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Succession {
     /// The owners that have fenced themselves, each with the version of its member Lease that may be revoked.
     failed: BTreeMap<Node, Version>,
+    /// The owners that have failed while none of their successors reaches the API.
     vacancies: BTreeMap<Node, Vacancy>,
-    replaced: BTreeMap<Node, Replaced>,
+    /// The owners of the interim addresses. One stays here after its vacancy has ended, until all its addresses are
+    /// given up.
+    replaced: BTreeMap<Node, ReplacedOwner>,
     takeover: Takeover,
+    /// Limits how long the interim addresses are served.
     holdover: Holdover,
+    /// Used only on the coordinator of a large cluster.
     pub(super) assigner: Assigner,
     pub(super) former_peers: FormerPeers,
 }
 
-/// Orders the candidates for successors; lower is better.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    is_implausible: bool,
-    /// How many of the owner's addresses the candidate can serve.
-    servable: Reverse<usize>,
-    penalty: Penalty,
-    /// Starting with the names after the owner's spreads the heartbeats over the cluster.
-    precedes_owner: bool,
-}
-
-/// The candidates for this node's successors, best first. In ARP mode they must be able to probe its host.
-pub(crate) fn candidates<'a>(
-    node: &str,
-    profile: &Profile,
-    members: impl Iterator<Item = (&'a Node, &'a Member)>,
-    can_serve: impl Fn(&str, &Profile) -> usize,
-) -> Vec<Contact> {
-    let mut ranked = Vec::new();
-    for (name, member) in members {
-        let report = &member.report;
-        let Some(contact) = &report.contact else { continue };
-        let is_available = report.state != MemberState::Revoked && report.profile.is_available();
-        if **name == *node || !is_available || !is_on_link(profile, contact) {
-            continue;
-        }
-
-        let rank = Rank {
-            is_implausible: !member.is_plausible,
-            servable: Reverse(can_serve(name, &report.profile)),
-            penalty: report.profile.penalty(),
-            precedes_owner: **name < *node,
-        };
-        ranked.push((rank, contact));
-    }
-
-    ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, contact)| contact.clone()).collect()
-}
-
-/// Whether `contact` is on a link on which the node with `profile` announces.
-fn is_on_link(profile: &Profile, contact: &Contact) -> bool {
-    // Without ARP, no successor has to probe the owner's host.
-    if profile.interface.is_empty() {
-        return true;
-    }
-    profile.default_links().iter().any(|link| link.contains(contact.address.ip()))
-}
-
 impl Succession {
-    /// Applies the evidence. `lifetime` is set if this node may replace owners, to the time for which a dead process's
-    /// kernel may answer. Returns whether [`Self::update`] must be called.
+    /// Applies the failure detector's evidence. Returns whether [`Self::update`] must be called.
+    ///
+    /// `address_lifetime` is the time for which a dead process's kernel may answer for its addresses. It is `None` if
+    /// this node must not take addresses without the lease store.
     pub(crate) fn assess(
         &mut self,
         now: Instant,
         evidence: &Evidence,
         store: &StoreHealth,
         roster: &Roster,
-        lifetime: Option<Duration>,
+        address_lifetime: Option<Duration>,
     ) -> bool {
-        // A member that has written again has not failed.
-        self.failed.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
+        self.update_failed(evidence, roster);
 
-        let mut vacancies = BTreeMap::new();
-        if !evidence.silent.is_empty() {
-            for (node, member) in roster.iter().filter(|(_, member)| member.report.state == MemberState::Active) {
-                if member.report.group.as_ref().is_some_and(|group| evidence.has_failed(group, member.changed)) {
-                    self.failed.insert(node.clone(), member.version.clone());
-                }
-                // While the store works, it alone changes ownership.
-                if store.is_failing(now)
-                    && let Some(lifetime) = lifetime
-                    && let Some(vacancy) = vacancy(now, evidence, member, lifetime)
-                {
-                    vacancies.insert(node.clone(), vacancy);
-                }
-            }
-        }
+        let vacancies = match address_lifetime {
+            Some(lifetime) if store.is_failing(now) => find_vacancies(now, evidence, roster, lifetime),
+            // While the store works, it alone changes ownership.
+            Some(_) | None => BTreeMap::new(),
+        };
         let have_vacancies_changed = vacancies != self.vacancies;
         self.vacancies = vacancies;
 
@@ -188,14 +147,28 @@ impl Succession {
                 replaced.discount_late_renewal(owner);
             }
         }
+
         self.holdover.extend(now, store);
         // A node without a path would not notice the owner's return.
-        let is_over = !self.replaced.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
-        if is_over {
+        let must_stop = !self.replaced.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
+        if must_stop {
             self.replaced.clear();
             self.takeover = Takeover::default();
         }
-        have_vacancies_changed || is_over
+        have_vacancies_changed || must_stop
+    }
+
+    /// Finds the owners whose epochs this node may revoke.
+    fn update_failed(&mut self, evidence: &Evidence, roster: &Roster) {
+        // A member that has written again has not failed.
+        self.failed.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
+
+        for (node, member) in members_to_assess(evidence, roster) {
+            let Some(group) = &member.report.group else { continue };
+            if evidence.has_failed(group, member.changed_at) {
+                self.failed.insert(node.clone(), member.version.clone());
+            }
+        }
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
@@ -220,6 +193,7 @@ impl Succession {
         }
     }
 
+    /// Collects what [`Takeover`] needs to know about this node and the failed owners.
     fn cluster_view(&self, inputs: &TakeoverInputs<'_>) -> ClusterView {
         let mut vacant = BTreeMap::new();
         for (owner, vacancy) in &self.vacancies {
@@ -249,7 +223,7 @@ impl Succession {
     fn count_addresses(&mut self, before: &Map<IpAddr, Interim>) {
         for (owner, vacancy) in &self.vacancies {
             let addresses = self.replaced.get(owner).map_or(0, |replaced| replaced.addresses);
-            let replaced = Replaced { addresses, version: vacancy.version.clone(), is_late_renewal: false };
+            let replaced = ReplacedOwner { addresses, version: vacancy.version.clone(), is_late_renewal: false };
             self.replaced.insert(owner.clone(), replaced);
         }
         for change in self.takeover.interim().changes_since(before) {
@@ -282,6 +256,7 @@ impl Succession {
         self.replaced.keys()
     }
 
+    /// The heartbeat keys of those owners. Acknowledgements tell them that they have been replaced.
     pub(crate) fn replaced_keys(&self, roster: &Roster) -> BTreeSet<Key> {
         let contacts = self.replaced().filter_map(|node| roster.get(node)?.report.contact.as_ref());
         contacts.map(|contact| contact.key).collect()
@@ -298,8 +273,27 @@ impl Succession {
     }
 }
 
-/// Whether the owner has stopped answering, and no successor that could revoke its epoch has the API.
-fn vacancy(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration) -> Option<Vacancy> {
+/// The members that may have failed: the active ones, but only while any leader is silent. That spares a poll at rest
+/// a scan of the roster.
+fn members_to_assess<'a>(evidence: &Evidence, roster: &'a Roster) -> Vec<(&'a Node, &'a Member)> {
+    if evidence.silent.is_empty() {
+        return Vec::new();
+    }
+    roster.iter().filter(|(_, member)| member.report.state == MemberState::Active).collect()
+}
+
+fn find_vacancies(now: Instant, evidence: &Evidence, roster: &Roster, lifetime: Duration) -> BTreeMap<Node, Vacancy> {
+    let mut vacancies = BTreeMap::new();
+    for (node, member) in members_to_assess(evidence, roster) {
+        if let Some(vacancy) = vacancy_of(now, evidence, member, lifetime) {
+            vacancies.insert(node.clone(), vacancy);
+        }
+    }
+    vacancies
+}
+
+/// The owner's vacancy, if it has stopped answering and no successor that could revoke its epoch has the API.
+fn vacancy_of(now: Instant, evidence: &Evidence, owner: &Member, lifetime: Duration) -> Option<Vacancy> {
     let group = owner.report.group.as_ref()?;
     let own = evidence.own.as_ref()?;
     let rank = group.rank(own.key)?;

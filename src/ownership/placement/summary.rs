@@ -15,7 +15,8 @@ pub(crate) struct Placements {
     pub(crate) owners: Map<IpAddr, Node>,
     /// The address conflicts that other nodes have detected.
     pub(crate) conflicts: Map<IpAddr, String>,
-    /// Without an election, this node's position in the order in which nodes write. `None` if the Nodes are unknown.
+    /// Without an election any node may write to a Service, and nodes take turns. This is this node's position, or
+    /// `None` if the Nodes are unknown.
     pub(crate) turn: Option<usize>,
     /// Whether this node has no BGP session or carrier.
     pub(crate) is_disconnected: bool,

@@ -1,4 +1,7 @@
-//! Groups the demands that must be served by one node: those that a Service, an address or a lease name connects.
+//! Groups the demands into *units*, which must be served by one node.
+//!
+//! Addresses are linked if they belong to one Service, or to Services with the same lease name. A unit is a connected
+//! component of these links, with all demands for its addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,6 +18,7 @@ pub(crate) type Unit<'a> = Vec<&'a Demand>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Link {
     Service(ObjectName),
+    /// The lease name that Services share.
     Group(ObjectName),
 }
 
@@ -31,25 +35,27 @@ pub(crate) struct DemandChanges {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnitIndex {
     demands: Demands,
+    /// Ordered by link, so that the addresses of one are a range.
     links: BTreeSet<(Link, IpAddr)>,
 }
 
 impl UnitIndex {
+    /// Applies the current demands, and returns what their changes affect.
     pub(crate) fn update(&mut self, demands: &Demands) -> DemandChanges {
         let earlier = std::mem::replace(&mut self.demands, demands.clone());
         let mut changes = DemandChanges::default();
-        let mut cut = BTreeSet::new();
+        let mut removed_links = BTreeSet::new();
         for change in demands.changes_since(&earlier) {
             changes.addresses.insert(*change.key);
             for link in links(change.old) {
                 self.links.remove(&(link.clone(), *change.key));
-                cut.insert(link);
+                removed_links.insert(link);
             }
             self.links.extend(links(change.new).map(|link| (link, *change.key)));
         }
 
         // A removed link may split a unit, and the changed address no longer leads to its other parts.
-        for link in cut {
+        for link in removed_links {
             changes.addresses.extend(self.linked(&link));
             if let Link::Service(service) = link {
                 changes.services.insert(service);
@@ -79,7 +85,7 @@ impl UnitIndex {
 
     /// The addresses of the unit that includes `start`.
     fn connected(&self, start: IpAddr) -> BTreeSet<IpAddr> {
-        let mut found = BTreeSet::from([start]);
+        let mut addresses = BTreeSet::from([start]);
         let mut followed = BTreeSet::new();
         let mut queue = vec![start];
         while let Some(address) = queue.pop() {
@@ -88,21 +94,23 @@ impl UnitIndex {
                     continue;
                 }
                 for other in self.linked(&link) {
-                    if found.insert(other) {
+                    if addresses.insert(other) {
                         queue.push(other);
                     }
                 }
             }
         }
-        found
+        addresses
     }
 
+    /// The addresses that `link` connects.
     fn linked(&self, link: &Link) -> impl Iterator<Item = IpAddr> {
         let from_link = self.links.range((link.clone(), FIRST_ADDRESS)..);
         from_link.take_while(move |(other, _)| other == link).map(|(_, address)| *address)
     }
 }
 
+/// The links of the address that has these demands.
 fn links(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = Link> {
     let demands = demands.into_iter().flat_map(|demands| demands.iter());
     demands.flat_map(|demand| {

@@ -1,5 +1,8 @@
-//! Coexistence with kube-vip and older releases, whose addresses follow leases. See "Mixed clusters" in
-//! docs/design/placement.md.
+//! Coexistence with kube-vip and older releases, which know no plan: they serve an address while they hold its lease.
+//!
+//! While such a process takes part, this node *falls back* to those leases. With a lease per Service, the coordinator
+//! makes all nodes do so by storing a *suspended* plan. Afterwards it *adopts* the holders: the first plan leaves each
+//! address where it is. See "Mixed clusters" in docs/design/placement.md.
 
 use std::time::Duration;
 
@@ -36,14 +39,22 @@ impl Agent {
         self.mode == PlacementMode::Leases && self.has_service_leases()
     }
 
+    /// The revision of the plan that this node ignores, while it follows the per-Service leases.
+    pub(super) fn ignored_revision(&self) -> Option<u64> {
+        if !self.follows_service_leases() {
+            return None;
+        }
+        Some(self.fallback_revision.unwrap_or_default())
+    }
+
     /// Switches between the plan and the leases.
     pub(super) fn update_mode(&mut self, at: Moment, inputs: &AgentInputs<'_>) {
         let mode = self.next_mode(inputs);
-        let followed_leases = self.mode == PlacementMode::Leases;
+        let was_following_leases = self.mode == PlacementMode::Leases;
         let follows_leases = mode == PlacementMode::Leases;
         self.mode = mode;
 
-        if follows_leases && !followed_leases {
+        if follows_leases && !was_following_leases {
             let entitled_until = self.membership.until().unwrap_or(at.now);
             let limit = entitled_until.min(at.now + FALLBACK_OVERLAP);
             self.duties.hand_over(limit);
@@ -53,29 +64,30 @@ impl Agent {
             }
         }
 
-        if (follows_leases || followed_leases)
+        // Routes that were advertised under the leases may outlast them, which the planner has to allow for.
+        if (follows_leases || was_following_leases)
             && let Some(planner) = &mut self.planner
         {
             planner.inherit(at.now);
-            self.fell_back_at = self.plan_revision();
+            self.fallback_revision = self.plan_revision();
         }
     }
 
     fn plan_revision(&self) -> Option<u64> {
-        self.store.plan().map(|plan| plan.revision)
+        self.plan_store.plan().map(|plan| plan.revision)
     }
 
     /// Whether this node may not write the placement records, and knows of no plan that other nodes follow.
     fn is_placement_forbidden(&self) -> bool {
         // Other nodes follow an existing plan, even one with a missing shard. A node that cannot join serves nothing.
-        if self.store.base().is_some() {
+        if self.plan_store.base().is_some() {
             return false;
         }
 
         // An API server that has just started also denies requests. One denial is therefore enough only if the watch
         // has shown that no plan exists.
-        let is_certain = self.listed.is_some() || self.denials > 1;
-        self.is_denied() && is_certain
+        let is_certain = self.listed_scope.is_some() || self.failures.denials() > 1;
+        self.failures.is_denied() && is_certain
     }
 
     fn next_mode(&self, inputs: &AgentInputs<'_>) -> PlacementMode {
@@ -85,12 +97,12 @@ impl Agent {
 
         // A lease stays in force until a coordinator has adopted its holder.
         let may_hold_lease = self.has_service_leases() || inputs.term.is_some();
-        let is_plan_unchanged = self.plan_revision() == self.fell_back_at;
+        let is_plan_unchanged = self.plan_revision() == self.fallback_revision;
         if self.mode == PlacementMode::Leases && may_hold_lease && is_plan_unchanged {
             return PlacementMode::Leases;
         }
 
-        match (inputs.holder, self.store.plan()) {
+        match (inputs.holder, self.plan_store.plan()) {
             (Holder::Foreign, _) => PlacementMode::Leases,
             (Holder::Unknown, _) | (Holder::Placing, None) => PlacementMode::Pending,
             (Holder::Placing, Some(plan)) if plan.is_suspended && self.has_service_leases() => PlacementMode::Leases,
@@ -108,7 +120,7 @@ impl Agent {
                 Census::PerhapsOlder => self.mode != PlacementMode::Placed,
                 Census::Current => false,
             };
-            if let Some(decision) = self.suspend(at.now, is_mixed) {
+            if let Some(decision) = self.decide_suspension(at.now, is_mixed) {
                 return LeaseStep::Store(Box::new(decision));
             }
             // Terms are roughly Unix seconds, so this one is not older than that of any adopted lease.
@@ -118,13 +130,14 @@ impl Agent {
         if self.mode != PlacementMode::Leases {
             return LeaseStep::RunPlanner;
         }
-        let Some(plan) = self.adopt(inputs, term) else { return LeaseStep::Wait };
+        let Some(plan) = self.adopting_plan(inputs, term) else { return LeaseStep::Wait };
         let decision = Decision { is_made: true, plan, ..Decision::default() };
         LeaseStep::Store(Box::new(decision))
     }
 
-    /// A suspended plan, if all nodes have to follow the per-Service leases.
-    fn suspend(&mut self, now: Instant, is_mixed: bool) -> Option<Decision> {
+    /// A suspended plan, if all nodes have to follow the per-Service leases. `is_mixed` is whether an older release is
+    /// present.
+    fn decide_suspension(&mut self, now: Instant, is_mixed: bool) -> Option<Decision> {
         let revision = self.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
         let is_split = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
@@ -157,8 +170,8 @@ impl Agent {
 
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
-    fn adopt(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
-        let since = next_revision(self.store.base(), &self.roster);
+    fn adopting_plan(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
+        let since = next_revision(self.plan_store.base(), &self.roster);
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };
         for demand in by_precedence(inputs.demands) {

@@ -23,6 +23,7 @@ use crate::settings::LeaseConfig;
 pub(crate) struct AgentSettings {
     pub(crate) lease: LeaseConfig,
     pub(crate) node: String,
+    /// Identifies this process.
     pub(crate) instance: String,
     /// `None` if there is no election, so that every eligible node advertises every address.
     pub(crate) strategy: Option<Strategy>,
@@ -73,11 +74,10 @@ pub(crate) enum WatchEvent {
     /// The plan's Lease, if it exists. The head is `None` if it cannot be parsed.
     Plan(Option<Stored<Option<Head>>>),
     /// The Lease in one slot for a shard, if it exists.
-    Shard {
-        slot: usize,
-        lease: Option<ShardLease>,
-    },
+    Shard { slot: usize, lease: Option<ShardLease> },
+    /// A member Lease was created or changed.
     Member(Box<ObservedLease>),
+    /// The member Lease of the named node was deleted, or has left the scope.
     MemberGone(String),
 }
 
@@ -94,10 +94,13 @@ pub(crate) struct AgentInputs<'a> {
     pub(crate) profile: Option<&'a Profile>,
     pub(crate) demands: &'a Demands,
     pub(crate) inventory: &'a Inventory,
+    /// Whether the holder of the Services lease places addresses.
     pub(crate) holder: Holder,
     /// The term of the Services lease, if this node holds it.
     pub(crate) term: Option<u64>,
+    /// Whether an older release is among the candidates for the Services lease.
     pub(crate) census: Census,
+    /// The state of an address on this node.
     pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
     /// The holder of the per-Service lease that covers an address.
     pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
@@ -106,8 +109,10 @@ pub(crate) struct AgentInputs<'a> {
 /// What to do next.
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
+    /// A request for this node's member Lease.
     pub(crate) request: Option<Request>,
     pub(crate) command: Option<Command>,
+    /// When to poll again.
     pub(crate) deadline: Option<Instant>,
     /// Whether the mode, the plan, the duties or the members have changed since the last call.
     pub(crate) is_changed: bool,

@@ -1,4 +1,7 @@
-//! Finds the addresses that a round has to evaluate. The last round's result stands for all others.
+//! Finds the addresses that a round of planning has to evaluate. The last round's result stands for all others.
+//!
+//! The [`Cache`] keeps the last round's inputs, and the addresses whose choice depended on more than their own demands
+//! and their owner. "Cost of a change" in docs/design/placement.md lists what each kind of change affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,16 +26,18 @@ use crate::base::vip::ObjectName;
 pub(super) struct Cache {
     pub(super) ledger: Ledger,
     pub(super) units: UnitIndex,
+    /// Why Services are not served.
     pub(super) unserved: Map<ObjectName, String>,
     /// When each address has to be evaluated although no input changes.
     pub(super) wakeups: Schedule<Instant>,
     /// The addresses whose choice depends on all members, not only on their owner.
-    pub(super) contested: BTreeSet<IpAddr>,
+    pub(super) member_dependent: BTreeSet<IpAddr>,
     /// The addresses that every round evaluates, because their choice depends on the load.
     pub(super) load_dependent: BTreeSet<IpAddr>,
-    /// The newcomers that the recent addresses have been compared with.
+    /// The nodes that have just joined, and that the recently placed addresses have been compared with. See
+    /// `spreading`.
     pub(super) compared_with: BTreeSet<Node>,
-    /// The recent addresses for which that comparison is outstanding, or depends on the load.
+    /// The recently placed addresses for which that comparison is outstanding, or depends on the load.
     pub(super) uncompared: BTreeSet<IpAddr>,
 
     /// The inputs of the last round. `None` makes the next round evaluate all addresses.
@@ -46,9 +51,11 @@ pub(super) struct Cache {
 /// The inputs in which a change affects all addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Context {
+    /// The penalty of the healthiest node.
     lowest_penalty: Option<Penalty>,
     /// The subnets to which any node is attached.
     subnets: BTreeSet<(IpAddr, u8)>,
+    /// Whether older releases cannot read the plan, and so get no addresses.
     is_oversized: bool,
     full_prepend: u8,
     stale_route_lifetime: Duration,
@@ -106,12 +113,12 @@ impl Planner {
     }
 
     /// Records the other inputs of the round, and adds what their changes affect.
-    pub(super) fn add_changes(&mut self, round: &mut Round<'_>, changes: &mut Changes) {
+    pub(super) fn compare_inputs(&mut self, round: &mut Round<'_>, changes: &mut Changes) {
         let inputs = round.inputs;
         let context = self.context(round);
         let cache = &mut self.cache;
 
-        // Evaluate every address for which the planner has any state.
+        // After a global change, every address is evaluated for which the planner has any state.
         if context.has_substitutes || cache.context.as_ref() != Some(&context) {
             changes.addresses.extend(cache.ledger.entries().keys().chain(inputs.demands.keys()));
             changes.addresses.extend(self.ineligible_since.keys().chain(self.vacant_since.keys()));
@@ -128,11 +135,11 @@ impl Planner {
         }
         cache.statuses.clone_from(&round.statuses);
 
-        cache.add_members(inputs, changes);
+        cache.compare_members(inputs, changes);
         // The grace period decides which faults count as shared when an owner is compared with other members.
         let grace_until = Some(inputs.grace.until());
         if changes.has_changed_members || grace_until != cache.grace_until {
-            changes.addresses.extend(&cache.contested);
+            changes.addresses.extend(&cache.member_dependent);
         }
         cache.grace_until = grace_until;
 
@@ -155,12 +162,20 @@ impl Planner {
 }
 
 impl Cache {
+    /// Forgets why `address` had to be evaluated again. Its evaluation records the causes that remain.
+    pub(super) fn clear_triggers(&mut self, address: IpAddr) {
+        self.wakeups.put(address, None);
+        self.member_dependent.remove(&address);
+        self.load_dependent.remove(&address);
+        self.uncompared.remove(&address);
+    }
+
     fn addresses_of(&self, node: &str) -> impl Iterator<Item = IpAddr> {
         self.ledger.accounts().get(node).into_iter().flat_map(|account| &account.addresses).copied()
     }
 
     /// Records the members, and adds the addresses that their changes affect.
-    fn add_members(&mut self, inputs: PlannerInputs<'_>, changes: &mut Changes) {
+    fn compare_members(&mut self, inputs: PlannerInputs<'_>, changes: &mut Changes) {
         let mut earlier = std::mem::take(&mut self.members);
         for (node, member) in inputs.roster.iter() {
             let is_alive = member.is_alive(inputs.at.now);
@@ -168,7 +183,7 @@ impl Cache {
             let view = match earlier.remove(node) {
                 Some(mut view) if view.is_equivalent(member, is_alive, labels) => {
                     if view.member.version != member.version {
-                        self.add_progress(node, &view.member.report.progress, &member.report.progress, changes);
+                        self.compare_progress(node, &view.member.report.progress, &member.report.progress, changes);
                         view.member = member.clone();
                     }
                     view
@@ -178,7 +193,7 @@ impl Cache {
                     if let Some(view) = view {
                         changes.addresses.extend(&view.member.report.progress.failed);
                     }
-                    self.add_member(node, member, changes);
+                    self.mark_member_changed(node, member, changes);
                     MemberView { member: member.clone(), is_alive, labels: labels.cloned() }
                 }
             };
@@ -187,12 +202,12 @@ impl Cache {
 
         // The remaining members have left.
         for (node, view) in earlier {
-            self.add_member(&node, &view.member, changes);
+            self.mark_member_changed(&node, &view.member, changes);
         }
     }
 
     /// Adds what depends on a member that has joined, left or changed.
-    fn add_member(&mut self, node: &Node, member: &Member, changes: &mut Changes) {
+    fn mark_member_changed(&mut self, node: &Node, member: &Member, changes: &mut Changes) {
         changes.has_changed_members = true;
         changes.addresses.extend(self.addresses_of(node));
         changes.addresses.extend(&member.report.progress.failed);
@@ -200,7 +215,7 @@ impl Cache {
     }
 
     /// Adds the addresses about which a member reports something else than before.
-    fn add_progress(&self, node: &Node, old: &Progress, new: &Progress, changes: &mut Changes) {
+    fn compare_progress(&self, node: &Node, old: &Progress, new: &Progress, changes: &mut Changes) {
         changes.addresses.extend(old.pending.symmetric_difference(&new.pending));
         changes.addresses.extend(old.failed.symmetric_difference(&new.failed));
         if old.failure != new.failure {

@@ -1,7 +1,9 @@
-//! Maintains the prepend count of each address, so that a new owner has a shorter AS path than a stale route.
+//! Maintains the *AS path fence*: the prepend count of each address, by which a new owner's route beats the stale route
+//! of a failed one.
 //!
 //! An address normally has the full count. Each change of owner lowers it by one step, and it returns to the full count
-//! once routers have dropped the previous owners' routes. See "Ownership" in docs/design/placement.md.
+//! once routers have dropped the previous owners' routes. An address that gets no new owner stays in the plan until
+//! then, as a *vacant* entry. See "Ownership" in docs/design/placement.md.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -39,7 +41,7 @@ impl Planner {
 
     /// Keeps an address without a new owner in the plan, as released, while routers may have a stale route to it. Its
     /// next owner can then advertise a shorter path.
-    pub(super) fn keep_fences(&mut self, round: &mut Round<'_>) {
+    pub(super) fn keep_vacant_entries(&mut self, round: &mut Round<'_>) {
         let now = round.inputs.at.now;
         let lifetime = self.stale_route_lifetime(round.inputs.roster);
         for &address in &round.visited {
@@ -54,7 +56,7 @@ impl Planner {
 
             let since = vacant_since.unwrap_or(now);
             self.vacant_since.insert(address, since);
-            let has_route_expired = self.poll_timer(now, address, since + lifetime);
+            let has_route_expired = self.is_due_or_wake(now, address, since + lifetime);
             if has_route_expired {
                 continue;
             }
@@ -88,7 +90,8 @@ impl Planner {
         };
         self.stale_until = Some(until);
 
-        if round.poll_timer(until) {
+        let have_routes_expired = round.is_due_or_wake(until);
+        if have_routes_expired {
             for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full_prepend)) {
                 self.cache.ledger.put(*address, Some(Entry { prepend: full_prepend, ..entry.clone() }));
             }

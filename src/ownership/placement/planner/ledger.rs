@@ -1,4 +1,8 @@
-//! The entries of the plan that is being made, with the totals and indexes that spare a round a scan.
+//! The entries of the plan that is being made, with the totals and indexes that spare a round of planning a scan.
+//!
+//! Every change of an entry subtracts the old one from the totals and adds the new one. A *vacant* entry is that of an
+//! address without an owner, which is kept only to remember its AS prepend count. It takes room in the plan, but is no
+//! change in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,6 +36,7 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
+    /// Counts the entry for one more address.
     pub(super) fn add(&mut self, address: IpAddr) {
         self.tally(address, Tally::Add);
     }
@@ -60,6 +65,7 @@ pub(super) struct Account {
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The revision that it has to acknowledge for each address that it owns.
     pub(super) awaited: Schedule<u64>,
+    /// How many entries name it as the owner.
     pub(super) owned: usize,
     /// How many addresses it announces without a change in progress.
     pub(super) settled: usize,
@@ -72,10 +78,10 @@ pub(super) struct Account {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     entries: Map<IpAddr, Entry>,
-    /// The entries that are kept only for their fence.
+    /// The addresses whose entry is vacant.
     vacant: BTreeSet<IpAddr>,
     accounts: BTreeMap<Node, Account>,
-    /// The number of served addresses that are not settled, apart from vacant ones.
+    /// The number of entries that are not settled, apart from vacant ones and those that no node has announced yet.
     moving: usize,
     /// The number of addresses with each prepend count, apart from released ones.
     prepends: BTreeMap<u8, usize>,
@@ -137,7 +143,7 @@ impl Ledger {
         self.entries.put(address, entry);
     }
 
-    /// Sets an entry that is kept only for its fence.
+    /// Sets a vacant entry.
     pub(super) fn put_vacant(&mut self, address: IpAddr, entry: &Entry) {
         self.put(address, Some(entry.clone()));
         self.tally_activity(entry, Tally::Remove);
@@ -189,6 +195,7 @@ impl Ledger {
         self.accounts.entry(node.clone()).or_default()
     }
 
+    /// Removes an address from the node's account, and the account with its last address.
     fn unlist(&mut self, node: &Node, address: IpAddr) {
         let account = self.account(node);
         account.addresses.remove(&address);

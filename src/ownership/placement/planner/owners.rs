@@ -1,4 +1,10 @@
 //! Finds the owners that have failed, and revokes their epochs.
+//!
+//! An address is reassigned only after its owner's epoch has ended, or the owner could serve beside the next one. Until
+//! then a failing owner is a *suspect*, and keeps its entries. After an API outage every deadline is postponed by a
+//! grace period, because the other nodes may have been unable to renew too.
+
+use std::collections::BTreeSet;
 
 use super::super::plan::Node;
 use super::super::report::MemberState;
@@ -23,104 +29,135 @@ pub(super) enum OwnerStatus {
 impl Planner {
     /// Finds the owners that have failed, and those whose epoch has ended.
     pub(super) fn check_owners(&mut self, round: &mut Round<'_>) {
-        // Each owner, with the last revision that it has to acknowledge.
         let accounts = self.cache.ledger.accounts().iter().filter(|(_, account)| account.owned > 0);
-        let owners: Vec<(Node, u64)> =
-            accounts.map(|(node, account)| (node.clone(), account.awaited.last().unwrap_or_default())).collect();
+        let owners: Vec<Node> = accounts.map(|(node, _)| node.clone()).collect();
 
         // A timer continues only if the checks below find its cause again and put it back.
+        let now = round.inputs.at.now;
         let silent_before = std::mem::take(&mut self.silent_since);
         let uninformed_before = std::mem::take(&mut self.uninformed_since);
-        for (node, awaited) in owners {
-            let silent_since = silent_before.get(&node).copied().unwrap_or(round.inputs.at.now);
-            let mut status = self.check_owner(round, &node, awaited, silent_since);
-            let uninformed_since = uninformed_before.get(&node).copied().unwrap_or(round.inputs.at.now);
-            if status != OwnerStatus::Gone && self.is_uninformed(round, &node, uninformed_since) {
-                status = OwnerStatus::Uninformed;
+        for node in owners {
+            let silent_since = silent_before.get(&node).copied().unwrap_or(now);
+            let mut status = self.check_owner(round, &node, silent_since);
+
+            if status != OwnerStatus::Gone && cannot_read_plan(round.inputs, &node) {
+                // An older release has replaced the owner's process. It serves nothing under a sharded plan, but the
+                // addresses of its predecessor stay bound for up to a lease duration.
+                let since = uninformed_before.get(&node).copied().unwrap_or(now);
+                self.uninformed_since.insert(node.clone(), since);
+                let have_addresses_expired = round.is_due_or_wake(since + self.config.duration);
+                if !have_addresses_expired {
+                    status = OwnerStatus::Uninformed;
+                }
             }
+
             if status != OwnerStatus::Alive {
                 round.statuses.insert(node, status);
             }
         }
     }
 
-    /// Whether an older release has replaced the owner's process too recently. It serves nothing under a sharded plan,
-    /// but the addresses of its predecessor stay bound for up to a lease duration.
-    fn is_uninformed(&mut self, round: &mut Round<'_>, node: &Node, since: Instant) -> bool {
-        let Some(Member { report, .. }) = round.inputs.roster.get(node) else { return false };
-        if report.profile.reads_shards || report.state == MemberState::Revoked || round.inputs.form == Form::Whole {
-            return false;
-        }
-        self.uninformed_since.insert(node.clone(), since);
-        !round.poll_timer(since + self.config.duration)
-    }
-
-    /// Assesses an owner that has to acknowledge the revision `awaited`, and revokes its epoch if it has failed.
-    fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, awaited: u64, silent_since: Instant) -> OwnerStatus {
+    /// Assesses an owner, and revokes its epoch if it has failed.
+    fn check_owner(&mut self, round: &mut Round<'_>, node: &Node, silent_since: Instant) -> OwnerStatus {
         let PlannerInputs { at: Moment { now, .. }, roster, grace, .. } = round.inputs;
         let Some(member) = roster.get(node) else {
             // Its Lease was deleted, but its last renewal still entitles it for up to a lease duration.
             self.silent_since.insert(node.clone(), silent_since);
             let gone_at = (silent_since + self.config.duration).max(grace.end_for(silent_since));
-            return if round.poll_timer(gone_at) { OwnerStatus::Gone } else { OwnerStatus::Suspect };
+            return suspect_until(round, gone_at, OwnerStatus::Gone);
         };
         let report = &member.report;
 
         if report.state == MemberState::Revoked {
+            let may_be_replaced = self.uses_arp && report.group.is_some();
+            if !may_be_replaced {
+                return OwnerStatus::Gone;
+            }
             // After an API outage, its successors need time to report that they serve its ARP addresses. That they have
             // renewed proves nothing, because the write may date from before their takeover.
-            let may_be_replaced = self.probes && report.group.is_some();
-            let is_gone = !may_be_replaced || round.poll_timer(grace.end_for(member.changed));
-            return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
+            return suspect_until(round, grace.end_for(member.changed_at), OwnerStatus::Gone);
         }
 
         if report.progress.is_absent && member.is_alive(now) {
             // It has returned from a failure. After an API outage, its successors need time to report.
             self.silent_since.insert(node.clone(), silent_since);
-            let is_grace_over = round.poll_timer(grace.end_for(silent_since));
-            return if is_grace_over { OwnerStatus::Alive } else { OwnerStatus::Suspect };
+            return suspect_until(round, grace.end_for(silent_since), OwnerStatus::Alive);
         }
 
-        let has_failed = if report.state == MemberState::Idle && report.progress.applied < awaited {
+        let is_unacknowledged = report.progress.applied < self.awaited_revision(node);
+        let has_failed = if report.state == MemberState::Idle && is_unacknowledged {
             // An idle member renews rarely, so its failure shows first in a missing acknowledgement.
             self.silent_since.insert(node.clone(), silent_since);
-            round.poll_timer(silent_since + self.config.retry_period)
+            round.is_due_or_wake(silent_since + self.config.retry_period)
         } else {
             now >= member.expires_at()
         };
-        if has_failed && round.poll_timer(grace.end_for(member.changed)) {
-            round.revoke.push(node.clone());
+        if has_failed {
+            revoke_after_grace(round, node, member);
         }
         if has_failed || !member.is_alive(now) { OwnerStatus::Suspect } else { OwnerStatus::Alive }
     }
 
-    /// Whether every node that may be serving addresses follows this plan.
-    pub(super) fn has_passed_barrier(&mut self, round: &mut Round<'_>) -> bool {
+    /// The last revision that the owner has to acknowledge, or zero.
+    fn awaited_revision(&self, owner: &Node) -> u64 {
+        let account = self.cache.ledger.accounts().get(owner);
+        account.and_then(|account| account.awaited.last()).unwrap_or_default()
+    }
+
+    /// Returns whether every node that may be serving addresses follows this plan, and revokes those that never will.
+    ///
+    /// A plan that replaces a lost one has a *barrier*: a revision that all active members must acknowledge before any
+    /// address is placed, because they may still follow the lost plan.
+    pub(super) fn check_barrier(&mut self, round: &mut Round<'_>) -> bool {
         let inputs = round.inputs;
         let barrier = round.barrier;
-        let is_behind =
-            |member: &Member| member.report.state == MemberState::Active && member.report.progress.applied < barrier;
-        let behind: Vec<_> = inputs.roster.iter().filter(|(_, member)| is_behind(member)).collect();
-
-        // A failed member never acknowledges the barrier, so only a revocation ends the wait for it.
-        for (node, member) in &behind {
-            if inputs.at.now >= member.expires_at() && round.poll_timer(inputs.grace.end_for(member.changed)) {
-                round.revoke.push((*node).clone());
+        let mut behind = BTreeSet::new();
+        for (node, member) in inputs.roster.iter() {
+            if member.report.state != MemberState::Active || member.report.progress.applied >= barrier {
+                continue;
+            }
+            behind.insert(node.clone());
+            // A failed member never acknowledges the barrier, so only a revocation ends the wait for it.
+            if inputs.at.now >= member.expires_at() {
+                revoke_after_grace(round, node, member);
             }
         }
 
         // Deleting a member Lease is no acknowledgement: the node may still follow the lost plan.
-        if self.behind.iter().any(|node| inputs.roster.get(node).is_none()) {
+        if self.behind_barrier.iter().any(|node| inputs.roster.get(node).is_none()) {
             self.await_missing_owner(inputs.at.now);
         }
-        self.behind = behind.iter().map(|(node, _)| (*node).clone()).collect();
-        let awaits_missing = barrier > 0 && self.missing_until.is_some_and(|until| !round.poll_timer(until));
+        self.behind_barrier = behind;
+        let has_missing_expired = match self.missing_until {
+            Some(until) if barrier > 0 => round.is_due_or_wake(until),
+            Some(_) | None => true,
+        };
 
-        let has_passed = behind.is_empty() && !awaits_missing;
+        let has_passed = self.behind_barrier.is_empty() && has_missing_expired;
         // A barrier that this round has raised is stored first. A later round clears it.
         if has_passed && barrier < round.revision {
             round.barrier = 0;
         }
         has_passed
+    }
+}
+
+/// Whether the member runs a release that knows no shards, while the plan is sharded.
+fn cannot_read_plan(inputs: PlannerInputs<'_>, node: &Node) -> bool {
+    let Some(Member { report, .. }) = inputs.roster.get(node) else { return false };
+    inputs.form == Form::Sharded && !report.profile.reads_shards && report.state != MemberState::Revoked
+}
+
+/// The status of an owner that is suspect until `end`, and has the status `afterwards` from then on.
+fn suspect_until(round: &mut Round<'_>, end: Instant, afterwards: OwnerStatus) -> OwnerStatus {
+    let is_over = round.is_due_or_wake(end);
+    if is_over { afterwards } else { OwnerStatus::Suspect }
+}
+
+/// Revokes the epoch of a failed member, unless it may only have been kept from renewing by an API outage.
+fn revoke_after_grace(round: &mut Round<'_>, node: &Node, member: &Member) {
+    let is_grace_over = round.is_due_or_wake(round.inputs.grace.end_for(member.changed_at));
+    if is_grace_over {
+        round.revoke.push(node.clone());
     }
 }

@@ -1,4 +1,7 @@
-//! The texts of the head and the shards.
+//! The stored form of a plan: the JSON of its head and its shards.
+//!
+//! A small plan is stored whole in the head. The entries of a large one are divided over shards by a hash of the
+//! address; the head then names each shard by its digest, and lists only the entries that have changed since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -87,9 +90,11 @@ impl Shard {
 pub(crate) struct Head {
     /// The plan, without the entries that the shards supply.
     pub(super) plan: Plan,
+    /// `None` if the plan is stored whole.
     pub(super) sharding: Option<Sharding>,
 }
 
+/// How a head refers to its shards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sharding {
     /// The addresses whose entry in a shard no longer applies.

@@ -1,4 +1,8 @@
 //! Decides which Leases the coordinator writes to store a plan.
+//!
+//! A change of a sharded plan normally writes only the head, which lists the entries that differ from the shards.
+//! Shards are rewritten if one is lost, if the head would outgrow its Lease, or to compact the head while nothing else
+//! changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,9 @@
 //! Divides a large cluster into cells of a few members, which watch and succeed each other.
 //!
 //! Each member states its cell in its own Lease. The coordinator lists in its Lease only the members that are to change
-//! theirs, so the assignment costs nothing at rest and survives a change of the coordinator. Cells decide who can take
-//! over early, and never who may: that follows from the promises alone.
+//! theirs, so the assignment costs nothing at rest and survives a change of the coordinator. A wrong or outdated
+//! assignment is safe: it only limits the candidates for an owner's successors, and a takeover still needs the evidence
+//! of heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::super::report::{Impairment, Report};
 use super::super::roster::Roster;
 use crate::base::time::Instant;
-use crate::ownership::liveness::{Contact, Key};
+use crate::ownership::liveness::Contact;
 
 /// An owner and its two successors. A smaller cell is dissolved.
 const MIN_SIZE: usize = 3;
@@ -26,6 +27,7 @@ const SPLIT_SIZE: usize = 6;
 /// Bounds the size of the coordinator's Lease. Further moves follow with later renewals.
 const MAX_MOVES: usize = 256;
 
+/// The number of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Cell(u32);
 
@@ -57,11 +59,14 @@ impl Report {
 pub(crate) fn requested_cell(now: Instant, node: &str, roster: &Roster) -> Option<Cell> {
     let requests = roster.alive(now).filter_map(|(_, member)| {
         let cell = member.report.cell.as_ref()?.moves.get(node)?;
-        Some((member.changed, *cell))
+        Some((member.changed_at, *cell))
     });
     // A failed coordinator's requests stay in its Lease, so the most recent one counts.
     requests.max().map(|(_, cell)| cell)
 }
+
+/// A network address and its prefix length.
+type Subnet = (IpAddr, u8);
 
 /// A member as the assignment sees it.
 #[derive(Clone, Copy, Debug)]
@@ -76,35 +81,25 @@ struct CellMember<'a> {
 pub(crate) struct Assigner {
     /// The moves that their members have not reported yet.
     pending: BTreeMap<String, Cell>,
-    next_at: Option<Instant>,
+    next_review_at: Option<Instant>,
 }
 
 impl Assigner {
     /// Reviews the cells, at most twice per `period` of renewals, because that visits all members.
     pub(crate) fn update(&mut self, now: Instant, period: Duration, roster: &Roster) {
-        if self.next_at.is_some_and(|at| now < at) {
+        if self.next_review_at.is_some_and(|at| now < at) {
             return;
         }
-        self.next_at = Some(now + period / 2);
+        self.next_review_at = Some(now + period / 2);
 
-        let mut networks: BTreeMap<Option<(IpAddr, u8)>, Vec<CellMember<'_>>> = BTreeMap::new();
-        for (node, member) in roster.alive(now) {
-            let report = &member.report;
-            if let Some(contact) = &report.contact
-                && is_assignable(report)
-            {
-                let cell = self.pending.get(&**node).copied().or(report.cell());
-                let nodes = networks.entry(network(report, contact)).or_default();
-                nodes.push(CellMember { node, contact, cell });
-            }
-        }
+        let by_subnet = self.members_by_subnet(now, roster);
 
         // A member that returns must not find itself in a new cell with the number of its old one.
         let reported = roster.iter().filter_map(|(_, member)| member.report.cell());
         let mut used: BTreeSet<Cell> = reported.chain(self.pending.values().copied()).collect();
 
         self.pending.clear();
-        for nodes in networks.values() {
+        for nodes in by_subnet.values() {
             for (cell, members) in divide(nodes, &mut used) {
                 for assigned in members {
                     let current = roster.get(assigned.node).and_then(|member| member.report.cell());
@@ -116,6 +111,23 @@ impl Assigner {
         }
     }
 
+    /// The members that need a cell, by the subnet within which it has to stay. A pending move counts as made.
+    fn members_by_subnet<'a>(&self, now: Instant, roster: &'a Roster) -> BTreeMap<Option<Subnet>, Vec<CellMember<'a>>> {
+        let mut by_subnet: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (node, member) in roster.alive(now) {
+            let report = &member.report;
+            if let Some(contact) = &report.contact
+                && is_assignable(report)
+            {
+                let cell = self.pending.get(&**node).copied().or(report.cell());
+                let members = by_subnet.entry(heartbeat_subnet(report, contact)).or_default();
+                members.push(CellMember { node, contact, cell });
+            }
+        }
+        by_subnet
+    }
+
+    /// The cell that `node` is asked to join.
     pub(crate) fn move_of(&self, node: &str) -> Option<Cell> {
         self.pending.get(node).copied()
     }
@@ -133,15 +145,14 @@ fn is_assignable(report: &Report) -> bool {
 }
 
 /// In ARP mode, the subnet on which the member receives heartbeats. Only nodes on it can probe its host.
-fn network(report: &Report, contact: &Contact) -> Option<(IpAddr, u8)> {
-    let has_contact = |(ip, length): &(IpAddr, u8)| {
-        IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()))
-    };
+fn heartbeat_subnet(report: &Report, contact: &Contact) -> Option<Subnet> {
+    let has_contact =
+        |(ip, length): &Subnet| IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()));
     let links = report.profile.default_links();
     links.iter().flat_map(|link| &link.subnets).copied().find(has_contact)
 }
 
-/// The cells of the members of one network. It moves as few as it can, because a move changes successors.
+/// The cells of the members of one subnet. It moves as few as it can, because a move changes successors.
 fn divide<'a>(nodes: &[CellMember<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, Vec<CellMember<'a>>> {
     let mut cells: BTreeMap<Cell, Vec<CellMember<'a>>> = BTreeMap::new();
     let mut unassigned = Vec::new();
@@ -192,31 +203,6 @@ fn allocate(used: &mut BTreeSet<Cell>) -> Cell {
         cell.0 += 1;
     }
     cell
-}
-
-/// Remembers the processes that have just left this node's watch.
-///
-/// An owner that changes its cell depends on its old successors until its next write is confirmed. They must therefore
-/// go on acknowledging its heartbeats.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FormerPeers {
-    current: BTreeMap<Key, Contact>,
-    /// Each with the time at which it is forgotten.
-    former: BTreeMap<Key, (Contact, Instant)>,
-}
-
-impl FormerPeers {
-    /// Applies the processes that are watched now. The others are remembered until `until`.
-    pub(crate) fn update<'a>(&mut self, now: Instant, until: Instant, peers: impl Iterator<Item = &'a Contact>) {
-        let current = peers.map(|contact| (contact.key, contact.clone())).collect();
-        let before = std::mem::replace(&mut self.current, current);
-        self.former.extend(before.into_iter().map(|(key, contact)| (key, (contact, until))));
-        self.former.retain(|key, (_, until)| now < *until && !self.current.contains_key(key));
-    }
-
-    pub(crate) fn contacts(&self) -> impl Iterator<Item = &Contact> {
-        self.former.values().map(|(contact, _)| contact)
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Decides which addresses this node serves in place of failed owners, and evaluates only those that a change affects.
+//! Decides which addresses this node serves in place of failed owners while the API is down.
+//!
+//! An owner is *vacant* if it has failed and no successor can revoke its epoch. Each of its addresses goes to the first
+//! live successor that can serve it, as an *interim* address. That needs no agreement, because all nodes know the last
+//! plan and the order of succession. Only the addresses that a change affects are evaluated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -28,17 +32,20 @@ pub(super) struct Successor {
     pub(super) labels: Option<BTreeMap<String, String>>,
 }
 
+/// What this node knows about a vacant owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct VacantOwner {
     pub(super) links: Vec<Attachment>,
     /// The live successor that ranks before this node.
     pub(super) preceding_successor: Option<Successor>,
+    /// Whether its kernel has stopped answering ARP or NDP.
     pub(super) is_host_silent: bool,
 }
 
 /// The inputs that concern all addresses. Neither a heartbeat nor a renewal on time changes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterView {
+    /// This node.
     pub(super) own: Successor,
     /// Whether this node can carry out its duties.
     pub(super) is_entitled: bool,
@@ -62,8 +69,12 @@ impl Takeover {
 
     pub(super) fn update(&mut self, view: ClusterView, addresses: Addresses) {
         for address in self.affected(&view, &addresses) {
-            let taken = view.take(address, &addresses);
-            let interim = taken.or_else(|| view.keep(address, self.interim.get(&address)?, &addresses));
+            let mut interim = view.take_over(address, &addresses);
+            if interim.is_none()
+                && let Some(previous) = self.interim.get(&address)
+            {
+                interim = view.keep_until_served(address, previous, &addresses);
+            }
             self.interim.put(address, interim);
         }
         self.view = Some(view);
@@ -84,20 +95,21 @@ impl Takeover {
 
 impl ClusterView {
     /// Takes the address if its owner is vacant, and this node is the first live successor that can serve it.
-    fn take(&self, address: IpAddr, addresses: &Addresses) -> Option<Interim> {
+    fn take_over(&self, address: IpAddr, addresses: &Addresses) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
         let owner = self.vacant.get(&entry.owner)?;
         // An address that no node has served yet may belong to another host.
         if entry.needs_probe || entry.destination().is_none() {
             return None;
         }
-        if !addresses.demands.get(&address)?.iter().any(|demand| self.inherits(demand, owner)) {
+        if !addresses.demands.get(&address)?.iter().any(|demand| self.is_first_eligible(demand, owner)) {
             return None;
         }
         Some(Interim { owner: entry.owner.clone(), term: entry.term, is_defended: owner.is_host_silent })
     }
 
-    fn inherits(&self, demand: &Demand, owner: &VacantOwner) -> bool {
+    /// Whether this node can serve `demand`, and the successor that ranks before it cannot.
+    fn is_first_eligible(&self, demand: &Demand, owner: &VacantOwner) -> bool {
         let is_on_a_lan = || owner.links.iter().any(|link| link.contains(demand.address));
         let can_serve = |successor: &Successor| {
             let candidate =
@@ -110,17 +122,20 @@ impl ClusterView {
     }
 
     /// Keeps an address whose owner is no longer vacant, until some node serves it under the plan.
-    fn keep(&self, address: IpAddr, interim: &Interim, addresses: &Addresses) -> Option<Interim> {
+    fn keep_until_served(&self, address: IpAddr, interim: &Interim, addresses: &Addresses) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
         if self.vacant.contains_key(&interim.owner) || entry.destination().is_none() {
             return None;
         }
 
         let is_served = if entry.owner == interim.owner {
+            // The plan has left the address with its old owner.
             self.resumed.contains(&entry.owner)
         } else if entry.owner == self.own.name {
+            // The plan has given it to this node, whose duty must take over without a gap.
             self.is_entitled && addresses.duties.contains_key(&address)
         } else {
+            // The plan has given it to a third node, which may not have announced it yet.
             entry.phase == Phase::Settled
         };
         if is_served {

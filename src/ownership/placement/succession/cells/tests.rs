@@ -4,6 +4,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::*;
 use crate::ownership::election::elector::Moment;
 use crate::ownership::election::record::{MicroTime, Version};
+use crate::ownership::liveness::Key;
 use crate::ownership::placement::report::Stored;
 use crate::ownership::placement::roster::{ObservedLease, Source};
 

@@ -1,0 +1,98 @@
+//! Sends the writes to other Leases than this node's own: revocations of epochs, and the coordinator's plan.
+//!
+//! One command is in flight at a time. Each is a compare-and-swap against the version that the watch has shown.
+
+use super::super::membership::{NextRequest, RequestFailure};
+use super::super::planner::next_revision;
+use super::super::report::{MemberState, Progress, Report};
+use super::super::roster::Member;
+use super::{Agent, Command};
+use crate::base::time::Instant;
+use crate::ownership::election::record::Version;
+
+#[derive(Clone, Debug)]
+pub(super) struct SentCommand {
+    /// The version that the command replaces. `None` if it creates the plan's Lease.
+    version: Option<Version>,
+    /// When its result arrived; `None` while it is in flight.
+    completed_at: Option<Instant>,
+}
+
+impl Agent {
+    /// The command to send now, if any, and otherwise when to poll again.
+    pub(super) fn next_command(&mut self, now: Instant) -> NextRequest<Command> {
+        // A revocation comes first, because the plan cannot reassign the member's addresses without it.
+        let revoked = self.member_to_revoke();
+        let version = match revoked {
+            Some(member) => Some(member.version.clone()),
+            None if self.has_unstored_plan() => self.plan_store.version().cloned(),
+            None => return NextRequest::Idle,
+        };
+
+        if let Some(sent) = &self.last_command {
+            let Some(completed_at) = sent.completed_at else { return NextRequest::Idle };
+            // The watch gets time to show the effect of the last command before it is repeated.
+            let retry_at = completed_at + self.settings.lease.retry_period;
+            if sent.version == version && now < retry_at {
+                return NextRequest::At(retry_at);
+            }
+        }
+
+        let command = match revoked {
+            Some(member) => revocation(member),
+            None => self.plan_write(),
+        };
+        self.last_command = Some(SentCommand { version, completed_at: None });
+        self.watch_check.note_command(&command);
+        NextRequest::Send(command)
+    }
+
+    /// Applies the result of a [`Command`].
+    pub(crate) fn handle_result(&mut self, now: Instant, result: Result<(), RequestFailure>) {
+        if let Some(sent) = &mut self.last_command {
+            sent.completed_at = Some(now);
+        }
+
+        let failure = match result {
+            // A conflict is no failure: the watch will show the newer version.
+            Ok(()) | Err(RequestFailure::Conflict) => {
+                self.watch_check.note_answer(now);
+                None
+            }
+            Err(failure @ RequestFailure::Unavailable(_)) => {
+                self.grace.note_outage(now);
+                Some(failure)
+            }
+            Err(failure @ RequestFailure::Denied(_)) => Some(failure),
+        };
+        let is_changed = self.failures.set_command_failure(failure);
+        if is_changed {
+            self.is_dirty = true;
+        }
+    }
+
+    /// The next member whose epoch this node revokes, as its successor or as the coordinator.
+    fn member_to_revoke(&self) -> Option<&Member> {
+        let nodes = self.succession.failed().chain(&self.decision.revoke);
+        let mut members = nodes.filter_map(|node| self.roster.get(node));
+        // If this node's own renewals are late, a revocation would only make it announce everything again.
+        let may_revoke_self = self.failures.denials() > 0;
+        members.find(|member| member.report.instance != self.settings.instance || may_revoke_self)
+    }
+
+    fn has_unstored_plan(&self) -> bool {
+        self.decision.is_made && !self.plan_store.holds(&self.decision.plan, self.decision_form)
+    }
+
+    fn plan_write(&self) -> Command {
+        let revision = next_revision(self.plan_store.base(), &self.roster);
+        let write = self.plan_store.write(&self.decision.plan, revision, self.decision_form);
+        Command::Plan(Box::new(write))
+    }
+}
+
+/// The command that ends the member's epoch, unless it has renewed meanwhile.
+fn revocation(member: &Member) -> Command {
+    let report = Report { state: MemberState::Revoked, progress: Progress::default(), ..member.report.clone() };
+    Command::Revoke { version: member.version.clone(), report: Box::new(report) }
+}

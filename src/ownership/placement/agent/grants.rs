@@ -1,0 +1,64 @@
+//! Tells the announcer what this node may do with each placed address.
+//!
+//! Each address has a [`Role`], such as owner or standby. All addresses with one role share a grant, which says until
+//! when they may be announced, so a renewal changes no address.
+
+use std::time::Duration;
+
+use super::super::duties::Duty;
+use super::Agent;
+use crate::base::time::Instant;
+use crate::base::vip::{Assignment, Grant, Leftovers, Rank, Role, RoleGrant, Tenure};
+use crate::ownership::liveness::Extension;
+use crate::ownership::session::{Announcement, FenceStep};
+
+/// Announces nothing, but leaves an address bound that a previous process has left behind.
+const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Keep));
+/// Announces nothing, and unbinds such an address.
+const REMOVE_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
+
+impl Agent {
+    /// This node's part in an address for which it has `duty`.
+    pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
+        Assignment {
+            role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
+            term: duty.term,
+            prepend: duty.prepend,
+            stale_until: Some(duty.since + Duration::from_secs(self.profile.stale_seconds)),
+        }
+    }
+
+    /// The grant for all addresses with this role. `standby` is the grant for standby routes, if they apply.
+    pub(crate) fn role_grant(&self, now: Instant, role: Role, standby: Option<Grant>) -> RoleGrant {
+        match role {
+            Role::Serve { tenure, limit } => self.owner_grant(now, tenure, limit),
+            Role::Interim { is_defended } => self.interim_grant(now, is_defended),
+            Role::Await => KEEP_LEFTOVERS,
+            Role::Standby => standby.map_or(REMOVE_LEFTOVERS, RoleGrant::Uniform),
+            Role::Idle => REMOVE_LEFTOVERS,
+        }
+    }
+
+    /// The grant for addresses that the plan gives to this node.
+    fn owner_grant(&self, now: Instant, tenure: Tenure, limit: Option<Instant>) -> RoleGrant {
+        if tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
+            // This node would not receive its successor's announcement, and would answer beside it if the path
+            // recovered.
+            return REMOVE_LEFTOVERS;
+        }
+
+        let holdover_prepend = FenceStep::new(self.settings.fence).holdover(tenure);
+        let announcement = Announcement { tenure, holdover_prepend, limit };
+        self.membership.session().role_grant(now, &announcement).unwrap_or(KEEP_LEFTOVERS)
+    }
+
+    /// The grant for addresses that this node serves in place of a failed owner. Once the API works, an address is
+    /// yielded to whichever node announces it.
+    fn interim_grant(&self, now: Instant, is_defended: bool) -> RoleGrant {
+        let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE_LEFTOVERS };
+        let is_store_failing = self.membership.session().store().is_failing(now);
+        let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
+        // Like holdover, this rests on no Lease.
+        RoleGrant::Own { until, tenure, rank: Rank::Worst { prepend: 0 } }
+    }
+}

@@ -1,0 +1,140 @@
+//! One round of planning, and the transitions of an entry that follow from its owner's acknowledgements.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::super::fencing::Fence;
+use super::super::plan::{Entry, Node, Phase, Plan};
+use super::super::roster::Member;
+use super::owners::OwnerStatus;
+use super::{PlannerInputs, next_revision};
+use crate::base::time::Instant;
+use crate::base::vip::ObjectName;
+use crate::ownership::election::record::LAST_TERM;
+
+/// The state of one round. The entries that it makes are in the ledger.
+pub(super) struct Round<'a> {
+    pub(super) inputs: PlannerInputs<'a>,
+    /// The plan that it starts from.
+    pub(super) stored: Plan,
+    /// The revision of the plan that it makes.
+    pub(super) revision: u64,
+    pub(super) fence: Fence,
+    /// The owners that are not known to be alive.
+    pub(super) statuses: BTreeMap<Node, OwnerStatus>,
+    /// The addresses that it evaluates.
+    pub(super) visited: BTreeSet<IpAddr>,
+    /// The entries that have lost their owner: those of revoked owners, and released ones for which routers may still
+    /// have an earlier owner's route. The next owner continues their term and prepend count.
+    pub(super) orphans: BTreeMap<IpAddr, Entry>,
+    /// The Services that it evaluates, and why some of them are not served.
+    pub(super) services: BTreeSet<ObjectName>,
+    pub(super) unserved: BTreeMap<ObjectName, String>,
+    /// The [`Plan::barrier`] of the plan that it makes.
+    pub(super) barrier: u64,
+    /// The members whose epochs are to be revoked.
+    pub(super) revoke: Vec<Node>,
+    /// When the next round is due if no input changes.
+    pub(super) deadline: Option<Instant>,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
+        let revision = next_revision(current, inputs.roster);
+        // Without a stored plan, nodes may still follow a lost one, unless none has ever applied a plan.
+        let barrier = if revision > 1 { revision } else { 0 };
+        let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
+        Self {
+            inputs,
+            barrier: stored.barrier,
+            stored,
+            revision,
+            fence,
+            statuses: BTreeMap::new(),
+            visited: BTreeSet::new(),
+            orphans: BTreeMap::new(),
+            services: BTreeSet::new(),
+            unserved: BTreeMap::new(),
+            revoke: Vec::new(),
+            deadline: None,
+        }
+    }
+
+    pub(super) fn status_of(&self, owner: &Node) -> OwnerStatus {
+        self.statuses.get(owner).copied().unwrap_or(OwnerStatus::Alive)
+    }
+
+    /// Whether an owner may have failed. Its entries stay unchanged until its epoch is renewed or revoked.
+    pub(super) fn is_suspect(&self, node: &Node) -> bool {
+        matches!(self.status_of(node), OwnerStatus::Suspect | OwnerStatus::Uninformed)
+    }
+
+    /// The entry after the change that its owner has acknowledged. `None` once the address is released.
+    pub(super) fn advance(&mut self, address: IpAddr, entry: Entry) -> Option<Entry> {
+        let inputs = self.inputs;
+        let since = self.revision;
+        let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
+
+        let is_informed = self.status_of(&entry.owner) != OwnerStatus::Uninformed;
+        let is_restarted = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
+        // The owner first acknowledges the revision, and lists the address as pending until it has carried that out.
+        let is_applied = is_informed && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
+        let is_done = is_applied && !report.progress.is_pending(address);
+        Some(match &entry.phase {
+            Phase::Releasing { .. } if is_done => {
+                // If routers may have a stale route, the next owner must know the prepend count.
+                if entry.prepend < self.fence.full_prepend {
+                    self.orphans.insert(address, entry);
+                }
+                return None;
+            }
+            // The owner has agreed to yield. If its successor has failed meanwhile, it keeps the address.
+            Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
+                Some(member) if member.is_alive(inputs.at.now) => {
+                    self.reassign(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
+                }
+                Some(_) | None => self.restart(&entry),
+            },
+            // A new epoch starts without addresses, so the owner has to announce this one again.
+            Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => self.restart(&entry),
+            Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
+                Entry { needs_probe: false, phase: Phase::Settled, ..entry }
+            }
+            // The entry is settled, or its owner has not acknowledged the change yet.
+            Phase::Starting { .. }
+            | Phase::Settled
+            | Phase::Offered { .. }
+            | Phase::Moving { .. }
+            | Phase::Releasing { .. } => entry,
+        })
+    }
+
+    /// The entry that makes the owner announce its address in a new term.
+    fn restart(&self, entry: &Entry) -> Entry {
+        self.reassign(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
+    }
+
+    /// Whether `at` has passed. If not, schedules a round for it.
+    pub(super) fn is_due_or_wake(&mut self, at: Instant) -> bool {
+        if self.inputs.at.now >= at {
+            return true;
+        }
+        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
+        false
+    }
+
+    /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
+    pub(super) fn term(&self, previous: u64) -> u64 {
+        let lowest = self.inputs.term.max(previous + 1);
+        let term = self.inputs.at.wall.seconds().max(lowest);
+        term.min(LAST_TERM)
+    }
+
+    /// The entry that gives `previous`'s address to `owner`.
+    pub(super) fn reassign(&self, previous: &Entry, owner: Node, phase: Phase) -> Entry {
+        // A new owner needs a shorter AS path, because routers may still have its predecessor's route.
+        let prepend =
+            if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
+        Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
+    }
+}

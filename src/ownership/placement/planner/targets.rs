@@ -1,0 +1,199 @@
+//! Finds the *target* of each address in a round of planning: the node that should own it.
+//!
+//! The policy is in `choice`, and applies to *units*, the demands that must be served by one node. This module adds
+//! what the protocol demands: a unit stays with an owner that may have failed, and with a successor that already serves
+//! it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::super::choice::{Choice, Chooser, Load};
+use super::super::demand::Demand;
+use super::super::plan::{Entry, Node};
+use super::super::report::Impairment;
+use super::super::roster::Member;
+use super::{Planner, Round};
+
+/// Why an address that is requested has no target node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum NoTarget {
+    /// Its owner is suspect or has no carrier, and keeps it.
+    Pinned,
+    /// No node is eligible, so it is released after a short delay.
+    Ineligible,
+}
+
+/// The node that should own an address.
+pub(super) struct Target<'a> {
+    pub(super) node: Node,
+    /// The first demand for the address that the node serves.
+    pub(super) demand: &'a Demand,
+}
+
+/// Where the requested addresses should go.
+#[derive(Default)]
+pub(super) struct Targets<'a> {
+    pub(super) nodes: BTreeMap<IpAddr, Target<'a>>,
+    pub(super) without_node: BTreeMap<IpAddr, NoTarget>,
+}
+
+impl Targets<'_> {
+    /// If the demands for an address differ, ineligibility takes precedence.
+    fn set_no_target(&mut self, address: IpAddr, reason: NoTarget) {
+        let known = self.without_node.entry(address).or_insert(reason);
+        *known = reason.max(*known);
+    }
+}
+
+/// The choices of one round.
+struct Choices<'a> {
+    chooser: Chooser<'a>,
+    /// The nodes that have not had their share of the recent addresses.
+    newcomers: BTreeSet<Node>,
+    targets: Targets<'a>,
+}
+
+impl Planner {
+    /// Chooses a node for every unit that the round affects, and starts the changes that lead there.
+    pub(super) fn place(&mut self, round: &mut Round<'_>) {
+        let inputs = round.inputs;
+        let newcomers = self.newcomers(round);
+        for address in self.take_uncompared(round, &newcomers) {
+            self.visit(round, address);
+        }
+
+        // A unit moves as a whole, so one visited address brings in all others of its unit.
+        let units = self.cache.units.units(inputs.demands, &round.visited);
+        for demand in units.iter().flatten() {
+            self.visit(round, demand.address);
+            round.services.insert(demand.service.clone());
+        }
+
+        let ledger = &self.cache.ledger;
+        let by_node = ledger.accounts().iter().map(|(node, account)| (node.clone(), account.load)).collect();
+        let load = Load { by_node, total: ledger.occupied() };
+        let chooser = Chooser::new(self.strategy, self.node.clone(), load, inputs);
+        let mut choices = Choices { chooser, newcomers, targets: Targets::default() };
+        for unit in &units {
+            self.choose(round, &mut choices, unit);
+        }
+
+        self.release(round, &choices.targets);
+        self.steer_all(round, choices.targets.nodes);
+        self.record_established_nodes(&choices.chooser, choices.newcomers);
+    }
+
+    /// Chooses the node for one unit.
+    fn choose<'a>(&mut self, round: &mut Round<'a>, choices: &mut Choices<'a>, unit: &[&'a Demand]) {
+        let addresses = || unit.iter().map(|demand| demand.address);
+        let entries = || addresses().filter_map(|address| self.cache.ledger.entries().get(&address));
+        // A suspect cannot acknowledge a move, and the unit must stay together.
+        if entries().any(|entry| round.is_suspect(&entry.owner)) {
+            for address in addresses() {
+                choices.targets.set_no_target(address, NoTarget::Pinned);
+            }
+            return;
+        }
+
+        // If a successor took the unit during an API outage, clients already use that node. Leaving the unit there
+        // avoids a second move.
+        let substitute = unit.iter().find_map(|demand| self.substitute(round, demand));
+        let current = substitute.or_else(|| entries().find_map(Entry::destination)).cloned();
+
+        // Only a recently placed unit may move to a node that has just joined.
+        let is_recent = addresses().all(|address| self.spread_until.get(address).is_some());
+        let is_compared = is_recent && !choices.newcomers.is_empty();
+        let newcomers = is_compared.then_some(&choices.newcomers);
+        let choice = choices.chooser.choose(unit, current.as_ref(), newcomers);
+
+        // A later round evaluates the unit again only for the causes that are recorded here.
+        let is_moving = choice.node.is_some() && choice.node != current;
+        let has_lost_node = current.is_some_and(|node| !choices.chooser.is_candidate(&node));
+        if is_moving || has_lost_node {
+            self.cache.load_dependent.extend(addresses());
+        }
+        if choice.depends_on_all_members {
+            self.cache.member_dependent.extend(addresses());
+        }
+        if is_recent && (!is_compared || choice.depends_on_load) {
+            self.cache.uncompared.extend(addresses());
+        }
+        if let Some(deadline) = choice.deadline {
+            for address in addresses() {
+                self.wake(address, deadline);
+            }
+        }
+
+        self.set_targets(round, choices, unit, choice);
+    }
+
+    /// Records where the addresses of a unit should go, and why any of its Services is not served.
+    fn set_targets<'a>(
+        &self,
+        round: &mut Round<'a>,
+        choices: &mut Choices<'a>,
+        unit: &[&'a Demand],
+        choice: Choice<'a>,
+    ) {
+        if let Some(node) = &choice.node {
+            let member = round.inputs.roster.get(node);
+            for demand in unit.iter().filter(|demand| choice.serves(demand)) {
+                choices.targets.nodes.entry(demand.address).or_insert_with(|| Target { node: node.clone(), demand });
+                if let Some(problem) = member.and_then(|member| announcement_problem(node, member, demand.address)) {
+                    round.unserved.insert(demand.service.clone(), problem);
+                }
+            }
+        }
+
+        for (demand, reason) in choice.unserved {
+            // If no node has carrier, the owner is as likely as any other to get it back.
+            let served = self.cache.ledger.entries().get(&demand.address).filter(|entry| !entry.needs_probe);
+            let awaits_carrier = served.is_some_and(|entry| choices.chooser.lacks_carrier(&entry.owner, demand));
+            let no_target = if awaits_carrier { NoTarget::Pinned } else { NoTarget::Ineligible };
+            choices.targets.set_no_target(demand.address, no_target);
+            round.unserved.entry(demand.service.clone()).or_insert(reason);
+        }
+    }
+
+    /// The successor that took the demand's address during an API outage, while its owner still does not serve it.
+    fn substitute<'a>(&self, round: &Round<'a>, demand: &Demand) -> Option<&'a Node> {
+        let roster = round.inputs.roster;
+        // The owner has either returned and keeps silent, or its epoch has just been revoked.
+        let owner = match self.cache.ledger.entries().get(&demand.address) {
+            Some(entry) => {
+                let owner = roster.get(&entry.owner)?;
+                let is_unmoved = entry.destination() == Some(&entry.owner);
+                if !is_unmoved || !owner.report.progress.is_absent {
+                    return None;
+                }
+                owner
+            }
+            None => {
+                let orphan = round.orphans.get(&demand.address)?;
+                roster.get(&orphan.owner)?
+            }
+        };
+
+        let substitutes = round.inputs.candidates().filter(|(node, member)| {
+            member.report.progress.replaces.contains(&owner.report.node) && demand.allows(node)
+        });
+        // The first successor takes every address that it can serve.
+        let successors = owner.report.group.iter().flat_map(|group| &group.successors);
+        let rank = |node: &str| successors.clone().position(|successor| successor.node == node).unwrap_or(usize::MAX);
+        substitutes.map(|(node, _)| node).min_by_key(|node| rank(node))
+    }
+}
+
+/// Why the best node for an address does not announce it.
+fn announcement_problem(node: &str, Member { report, .. }: &Member, address: IpAddr) -> Option<String> {
+    if report.progress.failed.contains(&address) {
+        let reason = &report.progress.failure;
+        return Some(format!("node {node} cannot announce {address}, and no other node is eligible: {reason}"));
+    }
+
+    let is_bgp_only = report.profile.interface.is_empty();
+    if is_bgp_only && report.profile.impairments.contains(&Impairment::Disconnected) {
+        return Some(format!("no node that can serve {address} has a BGP session; check the peers"));
+    }
+    None
+}
