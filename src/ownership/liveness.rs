@@ -10,9 +10,19 @@
 //!                      UDP, neighbor probes ▼
 //! ```
 //!
-//! Heartbeats only supply evidence; the lease store remains the arbiter. All but `auth`, `client`, `path`,
-//! `sockets` and `thread` is pure.
+//! | Term | Meaning |
+//! |---|---|
+//! | leader | The holder of an election Lease, or an owner of Service addresses |
+//! | group | A leader and the successors that its Lease names |
+//! | fenced | The leader has no promise left, and stops relying on its Lease until a later write is confirmed |
+//! | path | The network on which clients reach the node |
+//! | witness | A gateway or router. Its answers to ARP or NDP show that the node's own path works. |
+//! | holdover | An owner keeps serving while the lease store is down |
+//!
+//! Heartbeats only supply evidence; the lease store remains the arbiter. `auth`, `client`, `neighbor_probe`, `path`,
+//! `sockets`, `startup` and `thread` connect the other modules, which are pure, to the daemon.
 
+mod announce_mode;
 #[cfg(feature = "daemon")]
 mod auth;
 #[cfg(feature = "daemon")]
@@ -24,16 +34,22 @@ mod guard;
 mod holdover;
 pub(crate) mod message;
 #[cfg(feature = "daemon")]
+mod neighbor_probe;
+#[cfg(feature = "daemon")]
 mod path;
 mod rack;
 #[cfg(feature = "daemon")]
 mod sockets;
+#[cfg(feature = "daemon")]
+mod startup;
+mod store_health;
 #[cfg(test)]
 #[cfg(feature = "daemon")]
 pub(crate) mod tests;
 #[cfg(feature = "daemon")]
 mod thread;
 
+pub(crate) use announce_mode::AnnounceMode;
 #[cfg(feature = "daemon")]
 pub(crate) use client::{Client, Incident, Liveness, Summary};
 pub(crate) use contact::{Contact, Group, Key};
@@ -41,6 +57,7 @@ pub(crate) use contact::{Contact, Group, Key};
 pub(crate) use evidence::Opinion;
 pub(crate) use evidence::{Evidence, Interest, Path};
 pub(crate) use guard::{Guard, Protection};
-pub(crate) use holdover::{AnnounceMode, Extension, Holdover, StoreHealth};
+pub(crate) use holdover::{Extension, Holdover};
 #[cfg(feature = "daemon")]
-pub(crate) use path::start;
+pub(crate) use startup::start;
+pub(crate) use store_health::StoreHealth;

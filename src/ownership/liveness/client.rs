@@ -1,4 +1,8 @@
-//! Connects elections and Service placement to the detector, and collects and logs their state.
+//! Connects elections and Service placement to the failure detector, and collects and logs their state.
+//!
+//! A process has one detector, behind the [`Liveness`] handle. Each user registers a [`Client`], through which it
+//! states its [`Interest`], the processes to exchange heartbeats with, and reports the [`Protection`] of its lease for
+//! the status.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +12,8 @@ use crate::base::clock;
 use crate::base::publish::{Receiver, Sender, channel};
 use crate::base::time::Until;
 
-type Interests = BTreeMap<u64, Interest>;
+/// The interest of each client, by its ID.
+pub(super) type Interests = BTreeMap<u64, Interest>;
 
 /// Something that the status counts and that becomes a Kubernetes Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,24 +61,32 @@ pub(crate) struct Liveness {
     interests: Sender<Interests>,
     pub(crate) evidence: Receiver<Evidence>,
     summary: Sender<Summary>,
-    /// Until when some lease was fenced: `Forever` while one is.
+    /// Until when some lease was fenced, that is, unusable for lack of acknowledged heartbeats. `Forever` while one is.
     fenced: Sender<Option<Until>>,
+}
+
+/// The detector's ends of the channels of a [`Liveness`].
+pub(super) struct DetectorEnds {
+    pub(super) interests: Receiver<Interests>,
+    pub(super) evidence: Sender<Evidence>,
 }
 
 impl Default for Liveness {
     /// Without a detector.
     fn default() -> Self {
-        Self::new("heartbeats are off", Sender::default()).0
+        let (liveness, _) = Self::new("heartbeats are off", Sender::default());
+        liveness
     }
 }
 
 impl Liveness {
-    /// Also returns the detector's ends of the channels. `problem` says why there are no heartbeats until it runs.
-    pub(super) fn new(problem: &str, fenced: Sender<Option<Until>>) -> (Self, Receiver<Interests>, Sender<Evidence>) {
+    /// `problem` says why there are no heartbeats until it runs.
+    pub(super) fn new(problem: &str, fenced: Sender<Option<Until>>) -> (Self, DetectorEnds) {
         let (interests, interests_rx) = channel(Interests::new());
         let first = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
         let (evidence_tx, evidence) = channel(first);
-        (Self { interests, evidence, summary: Sender::default(), fenced }, interests_rx, evidence_tx)
+        let liveness = Self { interests, evidence, summary: Sender::default(), fenced };
+        (liveness, DetectorEnds { interests: interests_rx, evidence: evidence_tx })
     }
 
     pub(crate) fn summary(&self) -> Receiver<Summary> {
@@ -104,6 +117,7 @@ pub(crate) struct Client {
     pub(crate) liveness: Liveness,
     id: u64,
     lease: String,
+    /// As last reported.
     protection: Option<Protection>,
 }
 
@@ -142,7 +156,8 @@ impl Client {
             return;
         }
         let before = std::mem::replace(&mut self.protection, protection.clone()).unwrap_or_default();
-        self.log(&before, &protection.clone().unwrap_or_default());
+        let after = protection.clone().unwrap_or_default();
+        self.log_change(&before, &after);
 
         self.liveness.summary.update(|summary| {
             match protection {
@@ -153,6 +168,7 @@ impl Client {
         self.publish_fence();
     }
 
+    /// Publishes whether any lease is fenced, or when the last fence ended.
     fn publish_fence(&self) {
         // Clients report concurrently. The lock keeps an older summary from deciding last.
         self.liveness.summary.subscribe().read_locked(|summary| {
@@ -167,7 +183,7 @@ impl Client {
         });
     }
 
-    fn log(&self, before: &Protection, after: &Protection) {
+    fn log_change(&self, before: &Protection, after: &Protection) {
         if after.is_fenced && !before.is_fenced {
             self.record(Incident::SelfFenced, None);
         }

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::rack::Rack;
 use crate::base::time::Instant;
 
-/// The maximum number of successors. With the leader, one promise is a majority and so are two expired ones.
+/// The maximum number of successors. The leader and one successor then form a majority, and so do both successors.
 pub(super) const MAX_SUCCESSORS: usize = 2;
 /// The maximum number of addresses of one process. A missed heartbeat is repeated on every pair of addresses.
 pub(super) const MAX_ADDRESSES: usize = 4;
 
-/// The X25519 public key of a process. A restarted process has a new key, so it never forgets a promise.
+/// The X25519 public key of a process. A restarted process has a new key, so it is not bound by the acknowledgements of
+/// its predecessor, which it cannot remember.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(crate) struct Key(pub(crate) [u8; 32]);
@@ -43,10 +44,12 @@ pub(crate) struct Contact {
     /// The only address that older releases use.
     pub(crate) address: SocketAddr,
     pub(crate) key: Key,
+    /// The further addresses of a node with several links or an address on `lo`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) other_addresses: Vec<SocketAddr>,
     #[serde(default, skip_serializing_if = "Rack::is_unknown")]
     pub(super) rack: Rack,
+    /// Set only while some rack may have lost its uplink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) uplink: Option<Uplink>,
     /// Whether the process reaches neither its gateway nor another node.
@@ -76,7 +79,7 @@ impl Contact {
         &self.rack
     }
 
-    /// The part that a [`Group`] repeats.
+    /// The part that a [`Group`] repeats: only what is needed to exchange heartbeats.
     pub(super) fn for_group(&self) -> Self {
         let other_addresses = self.other_addresses.clone();
         Self { other_addresses, ..Self::new(self.node.clone(), self.address, self.key) }
@@ -120,7 +123,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// The position of `key` among the successors. A larger group than this release can poll has none.
+    /// The position of `key` among the successors. `None` in a group with more successors than this release can query.
     pub(crate) fn rank(&self, key: Key) -> Option<usize> {
         if self.successors.len() > MAX_SUCCESSORS {
             return None;

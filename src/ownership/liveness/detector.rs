@@ -1,5 +1,14 @@
-//! The heartbeat state machine, for all leaders and successors that a process deals with. Early or repeated calls are
-//! harmless.
+//! The failure detector's state machine, for all leaders and successors that a process deals with.
+//!
+//! A leader sends heartbeats to its successors, and each acknowledgement is a *promise* not to take over for a while.
+//! The detector combines four parts into the [`Evidence`] on which elections and placement act:
+//!
+//! - A [`Sender`] per successor sends the heartbeats, and knows which promise this process has.
+//! - A [`Watcher`] per leader gives the promises, and queries the other successor when heartbeats stop.
+//! - [`Probing`] tests by ARP or NDP whether the fault is in this node's own *path* to the network.
+//! - The [`UplinkMonitor`] tests whether it is in the uplink of this node's rack.
+//!
+//! It performs no I/O. Early or repeated calls are harmless.
 
 mod probing;
 mod sender;
@@ -61,29 +70,38 @@ pub(crate) struct Actions {
 #[derive(Debug)]
 pub(crate) struct Detector {
     key: Key,
+    /// The heartbeat interval.
     interval: Duration,
     /// This process, or why it cannot receive heartbeats.
     own: Result<Contact, Unreachable>,
     /// Since when it has been unable to, after it once could.
     address_lost_at: Option<Instant>,
     interest: Interest,
+    /// The addresses of the other processes in `interest`.
     addresses: BTreeMap<Key, Vec<SocketAddr>>,
+
+    /// By successor.
     senders: BTreeMap<Key, Sender>,
+    /// By leader.
     watchers: BTreeMap<Key, Watcher>,
+    probing: Probing,
+    uplink: UplinkMonitor,
+
+    // The causes for testing the path or the uplink. Only the onset of one starts a test.
     /// Whether a recent acknowledgement existed at the last poll.
     was_acknowledged: bool,
     /// Whether, at the last poll, heartbeats went to other racks and none was acknowledged.
-    was_remote_missing: bool,
-    probing: Probing,
-    uplink: UplinkMonitor,
-    /// The end of the recovery period that began when the path last stopped being dead.
-    recovery_ends_at: Option<Instant>,
+    were_other_racks_silent: bool,
+    /// The other processes that report the loss of their path.
+    peers_without_path: BTreeSet<Key>,
+
+    // The last failure of this node's path.
     /// Since when the path has been dead.
     path_died_at: Option<Instant>,
     /// Whether this process sent heartbeats when its path last died.
-    was_owner: bool,
-    /// The other processes that report the loss of their path.
-    reported_losses: BTreeSet<Key>,
+    was_leader_when_path_died: bool,
+    /// The end of the recovery period that began when the path last stopped being dead.
+    recovery_ends_at: Option<Instant>,
 }
 
 impl Detector {
@@ -98,20 +116,22 @@ impl Detector {
             senders: BTreeMap::new(),
             watchers: BTreeMap::new(),
             was_acknowledged: false,
-            was_remote_missing: false,
+            were_other_racks_silent: false,
             probing: Probing::new(interval),
             uplink: UplinkMonitor::new(interval),
             recovery_ends_at: None,
             path_died_at: None,
-            was_owner: false,
-            reported_losses: BTreeSet::new(),
+            was_leader_when_path_died: false,
+            peers_without_path: BTreeSet::new(),
         }
     }
 
+    /// Applies this process's addresses, or the reason why it has none.
     pub(crate) fn set_own(&mut self, now: Instant, own: Result<Contact, Unreachable>) {
         if own.is_ok() {
             // Without an address this node received nothing, which says nothing about the leaders.
-            if self.address_lost_at.take().is_some() {
+            if self.address_lost_at.is_some() {
+                self.address_lost_at = None;
                 self.discard_observations(now);
             }
         } else if self.own.is_ok() {
@@ -127,6 +147,7 @@ impl Detector {
         }
     }
 
+    /// Applies the processes to send heartbeats to, and the leaders to monitor.
     pub(crate) fn set_interest(&mut self, now: Instant, mut interest: Interest) {
         interest.groups.retain(|group| group.rank(self.key).is_some());
         self.addresses = interest.contacts().map(|contact| (contact.key, contact.addresses())).collect();
@@ -148,8 +169,8 @@ impl Detector {
     fn check_reported_losses(&mut self, now: Instant, peers: &[Contact]) {
         let affected = peers.iter().filter(|peer| peer.is_path_lost);
         let lost: BTreeSet<Key> = affected.map(|peer| peer.key).collect();
-        let has_new_loss = !lost.is_subset(&self.reported_losses);
-        self.reported_losses = lost;
+        let has_new_loss = !lost.is_subset(&self.peers_without_path);
+        self.peers_without_path = lost;
 
         let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
         if has_new_loss && is_idle && self.probing.path() == Path::Works {
@@ -170,7 +191,7 @@ impl Detector {
             others.extend(group.other(self.key).map(|other| other.key));
         }
         for (leader, watcher) in &mut self.watchers {
-            watcher.monitor(others_by_leader.remove(leader));
+            watcher.set_other_successors(others_by_leader.remove(leader));
         }
     }
 
@@ -186,7 +207,8 @@ impl Detector {
         let body = match message.body {
             Body::Heartbeat { interval } => {
                 let watcher = self.watchers.entry(from).or_insert_with(|| Watcher::new(now, interval));
-                if !watcher.promise(now, &message, interval) {
+                let is_accepted = watcher.handle_heartbeat(now, &message, interval);
+                if !is_accepted {
                     return None;
                 }
                 Body::Acknowledgement { is_replaced: self.interest.replaced.contains(&from) }
@@ -200,13 +222,13 @@ impl Detector {
             Body::Acknowledgement { is_replaced } => {
                 self.probing.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
-                self.senders.get_mut(&from)?.acknowledge(now, &message, is_replaced);
+                self.senders.get_mut(&from)?.handle_acknowledgement(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
                 self.probing.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
-                self.watchers.get_mut(&leader)?.answer(from, &message, is_silent);
+                self.watchers.get_mut(&leader)?.handle_answer(from, &message, is_silent);
                 return None;
             }
         };
@@ -218,13 +240,14 @@ impl Detector {
         self.senders.get(&key).is_some_and(|sender| !sender.is_acknowledged())
     }
 
-    pub(crate) fn handle_probe(&mut self, probed: &ProbeResult) {
-        self.probing.finish(probed);
+    pub(crate) fn handle_probe(&mut self, result: &ProbeResult) {
+        self.probing.finish(result);
     }
 
+    /// Runs the timers, and returns the requests and the probe that are due.
     pub(crate) fn poll(&mut self, now: Instant) -> Actions {
         let mut requests = Vec::new();
-        self.follow_path(now);
+        self.track_path_failure(now);
         self.send_heartbeats(now, &mut requests);
         self.check_acknowledgements(now);
         self.check_leaders(now, &mut requests);
@@ -247,15 +270,15 @@ impl Detector {
     }
 
     fn send_heartbeats(&mut self, now: Instant, requests: &mut Vec<Request>) {
-        let message = self.request(now, Body::Heartbeat { interval: self.interval });
+        let message = self.message(now, Body::Heartbeat { interval: self.interval });
         for (key, sender) in &mut self.senders {
-            if let Some(paths) = sender.send(now) {
+            if let Some(paths) = sender.poll_heartbeat(now) {
                 requests.push(Request { to: *key, paths, message });
             }
         }
     }
 
-    const fn request(&self, now: Instant, body: Body) -> Message {
+    const fn message(&self, now: Instant, body: Body) -> Message {
         Message { body, stamp: now, is_store_failing: self.interest.is_store_failing }
     }
 
@@ -272,7 +295,8 @@ impl Detector {
     fn check_leaders(&mut self, now: Instant, requests: &mut Vec<Request>) {
         let is_store_failing = self.interest.is_store_failing;
         for (leader, watcher) in &mut self.watchers {
-            if watcher.suspect(now) {
+            let is_newly_suspected = watcher.poll_suspicion(now);
+            if is_newly_suspected {
                 // The fault may be in this node's own path.
                 self.probing.suspect_path(now);
                 // A successor without an uplink must not become the next leader.
@@ -282,7 +306,7 @@ impl Detector {
             }
 
             let message = Message { body: Body::Query { leader: *leader }, stamp: now, is_store_failing };
-            for to in watcher.query(now) {
+            for to in watcher.poll_queries(now) {
                 requests.push(Request { to, paths: Paths::All, message });
             }
         }
@@ -293,26 +317,26 @@ impl Detector {
         let mut remote = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
         let has_remote = remote.peek().is_some();
         let is_acknowledged = remote.any(|(_, sender)| sender.is_recent(now));
-        let is_missing = has_remote && !is_acknowledged;
-        if is_missing && !self.was_remote_missing {
+        let are_other_racks_silent = has_remote && !is_acknowledged;
+        if are_other_racks_silent && !self.were_other_racks_silent {
             self.uplink.suspect(now);
         }
-        self.was_remote_missing = is_missing;
+        self.were_other_racks_silent = are_other_racks_silent;
 
-        // Every release answers a query, and answering promises nothing.
-        let message = self.request(now, Body::Query { leader: self.key });
+        // A query serves as a ping: every release answers it, and answering promises nothing.
+        let message = self.message(now, Body::Query { leader: self.key });
         for to in self.uplink.poll(now) {
             requests.push(Request { to, paths: Paths::All, message });
         }
     }
 
-    /// Discards what was observed while this node's own path was dead.
-    fn follow_path(&mut self, now: Instant) {
+    /// Notes when this node's own path dies. When it recovers, discards what was observed meanwhile.
+    fn track_path_failure(&mut self, now: Instant) {
         let is_dead = self.probing.path() == Path::Dead;
         if is_dead && self.path_died_at.is_none() {
             self.path_died_at = Some(now);
-            // An owner's heartbeats end while no other node is healthy, so that cannot be decided later.
-            self.was_owner = !self.senders.is_empty();
+            // This cannot be decided later, because a leader stops sending heartbeats while no other node is healthy.
+            self.was_leader_when_path_died = !self.senders.is_empty();
         }
 
         if !is_dead && self.path_died_at.is_some() {
@@ -362,17 +386,19 @@ impl Detector {
         self.probing.poll(now, leaders, peers.take(PROBED_PEERS))
     }
 
+    /// What is known at `now`. Call it after [`Self::poll`].
     pub(crate) fn evidence(&self, now: Instant) -> Evidence {
-        let is_follower = !self.was_owner && self.senders.is_empty();
+        let is_follower = !self.was_leader_when_path_died && self.senders.is_empty();
         let is_unaddressed = self.unaddressed_at().is_some_and(|at| now >= at);
-        // A successor doubts its path by another leader's heartbeats, and so up to one interval before its own promises
-        // end.
+        // A leader that is also a successor may find its path dead up to one interval before the promises to it end,
+        // because it misses the other leader's heartbeats first. It must not count as unhealthy before it is fenced.
         let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
         let is_path_lost = !has_promise && self.unhealthy_at().is_some_and(|at| now >= at);
+        let is_in_recovery = self.recovery_ends_at.is_some_and(|at| now < at);
 
         let own = self.own.as_ref().ok().map(|own| Contact {
             uplink: self.uplink.state(now),
-            // Without a witness, a dead path cannot be told from failed peers.
+            // Without a gateway or router that answers probes, a dead path cannot be told from failed peers.
             is_path_lost: is_path_lost && self.probing.has_witness(),
             ..own.clone()
         });
@@ -384,7 +410,7 @@ impl Detector {
             path: if is_unaddressed { Path::Unaddressed } else { self.probing.path() },
             is_path_lost,
             has_witness: self.probing.has_witness(),
-            is_recovering: is_follower && self.recovery_ends_at.is_some_and(|at| now < at),
+            is_recovering: is_follower && is_in_recovery,
             is_isolated: self.uplink.is_isolated(now),
             is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
             silent: self.silent_leaders(now),

@@ -1,4 +1,9 @@
-//! The inputs and outputs of the failure detector.
+//! The input of the failure detector, an [`Interest`], and its output, the [`Evidence`].
+//!
+//! A leader sends heartbeats to the successors that its Lease names. Each acknowledgement is a *promise* not to take
+//! over for five intervals. The evidence tells a leader which promises it has, and a successor which leaders have
+//! fallen silent. A node also probes its peers and a *witness*, the gateway or a router, to tell their failure from
+//! that of its own *path* to the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,6 +21,7 @@ pub(crate) struct Interest {
     pub(crate) targets: Vec<Contact>,
     /// The groups of other leaders. The detector monitors those that name this process.
     pub(crate) groups: Vec<Group>,
+    /// Whether this node's requests to the lease store fail. Every message passes that on.
     pub(crate) is_store_failing: bool,
     /// The leaders whose addresses this node serves during an API outage.
     pub(crate) replaced: BTreeSet<Key>,
@@ -45,11 +51,12 @@ pub(crate) struct Evidence {
     pub(crate) own: Option<Contact>,
     /// Why it cannot.
     pub(crate) problem: Option<String>,
+    /// The heartbeat interval.
     pub(crate) interval: Duration,
     /// The promises to this process that are in force.
     pub(crate) promises: BTreeMap<Key, Promise>,
     pub(crate) path: Path,
-    /// Whether the path has been dead for longer than a blip.
+    /// Whether the path has been dead for two intervals, and no promise to this process is left.
     pub(crate) is_path_lost: bool,
     /// Whether a gateway or router has answered a probe, so that this node can test its path without its peers.
     pub(crate) has_witness: bool,
@@ -71,11 +78,13 @@ pub(crate) struct Evidence {
 pub(crate) struct Promise {
     pub(crate) since: Instant,
     pub(crate) quality: Quality,
+    /// Whether the process reports that its requests to the lease store fail.
     pub(crate) is_store_failing: bool,
     /// Whether the process serves this node's addresses.
     pub(crate) is_replaced: bool,
 }
 
+/// How reliably a process acknowledges heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Quality {
     /// Acknowledgements have only just started or resumed.
@@ -90,6 +99,7 @@ pub(crate) enum Quality {
 pub(crate) enum Path {
     #[default]
     Works,
+    /// Heartbeats or acknowledgements are missing, and probes are testing whose fault that is.
     Checking,
     /// Neither a peer nor a witness answers.
     Dead,
@@ -111,6 +121,7 @@ pub(crate) struct Silence {
     pub(crate) since: Instant,
     /// When the other successors were last queried.
     pub(crate) checked_at: Instant,
+    /// The views of the other successors. One that has not answered yet is missing.
     pub(crate) opinions: BTreeMap<Key, Opinion>,
     /// Whether the leader's kernel has stopped answering ARP or NDP.
     pub(crate) is_host_silent: bool,
@@ -120,10 +131,8 @@ pub(crate) struct Silence {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Opinion {
     /// Its promise had expired too when it received the query that was sent `at`.
-    Agrees {
-        at: Instant,
-        is_store_failing: bool,
-    },
+    Agrees { at: Instant, is_store_failing: bool },
+    /// Its promise is still in force, so it receives the leader's heartbeats.
     Disagrees,
     /// It does not answer.
     Absent,

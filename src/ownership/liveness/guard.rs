@@ -1,20 +1,25 @@
-//! The leader's rules for one Lease: which successors to name, and when to fence itself.
+//! The leader's rules for one Lease: when it may rely on the Lease, and when it has to write it.
+//!
+//! The leader names successors in the Lease, which may replace that record before it expires. Each acknowledged
+//! heartbeat is a successor's *promise* not to do so for a while. A record is *covered* while one of its successors has
+//! promised without interruption since it was sent. If any record that may be stored is not covered, the leader is
+//! *fenced*: it stops relying on the Lease until a later write is confirmed. See "Promises" in docs/design/failover.md.
+
+mod successors;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::contact::{Contact, Group, MAX_SUCCESSORS};
+use super::announce_mode::AnnounceMode;
+use super::contact::{Contact, Group};
 use super::evidence::{Evidence, Path, Promise, Quality};
-use super::holdover::AnnounceMode;
 use crate::base::time::Instant;
 
-/// The number of candidates that receive heartbeats while successors are lacking.
-const MAX_TARGETS: usize = 4;
 /// A fenced leader whose path is dead leaves the Lease to its successors for this many intervals. If none has taken it
 /// by then, they have failed too, and the leader falls back to the lease timer.
 const TAKEOVER_INTERVALS: u32 = 20;
-/// The successors and witnesses that an early takeover needs. Two nodes alone cannot tell whose link has failed.
-const MIN_OBSERVERS: usize = 2;
+/// A time that has always passed.
+const AT_ONCE: Instant = Instant::from_boot(Duration::ZERO);
 
 /// A write that is or may be the stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -63,9 +68,10 @@ impl Guard {
         &self.evidence
     }
 
+    /// Applies the failure detector's evidence, which may fence the leader.
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
         self.evidence = evidence;
-        self.check(now);
+        self.update_fence(now);
     }
 
     pub(crate) fn set_candidates(&mut self, candidates: Vec<Contact>) {
@@ -84,7 +90,7 @@ impl Guard {
     pub(crate) fn confirmed(&mut self, now: Instant, sent: Instant, group: Option<Group>) {
         self.records = vec![PossibleRecord { sent, group }];
         self.is_cut_off = false;
-        self.check(now);
+        self.update_fence(now);
     }
 
     /// Forgets all writes, because the Lease belongs to another process.
@@ -116,7 +122,7 @@ impl Guard {
     }
 
     /// Decides whether the leader is fenced, and whether it is cut off.
-    fn check(&mut self, now: Instant) {
+    fn update_fence(&mut self, now: Instant) {
         if self.is_covered(|_| true) {
             self.fenced_at = None;
             self.is_cut_off = false;
@@ -124,17 +130,17 @@ impl Guard {
         }
         self.fenced_at.get_or_insert(now);
 
-        // No successor replaces a leader whose kernel answers its ARP probes. One that may have done so while the path
-        // was down stays possible after it has recovered.
+        // No successor replaces an ARP leader whose kernel answers its probes. But one may have done so while the path
+        // was down, and that stays possible after the path has recovered.
         let may_be_replaced =
             self.is_cut_off || self.evidence.path.is_down() || self.announce_mode != AnnounceMode::Arp;
-        self.is_cut_off = may_be_replaced && !self.are_successors_stuck();
+        self.is_cut_off = may_be_replaced && !self.are_successors_unable_to_take_over();
     }
 
     /// Whether all successors report that they have neither the lease store nor this node's addresses.
-    fn are_successors_stuck(&self) -> bool {
-        let is_stuck = |promise: &Promise| promise.is_store_failing && !promise.is_replaced;
-        self.named().all(|successor| self.promise(successor).is_some_and(is_stuck))
+    fn are_successors_unable_to_take_over(&self) -> bool {
+        let is_unable = |promise: &Promise| promise.is_store_failing && !promise.is_replaced;
+        self.named().all(|successor| self.promise(successor).is_some_and(is_unable))
     }
 
     /// Whether a successor may be entitled to take over. Only a confirmed write ends this state.
@@ -161,69 +167,13 @@ impl Guard {
         !self.is_covered(|promise| promise.quality != Quality::Overdue)
     }
 
+    /// Until when a fenced leader leaves the Lease to its successors.
     fn awaits_takeover_until(&self) -> Option<Instant> {
         self.fenced_at.map(|at| at + self.evidence.interval * TAKEOVER_INTERVALS)
     }
 
-    /// The candidates that acknowledge heartbeats, best first.
-    fn responsive(&self) -> impl Iterator<Item = &Contact> {
-        let is_timely = |promise: &Promise| promise.quality != Quality::Overdue;
-        self.candidates.iter().filter(move |candidate| self.promise(candidate).is_some_and(is_timely))
-    }
-
-    /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
-    /// from each other rack, then more from those racks, and only then this node's own rack.
-    fn choose<'a>(&self, candidates: impl Iterator<Item = &'a Contact>, count: usize) -> Vec<&'a Contact> {
-        let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
-        let mut chosen: Vec<(usize, &Contact)> = Vec::new();
-        while chosen.len() < count && !left.is_empty() {
-            let in_new_rack = left.iter().position(|(_, contact)| {
-                let is_new = chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
-                is_new && self.is_in_other_rack(contact)
-            });
-            let in_other_rack = left.iter().position(|(_, contact)| self.is_in_other_rack(contact));
-            let index = in_new_rack.or(in_other_rack).unwrap_or(0);
-            let best = left.remove(index);
-            chosen.push(best);
-        }
-
-        chosen.sort_by_key(|(rank, _)| *rank);
-        chosen.into_iter().map(|(_, contact)| contact).collect()
-    }
-
-    fn is_in_other_rack(&self, contact: &Contact) -> bool {
-        self.evidence.own.as_ref().is_some_and(|own| own.rack.is_apart(&contact.rack))
-    }
-
     fn is_named(&self, contact: &Contact) -> bool {
         self.named().any(|named| named.key == contact.key)
-    }
-
-    /// The group to name in a write that is sent now.
-    pub(crate) fn group(&self, now: Instant) -> Option<Group> {
-        // If this node's own path may be at fault, the successors stay, so that they can take over.
-        if self.is_threatened() && self.evidence.path != Path::Works {
-            if self.awaits_takeover_until().is_some_and(|until| now >= until) {
-                return None;
-            }
-            return self.records.iter().find_map(|record| record.group.clone());
-        }
-
-        // A named successor is eligible while it responds, whereas a new one must first have responded steadily.
-        let eligible = self.responsive().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
-        let chosen = self.choose(eligible, MAX_SUCCESSORS);
-        let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
-
-        let observers = successors.len() + usize::from(self.evidence.has_witness);
-        if observers < MIN_OBSERVERS {
-            return None;
-        }
-        let leader = self.evidence.own.as_ref()?.for_group();
-        Some(Group { leader, successors, arp: self.announce_mode.uses_arp() })
-    }
-
-    fn is_steady(&self, contact: &Contact) -> bool {
-        self.promise(contact).is_some_and(|promise| promise.quality == Quality::Steady)
     }
 
     /// When to write next, if a renewal is due at `renew_at`.
@@ -238,44 +188,17 @@ impl Guard {
 
         match self.evidence.path {
             // The successors are at fault, so the record must stop naming them at once.
-            Path::Works => Instant::from_boot(Duration::ZERO),
+            Path::Works => AT_ONCE,
             // A renewal would only make the successors' claims conflict.
             Path::Checking | Path::Dead | Path::Unaddressed => self.awaits_takeover_until().unwrap_or(renew_at),
         }
     }
 
-    /// The processes to send heartbeats to while the Lease is held: the named successors, those that could be named
-    /// next, and the best candidates even if they do not respond yet. One may be listed several times.
-    pub(crate) fn targets(&self) -> Vec<Contact> {
-        let count = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
-        let responsive = self.choose(self.responsive(), MAX_SUCCESSORS);
-        let preferred = self.choose(self.candidates.iter(), count);
-        self.named().chain(responsive).chain(preferred).cloned().collect()
-    }
-
+    /// The successors and the fence, for the status.
     pub(crate) fn protection(&self, is_holding_over: bool) -> Protection {
         let stored = self.records.first().into_iter().flat_map(PossibleRecord::successors);
         let successors: Vec<String> = stored.map(|contact| contact.node.clone()).collect();
-        let reason = successors.is_empty().then(|| self.obstacle());
+        let reason = successors.is_empty().then(|| self.explain_missing_successors());
         Protection { successors, reason, is_fenced: self.is_fenced(), is_holding_over }
-    }
-
-    /// Why the stored record names no successors.
-    fn obstacle(&self) -> String {
-        if let Some(problem) = &self.evidence.problem {
-            return problem.clone();
-        }
-        let Some(Contact { node, address, .. }) = self.candidates.first() else {
-            return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();
-        };
-        match self.responsive().count() {
-            0 => {
-                format!("no node acknowledges heartbeats; allow UDP to and from {address} ({node}) and the other nodes")
-            }
-            1 if !self.evidence.has_witness => {
-                "only one other node acknowledges heartbeats, and no gateway or router answers as a witness".to_owned()
-            }
-            _ => "successors are about to be named".to_owned(),
-        }
     }
 }

@@ -1,79 +1,20 @@
 //! Holdover: an owner that cannot renew its Lease keeps serving until it learns of a successor.
+//!
+//! A confirmed write entitles the owner to serve until a deadline. While the lease store fails, the owner extends that
+//! deadline by a few seconds at a time, so its addresses still expire if the process dies. See "Holdover" in
+//! docs/design/failover.md.
 
 use std::time::Duration;
 
 use super::guard::Guard;
+use super::store_health::StoreHealth;
 use crate::base::time::Instant;
 use crate::base::vip::WITHDRAW_LEAD;
-use crate::settings::Config;
 
 /// How far ahead ownership is extended. It leaves room for an address lifetime of 3 s.
 const EXTENSION_TIME: Duration = Duration::from_millis(3500);
 /// Ownership is extended when this much is left, so that the address lifetime is refreshed in time.
 const EXTENSION_LEAD: Duration = Duration::from_millis(2500);
-/// A request that takes longer than this counts as failing.
-const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(500);
-
-/// How a node attracts traffic, which decides how it learns of a successor.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) enum AnnounceMode {
-    /// A successor's gratuitous ARP or Neighbor Advertisement is received directly.
-    Arp,
-    /// BGP, a routing table or a provider's API. A successor goes unnoticed.
-    #[default]
-    Bgp,
-    Both,
-}
-
-impl AnnounceMode {
-    /// Whether addresses are announced by ARP and NDP.
-    pub(crate) const fn uses_arp(self) -> bool {
-        matches!(self, Self::Arp | Self::Both)
-    }
-
-    pub(crate) const fn of(config: &Config) -> Self {
-        match (config.arp.is_some(), config.has_routes()) {
-            (true, true) => Self::Both,
-            (true, false) => Self::Arp,
-            // The only elected addresses are those of L2 advertisements.
-            (false, false) if config.metallb_namespace.is_some() => Self::Arp,
-            (false, _) => Self::Bgp,
-        }
-    }
-}
-
-/// Tracks whether requests to the lease store succeed promptly.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct StoreHealth {
-    /// When the first request after the last success was sent.
-    waiting_since: Option<Instant>,
-}
-
-impl StoreHealth {
-    pub(crate) fn sending(&mut self, now: Instant) {
-        self.waiting_since.get_or_insert(now);
-    }
-
-    /// Records a success, and returns how long it was awaited.
-    pub(crate) fn succeeded(&mut self, now: Instant) -> Duration {
-        let waited = self.waited(now);
-        self.waiting_since = None;
-        waited
-    }
-
-    pub(crate) fn waited(&self, now: Instant) -> Duration {
-        self.waiting_since.map_or(Duration::ZERO, |since| now - since)
-    }
-
-    /// From when the store counts as failing, unless a request succeeds.
-    pub(crate) fn fails_at(&self) -> Option<Instant> {
-        self.waiting_since.map(|since| since + SLOW_REQUEST_THRESHOLD)
-    }
-
-    pub(crate) fn is_failing(&self, now: Instant) -> bool {
-        self.fails_at().is_some_and(|at| now >= at)
-    }
-}
 
 /// Ownership beyond what the Lease grants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +26,7 @@ pub(crate) struct Extension {
     pub(crate) is_unleased: bool,
 }
 
+/// The owner's deadlines for one Lease: the one that its last write has earned, and the extended one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Holdover {
     /// The end of the entitlement from the last confirmed write. `None` if holdover does not apply.
@@ -111,6 +53,7 @@ impl Holdover {
         self.leased_until.is_none_or(|until| now + WITHDRAW_LEAD >= until)
     }
 
+    /// When the ownership ends, unless it is renewed or extended.
     fn end(&self) -> Option<Instant> {
         let leased = self.leased_until?;
         Some(self.extended_until.map_or(leased, |extended| extended.max(leased)))

@@ -33,22 +33,14 @@ pub(crate) struct Message {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Asks for a promise of five intervals.
-    Heartbeat {
-        interval: Duration,
-    },
+    /// Asks a successor for its promise not to take over for five intervals.
+    Heartbeat { interval: Duration },
     /// Gives the promise. `is_replaced` if the sender serves the leader's addresses during an API outage.
-    Acknowledgement {
-        is_replaced: bool,
-    },
-    /// Asks whether the promise to a leader has expired.
-    Query {
-        leader: Key,
-    },
-    Answer {
-        leader: Key,
-        is_silent: bool,
-    },
+    Acknowledgement { is_replaced: bool },
+    /// Asks the other successor whether its promise to a leader has expired.
+    Query { leader: Key },
+    /// `is_silent` if it has.
+    Answer { leader: Key, is_silent: bool },
 }
 
 impl Message {

@@ -1,4 +1,8 @@
-//! Finds this node's addresses and its witnesses on the path that clients use, and starts the detector there.
+//! Finds this node's *data path*: its attachment to the network that clients use.
+//!
+//! Heartbeats must use that network, because on another one they would hide its failure. The path consists of the
+//! addresses for heartbeats, the node's rack, and its *witnesses*: the gateway or routers whose answers to ARP or NDP
+//! show that the node's own link works. See "Paths" in docs/design/failover.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,15 +10,11 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::client::Liveness;
+use super::announce_mode::AnnounceMode;
 use super::contact::MAX_ADDRESSES;
 use super::evidence::Unreachable;
-use super::holdover::AnnounceMode;
 use super::rack::Rack;
-use super::thread::{self, Channels, HeartbeatSettings};
 use crate::base::publish::{Receiver, Sender};
-use crate::base::tasks::Tasks;
-use crate::base::time::Until;
 use crate::host::net::{BEYOND_THE_GATEWAY, Identity, Link, Links, is_routable};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::Config;
@@ -28,13 +28,14 @@ const POINT_TO_POINT_BITS: u8 = 2;
 /// How often a node without an address looks for one. Changes of the default route cause no event.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-type Statuses = BTreeMap<PeerKey, PeerStatus>;
+pub(super) type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DataPath {
     /// The addresses on which this node receives heartbeats, or why it has none.
     pub(super) addresses: Result<Vec<IpAddr>, Unreachable>,
-    /// Those that attach it to the data path. If the last one disappears, the node cannot carry traffic.
+    /// Those that attach it to the data path, unlike an additional address on `lo`. If the last one disappears, the
+    /// node cannot carry traffic.
     anchors: Vec<IpAddr>,
     pub(super) rack: Rack,
     /// The only interface that counts, in ARP mode.
@@ -43,59 +44,30 @@ pub(super) struct DataPath {
     pub(super) witnesses: BTreeSet<IpAddr>,
 }
 
-/// Starts the failure detector, unless it is off or nothing is elected. `interface` carries the VIPs. `fenced` tells
-/// until when a lease was fenced.
-pub(crate) fn start(
-    tasks: &mut Tasks,
-    config: &Config,
-    interface: &str,
-    links: Receiver<Links>,
-    peers: Receiver<Statuses>,
-    fenced: Sender<Option<Until>>,
-) -> Liveness {
-    let interval = heartbeat_interval(config);
-    let (liveness, interests, evidence) = Liveness::new(interval.err().unwrap_or("starting"), fenced);
-    let Ok(interval) = interval else { return liveness };
-
-    let finder = PathFinder {
-        lan: AnnounceMode::of(config).uses_arp().then(|| interface.to_owned()),
-        prefers_v6: config.vips.first().is_some_and(|vip| vip.address().is_ipv6()),
-        vips: config.vip_addresses(),
-        links,
-        peers,
-    };
-    let path = Sender::new(finder.find(None));
-    let settings = HeartbeatSettings { node: config.node_name.to_lowercase(), port: config.heartbeat_port, interval };
-    tasks.spawn("heartbeats", thread::run(settings, Channels { path: path.subscribe(), interests, evidence }));
-    tokio::spawn(finder.run(path));
-    liveness
-}
-
-/// The heartbeat interval, or why there are no heartbeats.
-fn heartbeat_interval(config: &Config) -> Result<Duration, &'static str> {
-    let interval = config.heartbeat_interval.ok_or("heartbeats are off (--heartbeatInterval 0)")?;
-    let has_services_lease = config.services.as_ref().is_some_and(|services| services.lease.is_some());
-    if config.election.is_none() && !has_services_lease {
-        return Err("there is no election");
-    }
-    if !AnnounceMode::of(config).uses_arp() && !config.bgp.is_on {
-        return Err("heartbeats require --arp or --bgp");
-    }
-    Ok(interval)
-}
-
 /// Keeps the [`DataPath`] up to date with the node's links and BGP sessions.
-struct PathFinder {
+pub(super) struct PathFinder {
     /// The interface of the VIPs, in ARP mode.
     lan: Option<String>,
     prefers_v6: bool,
     vips: Vec<IpAddr>,
     links: Receiver<Links>,
-    peers: Receiver<Statuses>,
+    peers: Receiver<PeerStatuses>,
 }
 
 impl PathFinder {
-    fn find(&self, before: Option<&DataPath>) -> DataPath {
+    /// `interface` carries the VIPs.
+    pub(super) fn new(config: &Config, interface: &str, links: Receiver<Links>, peers: Receiver<PeerStatuses>) -> Self {
+        Self {
+            lan: AnnounceMode::of(config).uses_arp().then(|| interface.to_owned()),
+            prefers_v6: config.vips.first().is_some_and(|vip| vip.address().is_ipv6()),
+            vips: config.vip_addresses(),
+            links,
+            peers,
+        }
+    }
+
+    /// The current path. It keeps as much of the one `before` as it can, because other nodes know those addresses.
+    pub(super) fn find(&self, before: Option<&DataPath>) -> DataPath {
         if let Some(name) = &self.lan {
             return lan_path(&self.links.get(), name, self.prefers_v6, before);
         }
@@ -103,7 +75,7 @@ impl PathFinder {
         bgp_path(&self.links.get(), &self.peers.get(), default_source, before)
     }
 
-    async fn run(mut self, path: Sender<DataPath>) {
+    pub(super) async fn run(mut self, path: Sender<DataPath>) {
         loop {
             let before = path.get();
             tokio::select! {
@@ -156,7 +128,7 @@ fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
 ///
 /// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source
 /// address of the default route.
-fn bgp_path(links: &Links, peers: &Statuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
+fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
     let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
     let sockets = established.iter().filter_map(|(_, peer)| peer.local);
     let locals: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
@@ -165,13 +137,7 @@ fn bgp_path(links: &Links, peers: &Statuses, default_source: Identity, before: O
     let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
     let node_addresses = node_addresses(links, &sources);
 
-    // Keep the previous anchors and add those of new sessions, as long as a link has them.
-    let routers = peers.keys().filter_map(|key| key.host.address());
-    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
-    let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
-    anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
-    anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
-
+    let mut anchors = session_anchors(links, peers, &locals, before);
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
     if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
         let has_local_router = locals.iter().any(IpAddr::is_loopback);
@@ -193,6 +159,18 @@ fn bgp_path(links: &Links, peers: &Statuses, default_source: Identity, before: O
     let rack = rack(links, peers, &addresses);
     let addresses = if addresses.is_empty() { Err(Unreachable::NoRoutableAddress) } else { Ok(addresses) };
     DataPath { addresses, anchors, link: None, witnesses, rack }
+}
+
+/// The previous anchors and the routable ones among `locals`, the local addresses of the established sessions, as long
+/// as a link has them.
+fn session_anchors(links: &Links, peers: &PeerStatuses, locals: &[IpAddr], before: Option<&DataPath>) -> Vec<IpAddr> {
+    let routers = peers.keys().filter_map(|key| key.host.address());
+    let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
+
+    let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
+    anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
+    anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
+    anchors
 }
 
 /// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
@@ -246,7 +224,7 @@ fn witnesses(established: &[(&PeerKey, &PeerStatus)], before: Option<&DataPath>)
 }
 
 /// Identifies this node's rack by the ASes of its routers and the subnets that it shares with other nodes.
-fn rack(links: &Links, peers: &Statuses, addresses: &[IpAddr]) -> Rack {
+fn rack(links: &Links, peers: &PeerStatuses, addresses: &[IpAddr]) -> Rack {
     let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
     let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
 
@@ -279,7 +257,7 @@ mod tests {
     }
 
     /// Established sessions, each from a local address to a router.
-    fn sessions(all: &[(&str, &str)]) -> Statuses {
+    fn sessions(all: &[(&str, &str)]) -> PeerStatuses {
         let end = |ip: &str| SocketAddr::new(ip.parse().unwrap(), 179);
         let session = |(local, router): &(&str, &str)| {
             let idle = PeerStatus::unknown(Instant::from_boot(Duration::ZERO), false);

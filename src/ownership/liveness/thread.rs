@@ -3,9 +3,7 @@
 //! Packets are processed before timers, so those that were queued while the thread was descheduled count as on time.
 //! The thread never logs, because logging may block.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -13,15 +11,16 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::auth::Keyring;
+use super::client::Interests;
 use super::contact::Contact;
-use super::detector::{Actions, Detector, Paths, Probe, ProbeResult, Reachability, Request};
+use super::detector::{Actions, Detector, Paths, ProbeResult, Request};
 use super::evidence::{Evidence, Interest, Unreachable};
+use super::neighbor_probe::run_probe;
 use super::path::DataPath;
 use super::sockets::{BindError, Pair, Sockets};
 use crate::base::clock::{Timer, now};
 use crate::base::publish::{Receiver, Sender};
 use crate::base::time::Instant;
-use crate::host::net::neighbors::{self, NextHop};
 use crate::host::sockopt::scheduling::set_realtime_priority;
 
 /// The maximum number of packets read between timer checks.
@@ -45,7 +44,7 @@ pub(super) struct HeartbeatSettings {
 
 pub(super) struct Channels {
     pub(super) path: Receiver<DataPath>,
-    pub(super) interests: Receiver<BTreeMap<u64, Interest>>,
+    pub(super) interests: Receiver<Interests>,
     pub(super) evidence: Sender<Evidence>,
 }
 
@@ -57,14 +56,14 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
         let _ = set_realtime_priority();
         let keyring = Keyring::generate();
         let detector = Detector::new(keyring.public(), settings.interval);
-        let thread = Thread {
+        let thread = HeartbeatThread {
             settings,
             channels,
             keyring,
             detector,
             sockets: Sockets::default(),
             probe: None,
-            collects_from: now(),
+            collection_paused_until: now(),
         };
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
@@ -74,18 +73,19 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
     result.await.map_err(io::Error::other)?
 }
 
-struct Thread {
+struct HeartbeatThread {
     settings: HeartbeatSettings,
     channels: Channels,
     keyring: Keyring,
     detector: Detector,
     sockets: Sockets,
+    /// The neighbor probe in progress.
     probe: Option<JoinHandle<ProbeResult>>,
-    /// From when acknowledgements are read together.
-    collects_from: Instant,
+    /// Until when acknowledgements are read one by one, because waiting for them together has failed.
+    collection_paused_until: Instant,
 }
 
-impl Thread {
+impl HeartbeatThread {
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
         let mut bind_at = Some(now());
@@ -99,9 +99,9 @@ impl Thread {
 
             tokio::select! {
                 () = self.sockets.readable() => {}
-                Some(probed) = OptionFuture::from(self.probe.as_mut()) => {
+                Some(result) = OptionFuture::from(self.probe.as_mut()) => {
                     self.probe = None;
-                    self.detector.handle_probe(&probed.map_err(io::Error::other)?);
+                    self.detector.handle_probe(&result.map_err(io::Error::other)?);
                 }
                 Ok(()) = self.channels.path.changed() => bind_at = Some(now()),
                 changed = self.channels.interests.changed() => {
@@ -128,12 +128,12 @@ impl Thread {
         }
         self.channels.evidence.set(self.detector.evidence(at));
 
-        // Only regular heartbeats are collected, and never at the expense of a deadline.
+        // The thread waits only for the acknowledgements of regular heartbeats, and never at the expense of a deadline.
         let is_at_rest = !requests.is_empty() && requests.iter().all(|request| request.paths == Paths::Working);
         let has_time = deadline.is_none_or(|deadline| deadline > at + COLLECTION_TIME * 2);
-        if is_at_rest && has_time && at >= self.collects_from {
+        if is_at_rest && has_time && at >= self.collection_paused_until {
             self.collect_acknowledgements(&requests);
-            // They have moved the deadline.
+            // The acknowledgements have moved the deadline, so the detector is polled again at once.
             return Some(at);
         }
         deadline
@@ -152,7 +152,7 @@ impl Thread {
         let still_missing = self.receive_acknowledgements(heartbeats);
         if still_missing > 0 {
             // On a slow path the pause only adds a wakeup.
-            self.collects_from = now() + COLLECTION_BACKOFF;
+            self.collection_paused_until = now() + COLLECTION_BACKOFF;
         }
     }
 
@@ -164,7 +164,7 @@ impl Thread {
                 break;
             }
             let Some((length, pair)) = self.sockets.receive_unreported(&mut buffer) else { break };
-            self.handle(buffer.get(..length).unwrap_or_default(), pair);
+            self.handle_packet(buffer.get(..length).unwrap_or_default(), pair);
         }
         self.count_unacknowledged(heartbeats)
     }
@@ -205,12 +205,12 @@ impl Thread {
         let mut buffer = [0; BUFFER_SIZE];
         for _ in 0..MAX_READ_BATCH {
             let Some((length, pair)) = self.sockets.receive(&mut buffer) else { return };
-            self.handle(buffer.get(..length).unwrap_or_default(), pair);
+            self.handle_packet(buffer.get(..length).unwrap_or_default(), pair);
         }
         std::thread::sleep(FLOOD_PAUSE);
     }
 
-    fn handle(&mut self, packet: &[u8], pair: Pair) {
+    fn handle_packet(&mut self, packet: &[u8], pair: Pair) {
         let is_known = |key| self.detector.addresses(key).is_some();
         let Some((from, message)) = self.keyring.open(packet, is_known) else { return };
 
@@ -230,34 +230,4 @@ impl Thread {
             self.sockets.request(request.to, published, request.paths, &packet);
         }
     }
-}
-
-/// Probes the next hops towards the hosts and the witnesses. Blocks.
-fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
-    let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
-    for address in probe.hosts.iter().chain(&path.witnesses) {
-        if let Some(hop) = NextHop::towards(*address)
-            && path.link.is_none_or(|link| hop.link == link)
-        {
-            hops.insert(*address, hop);
-        }
-    }
-    let answers =
-        neighbors::probe(hops.values().copied().collect(), probe.timeout, probe.is_urgent).unwrap_or_default();
-
-    let mut hosts = BTreeMap::new();
-    for host in &probe.hosts {
-        // A router's answer says nothing about a host behind it.
-        let direct_hop = hops.get(host).filter(|hop| hop.address == *host);
-        let reach = match direct_hop.and_then(|hop| answers.get(hop)) {
-            Some(true) => Reachability::Answered,
-            Some(false) => Reachability::Silent,
-            None => Reachability::Unknown,
-        };
-        hosts.insert(*host, reach);
-    }
-
-    // A next hop that is not one of the probed hosts is a gateway or a router.
-    let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
-    ProbeResult { started: probe.started, hosts, is_witnessed }
 }

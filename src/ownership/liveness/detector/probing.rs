@@ -1,5 +1,9 @@
 //! Decides when to probe neighbors by ARP or NDP, and what the results say about this node's path and a leader's host.
 //!
+//! When heartbeats stop, a node must tell its own dead link from its peers' failure. It probes some peers and a
+//! *witness*, the gateway or a router; its path is dead if nobody answers. In ARP mode it also probes the host of a
+//! suspected leader, which may still have the VIP.
+//!
 //! Switches limit the rate of ARP, so probes follow a suspicion: three in quick succession, and then one per second.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +16,9 @@ use crate::ownership::liveness::message::STAMP_RESOLUTION;
 
 /// The number of quick probes. A host that misses that many in a row is silent.
 const QUICK_PROBES: u8 = 3;
-/// The number of probes without any answer after which the path is dead. They end before a promise does.
-const DEAD_AFTER: u8 = 2;
+/// The number of probes without any answer after which the path is dead. They end before a successor may take over.
+const DEAD_AFTER_PROBES: u8 = 2;
+/// The time between probes while a suspicion outlasts the quick ones.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node checks whether it has a witness.
 const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -67,6 +72,7 @@ struct PathSuspicion {
 
 #[derive(Debug)]
 pub(super) struct Probing {
+    /// The heartbeat interval.
     interval: Duration,
     suspicion: Option<PathSuspicion>,
     /// The number of consecutive probes that each suspected leader's host has missed.
@@ -78,10 +84,10 @@ pub(super) struct Probing {
     /// The number of consecutive probes that a peer answered and the witness did not.
     witness_misses: u8,
     /// When the last probe started.
-    started: Option<Instant>,
+    last_started: Option<Instant>,
     is_running: bool,
     /// The number of quick probes that are left.
-    quick_left: u8,
+    quick_probes_left: u8,
 }
 
 impl Probing {
@@ -93,15 +99,15 @@ impl Probing {
             has_witness: false,
             had_witness: false,
             witness_misses: 0,
-            started: None,
+            last_started: None,
             is_running: false,
-            quick_left: 0,
+            quick_probes_left: 0,
         }
     }
 
     pub(super) fn suspect_path(&mut self, now: Instant) {
         self.suspicion.get_or_insert(PathSuspicion { since: now, failures: 0 });
-        self.quick_left = QUICK_PROBES;
+        self.quick_probes_left = QUICK_PROBES;
     }
 
     /// Records that a request sent at `sent` was answered. That ends a suspicion, unless the request predates it.
@@ -128,15 +134,15 @@ impl Probing {
         if self.is_running {
             return Schedule::Idle;
         }
-        if let Some(due) = self.started.map(|started| started + self.pause())
+        if let Some(due) = self.last_started.map(|started| started + self.probe_interval())
             && now < due
         {
             return Schedule::At(due);
         }
 
-        let is_urgent = self.quick_left > 0;
-        self.quick_left = self.quick_left.saturating_sub(1);
-        self.started = Some(now);
+        let is_urgent = self.quick_probes_left > 0;
+        self.quick_probes_left = self.quick_probes_left.saturating_sub(1);
+        self.last_started = Some(now);
         self.is_running = true;
 
         // Peers only test this node's own path, so they are left out if just a leader is in question.
@@ -148,11 +154,11 @@ impl Probing {
     }
 
     /// The time between the starts of two probes.
-    fn pause(&self) -> Duration {
+    fn probe_interval(&self) -> Duration {
         let is_suspicious = self.suspicion.is_some() || !self.misses.is_empty();
         let is_witness_failing = self.had_witness && (1..WITNESS_PROBES).contains(&self.witness_misses);
-        if is_suspicious && self.quick_left > 0 {
-            // All quick probes then end in the three intervals between a suspicion and the end of the promise.
+        if is_suspicious && self.quick_probes_left > 0 {
+            // All quick probes then end in the three intervals between a suspicion and a takeover.
             self.interval * 4 / 5
         } else if is_suspicious || is_witness_failing {
             SLOW_INTERVAL
@@ -163,7 +169,7 @@ impl Probing {
 
     /// Applies the result of a probe to the witness, the suspected leaders and this node's own path.
     pub(super) fn finish(&mut self, result: &ProbeResult) {
-        self.started = Some(result.started);
+        self.last_started = Some(result.started);
         self.is_running = false;
 
         let is_answered = result.hosts.values().any(|reach| *reach == Reachability::Answered);
@@ -215,7 +221,7 @@ impl Probing {
     pub(super) const fn path(&self) -> Path {
         match self.suspicion {
             None => Path::Works,
-            Some(suspicion) if suspicion.failures < DEAD_AFTER => Path::Checking,
+            Some(suspicion) if suspicion.failures < DEAD_AFTER_PROBES => Path::Checking,
             Some(_) => Path::Dead,
         }
     }
@@ -224,6 +230,7 @@ impl Probing {
         self.has_witness
     }
 
+    /// Whether a suspected leader's host has missed enough probes to count as gone.
     pub(super) fn is_silent(&self, host: IpAddr) -> bool {
         self.misses.get(&host).is_some_and(|misses| *misses >= QUICK_PROBES)
     }

@@ -1,4 +1,13 @@
 //! The leader's side of the heartbeats to one process: when to send heartbeats, and which promise is in force.
+//!
+//! Each acknowledgement is a *promise* not to take over. The timers count from the last acknowledged heartbeat:
+//!
+//! | Intervals | Event |
+//! |---|---|
+//! | 1.5 | The next heartbeat has gone unanswered, so a burst begins. |
+//! | 2 | The process no longer counts as responsive, which can start a test of this node's own path. |
+//! | 2.5 | The promise is overdue, so the leader stops naming the process as a successor. |
+//! | 4 | The leader stops relying on the promise. |
 
 use std::time::Duration;
 
@@ -36,27 +45,26 @@ impl Sender {
         Self { interval, created: now, sent: None, acknowledged: None, steady_at: now }
     }
 
-    /// The time that is `halves` half intervals after the last acknowledged heartbeat.
-    fn after_halves(&self, halves: u32) -> Option<Instant> {
-        self.acknowledged.map(|last| last.sent + self.interval * halves / 2)
+    /// The time that is `intervals` after the last acknowledged heartbeat was sent.
+    fn after_intervals(&self, intervals: u32) -> Option<Instant> {
+        self.acknowledged.map(|last| last.sent + self.interval * intervals)
     }
 
     /// Half an interval after the first heartbeat that is not acknowledged.
     fn burst_at(&self) -> Option<Instant> {
-        self.after_halves(3)
+        Some(self.after_intervals(1)? + self.interval / 2)
     }
 
     fn suspected_at(&self) -> Option<Instant> {
-        self.after_halves(2 * SUSPICION_INTERVALS)
+        self.after_intervals(SUSPICION_INTERVALS)
     }
 
-    /// Half an interval after [`Self::suspected_at`].
     fn overdue_at(&self) -> Option<Instant> {
-        self.after_halves(2 * SUSPICION_INTERVALS + 1)
+        Some(self.suspected_at()? + self.interval / 2)
     }
 
     fn expires_at(&self) -> Option<Instant> {
-        self.after_halves(2 * SELF_FENCE_INTERVALS)
+        self.after_intervals(SELF_FENCE_INTERVALS)
     }
 
     fn send_at(&self) -> Instant {
@@ -80,8 +88,8 @@ impl Sender {
         (retry_at < self.expires_at()?).then_some(retry_at)
     }
 
-    /// The paths on which to send a heartbeat now, if one is due.
-    pub(super) fn send(&mut self, now: Instant) -> Option<Paths> {
+    /// If a heartbeat is due, records it as sent and returns the paths on which to send it.
+    pub(super) fn poll_heartbeat(&mut self, now: Instant) -> Option<Paths> {
         if now < self.send_at() {
             return None;
         }
@@ -99,11 +107,13 @@ impl Sender {
         self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent)
     }
 
-    pub(super) fn acknowledge(&mut self, now: Instant, message: &Message, is_replaced: bool) {
+    pub(super) fn handle_acknowledgement(&mut self, now: Instant, message: &Message, is_replaced: bool) {
+        // A duplicate or reordered acknowledgement extends nothing.
         if self.acknowledged.is_some_and(|last| message.stamp <= last.sent) {
             return;
         }
 
+        // A process that has just started or resumed to respond has to prove itself before it is named as a successor.
         let before = self.promise(now);
         if before.is_none_or(|promise| promise.quality == Quality::Overdue) {
             self.steady_at = now + self.interval * PROMISE_INTERVALS;
@@ -115,6 +125,7 @@ impl Sender {
         self.acknowledged = Some(Acknowledged { sent: message.stamp, promise });
     }
 
+    /// Whether a heartbeat of the last [`SUSPICION_INTERVALS`] was acknowledged.
     pub(super) fn is_recent(&self, now: Instant) -> bool {
         self.suspected_at().is_some_and(|at| now < at)
     }

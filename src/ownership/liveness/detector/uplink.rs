@@ -30,7 +30,7 @@ const SHARED_FAULT_DELAY: Duration = Duration::from_secs(30);
 
 /// A loss that another node has reported.
 #[derive(Debug)]
-struct Report {
+struct LossReport {
     rack: Rack,
     seen_at: Instant,
     /// When this node confirms it, if nothing changes.
@@ -39,20 +39,24 @@ struct Report {
 
 #[derive(Debug)]
 pub(super) struct UplinkMonitor {
+    /// The heartbeat interval.
     interval: Duration,
     rack: Rack,
     /// The processes in other racks.
     remote: BTreeMap<Key, Rack>,
-    reports: BTreeMap<LossId, Report>,
+    /// The losses that other nodes report.
+    reports: BTreeMap<LossId, LossReport>,
     /// The losses that other nodes have confirmed.
     confirmed: BTreeSet<LossId>,
     /// Whether a packet from another rack has ever arrived.
-    has_worked: bool,
+    was_uplink_seen_working: bool,
     /// Since when no other rack has answered this node, which had cause to check.
     lost_at: Option<Instant>,
     /// For each process in another rack, when the last request that it answered was sent.
     answered: BTreeMap<Key, Instant>,
+    /// When the last round of queries was sent.
     queried_at: Option<Instant>,
+    /// Until when a round is sent in every interval.
     quick_until: Option<Instant>,
 }
 
@@ -64,7 +68,7 @@ impl UplinkMonitor {
             remote: BTreeMap::new(),
             reports: BTreeMap::new(),
             confirmed: BTreeSet::new(),
-            has_worked: false,
+            was_uplink_seen_working: false,
             lost_at: None,
             answered: BTreeMap::new(),
             queried_at: None,
@@ -100,13 +104,13 @@ impl UplinkMonitor {
         }
     }
 
-    fn begin_report(&mut self, now: Instant, rack: &Rack) -> Report {
+    fn begin_report(&mut self, now: Instant, rack: &Rack) -> LossReport {
         // The nodes of a rack share its uplink, so this node checks too.
         if self.rack.distance(rack) == Distance::SameRack {
             self.begin_loss(now);
         }
         self.start_quick_rounds(now);
-        Report { rack: rack.clone(), seen_at: now, confirm_at: None }
+        LossReport { rack: rack.clone(), seen_at: now, confirm_at: None }
     }
 
     pub(super) fn is_remote(&self, key: Key) -> bool {
@@ -116,13 +120,13 @@ impl UplinkMonitor {
     /// Records an authentic packet.
     pub(super) fn record_contact(&mut self, from: Key) {
         if self.is_remote(from) {
-            self.has_worked = true;
+            self.was_uplink_seen_working = true;
         }
     }
 
     /// Starts to check whether any other rack answers. A firewall that has never passed a packet is no cause for that.
     pub(super) fn suspect(&mut self, now: Instant) {
-        if self.has_worked {
+        if self.was_uplink_seen_working {
             self.begin_loss(now);
         }
     }
@@ -189,7 +193,7 @@ impl UplinkMonitor {
     }
 
     /// When to confirm `report`. `None` while this node's own queries do not support it.
-    fn confirm_at(&self, now: Instant, report: &Report) -> Option<Instant> {
+    fn confirm_at(&self, now: Instant, report: &LossReport) -> Option<Instant> {
         if !self.is_cut_off(now, &report.rack) {
             return None;
         }
@@ -207,18 +211,18 @@ impl UplinkMonitor {
             return false;
         }
 
-        // A longer period keeps older answers, so they must not date from before the loss.
+        // An answer counts for a few rounds of queries, whose period varies.
         let oldest = now.saturating_sub(self.period(now) * MISSED_QUERIES);
         let mut has_third_rack = false;
-        for (key, theirs) in &self.remote {
+        for (key, peer_rack) in &self.remote {
             if self.answered.get(key).is_none_or(|sent| *sent < oldest) {
                 continue;
             }
-            if !theirs.is_apart(rack) {
+            if !peer_rack.is_apart(rack) {
                 return false;
             }
             // If racks differ by AS, another subnet in this node's AS may be behind the same leaf.
-            if self.rack.distance(theirs) >= distance {
+            if self.rack.distance(peer_rack) >= distance {
                 has_third_rack = true;
             }
         }

@@ -1,4 +1,8 @@
-//! A successor's side of the heartbeats from one leader: its promise, and the poll of the other successors.
+//! A successor's side of the heartbeats from one leader.
+//!
+//! Acknowledging a heartbeat is a *promise* not to take over for [`PROMISE_INTERVALS`]. When heartbeats stop, the
+//! leader is first *suspected*, which starts neighbor probes. Once the promise has expired it is *silent*, and the
+//! other successor is queried whether its promise has expired too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +23,7 @@ pub(super) struct Watcher {
     /// When the last promise was given, or when monitoring began.
     promised_at: Instant,
     /// The last heartbeat. Older ones are replays.
-    last: Option<Message>,
+    last_heartbeat: Option<Message>,
     /// The other successors, if a record names this process as a successor.
     others: Option<BTreeSet<Key>>,
     suspicion: Option<Suspicion>,
@@ -51,10 +55,11 @@ struct Answer {
 
 impl Watcher {
     pub(super) const fn new(now: Instant, interval: Duration) -> Self {
-        Self { interval, promised_at: now, last: None, others: None, suspicion: None }
+        Self { interval, promised_at: now, last_heartbeat: None, others: None, suspicion: None }
     }
 
-    pub(super) fn monitor(&mut self, others: Option<BTreeSet<Key>>) {
+    /// `None` if no record of the leader names this process, which then only acknowledges heartbeats.
+    pub(super) fn set_other_successors(&mut self, others: Option<BTreeSet<Key>>) {
         if others.is_none() {
             self.suspicion = None;
         }
@@ -75,19 +80,19 @@ impl Watcher {
         self.promised_at + self.interval * PROMISE_INTERVALS
     }
 
-    /// Returns whether the heartbeat is to be acknowledged.
-    pub(super) fn promise(&mut self, now: Instant, heartbeat: &Message, interval: Duration) -> bool {
+    /// Renews the promise, and returns whether the heartbeat is to be acknowledged.
+    pub(super) fn handle_heartbeat(&mut self, now: Instant, heartbeat: &Message, interval: Duration) -> bool {
         // A copy arrives on another path, whose way back may be the only one that works. It extends nothing.
-        if self.last == Some(*heartbeat) {
+        if self.last_heartbeat == Some(*heartbeat) {
             return self.has_promised(now);
         }
-        if self.last.is_some_and(|last| heartbeat.stamp <= last.stamp) {
+        if self.last_heartbeat.is_some_and(|last| heartbeat.stamp <= last.stamp) {
             return false;
         }
 
         self.interval = interval;
         self.promised_at = now;
-        self.last = Some(*heartbeat);
+        self.last_heartbeat = Some(*heartbeat);
         self.suspicion = None;
         true
     }
@@ -99,8 +104,8 @@ impl Watcher {
         Some(self.promised_at + self.interval * SUSPICION_INTERVALS)
     }
 
-    /// Returns whether a suspicion begins now.
-    pub(super) fn suspect(&mut self, now: Instant) -> bool {
+    /// Begins a suspicion if heartbeats are overdue. Returns whether it has.
+    pub(super) fn poll_suspicion(&mut self, now: Instant) -> bool {
         if self.suspect_at().is_none_or(|at| now < at) {
             return false;
         }
@@ -122,6 +127,7 @@ impl Watcher {
         self.suspicion.is_some()
     }
 
+    /// When the next query is due.
     fn query_at(&self) -> Option<Instant> {
         let suspicion = self.suspicion.as_ref()?;
         let Some(last) = suspicion.queried_at else { return Some(suspicion.silent_from) };
@@ -131,7 +137,7 @@ impl Watcher {
     }
 
     /// The successors to query now.
-    pub(super) fn query(&mut self, now: Instant) -> BTreeSet<Key> {
+    pub(super) fn poll_queries(&mut self, now: Instant) -> BTreeSet<Key> {
         if self.query_at().is_none_or(|at| now < at) {
             return BTreeSet::new();
         }
@@ -141,7 +147,8 @@ impl Watcher {
         self.others.clone().unwrap_or_default()
     }
 
-    pub(super) fn answer(&mut self, from: Key, message: &Message, is_silent: bool) {
+    /// Records another successor's answer to a query. `is_silent` is whether its promise had expired.
+    pub(super) fn handle_answer(&mut self, from: Key, message: &Message, is_silent: bool) {
         let Some(suspicion) = &mut self.suspicion else { return };
         let queried_at = message.stamp;
 
@@ -149,6 +156,7 @@ impl Watcher {
         if queried_at + STAMP_RESOLUTION <= suspicion.silent_from {
             return;
         }
+        // Answers can be reordered.
         if suspicion.answers.get(&from).is_some_and(|last| queried_at <= last.queried_at) {
             return;
         }
@@ -181,7 +189,7 @@ impl Watcher {
 
     /// Whether the leader reports that it cannot reach the lease store.
     pub(super) fn doubts_store(&self, now: Instant) -> bool {
-        self.has_promised(now) && self.last.is_some_and(|heartbeat| heartbeat.is_store_failing)
+        self.has_promised(now) && self.last_heartbeat.is_some_and(|heartbeat| heartbeat.is_store_failing)
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {

@@ -1,0 +1,102 @@
+//! Chooses the successors that a leader names in its Lease, and the candidates to which it sends heartbeats.
+//!
+//! A named successor that stops acknowledging heartbeats can force the leader to fence itself, so a candidate has to
+//! respond steadily before it is named.
+
+use super::super::contact::{Contact, Group, MAX_SUCCESSORS};
+use super::super::evidence::{Path, Promise, Quality};
+use super::Guard;
+use crate::base::time::Instant;
+
+/// The number of candidates that receive heartbeats while successors are lacking.
+const MAX_TARGETS: usize = 4;
+/// How many successors an early takeover needs; a gateway or router that answers probes counts as one. Two nodes alone
+/// cannot tell whose link has failed.
+const MIN_OBSERVERS: usize = 2;
+
+impl Guard {
+    /// The candidates that acknowledge heartbeats, best first.
+    fn responsive(&self) -> impl Iterator<Item = &Contact> {
+        let is_timely = |promise: &Promise| promise.quality != Quality::Overdue;
+        self.candidates.iter().filter(move |candidate| self.promise(candidate).is_some_and(is_timely))
+    }
+
+    /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
+    /// from each other rack, then more from those racks, and only then this node's own rack.
+    fn choose_across_racks<'a>(&self, candidates: impl Iterator<Item = &'a Contact>, count: usize) -> Vec<&'a Contact> {
+        let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
+        let mut chosen: Vec<(usize, &Contact)> = Vec::new();
+        while chosen.len() < count && !left.is_empty() {
+            let in_new_rack = left.iter().position(|(_, contact)| {
+                let is_new = chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
+                is_new && self.is_in_other_rack(contact)
+            });
+            let in_other_rack = left.iter().position(|(_, contact)| self.is_in_other_rack(contact));
+            let index = in_new_rack.or(in_other_rack).unwrap_or(0);
+            let best = left.remove(index);
+            chosen.push(best);
+        }
+
+        chosen.sort_by_key(|(rank, _)| *rank);
+        chosen.into_iter().map(|(_, contact)| contact).collect()
+    }
+
+    fn is_in_other_rack(&self, contact: &Contact) -> bool {
+        self.evidence.own.as_ref().is_some_and(|own| own.rack.is_apart(&contact.rack))
+    }
+
+    /// The group to name in a write that is sent now.
+    pub(crate) fn group(&self, now: Instant) -> Option<Group> {
+        // If this node's own path may be at fault, the successors stay, so that they can take over.
+        if self.is_threatened() && self.evidence.path != Path::Works {
+            if self.awaits_takeover_until().is_some_and(|until| now >= until) {
+                return None;
+            }
+            return self.records.iter().find_map(|record| record.group.clone());
+        }
+
+        // A named successor is eligible while it responds, whereas a new one must first have responded steadily.
+        let eligible = self.responsive().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
+        let chosen = self.choose_across_racks(eligible, MAX_SUCCESSORS);
+        let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
+
+        let observers = successors.len() + usize::from(self.evidence.has_witness);
+        if observers < MIN_OBSERVERS {
+            return None;
+        }
+        let leader = self.evidence.own.as_ref()?.for_group();
+        Some(Group { leader, successors, arp: self.announce_mode.uses_arp() })
+    }
+
+    fn is_steady(&self, contact: &Contact) -> bool {
+        self.promise(contact).is_some_and(|promise| promise.quality == Quality::Steady)
+    }
+
+    /// The processes to send heartbeats to while the Lease is held: the named successors, those that could be named
+    /// next, and the best candidates even if they do not respond yet. One may be listed several times.
+    pub(crate) fn targets(&self) -> Vec<Contact> {
+        let count = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
+        let responsive = self.choose_across_racks(self.responsive(), MAX_SUCCESSORS);
+        let preferred = self.choose_across_racks(self.candidates.iter(), count);
+        self.named().chain(responsive).chain(preferred).cloned().collect()
+    }
+
+    /// Why the stored record names no successors.
+    pub(super) fn explain_missing_successors(&self) -> String {
+        if let Some(problem) = &self.evidence.problem {
+            return problem.clone();
+        }
+        let Some(Contact { node, address, .. }) = self.candidates.first() else {
+            return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();
+        };
+        match self.responsive().count() {
+            0 => {
+                format!("no node acknowledges heartbeats; allow UDP to and from {address} ({node}) and the other nodes")
+            }
+            1 if !self.evidence.has_witness => {
+                "only one other node acknowledges heartbeats, and no gateway or router answers as a witness".to_owned()
+            }
+            _ => "successors are about to be named".to_owned(),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Carries out the detector's probes through the kernel's neighbor table, by ARP or NDP.
+//!
+//! A probe tests the hosts of other nodes, and the *witnesses*: the gateway or routers, whose answer shows that this
+//! node's own link works.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::detector::{Probe, ProbeResult, Reachability};
+use super::path::DataPath;
+use crate::host::net::neighbors::{self, NextHop};
+
+/// Probes the next hops towards the hosts and the witnesses. Blocks.
+pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
+    let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
+    for address in probe.hosts.iter().chain(&path.witnesses) {
+        if let Some(hop) = NextHop::towards(*address)
+            && path.link.is_none_or(|link| hop.link == link)
+        {
+            hops.insert(*address, hop);
+        }
+    }
+    let answers =
+        neighbors::probe(hops.values().copied().collect(), probe.timeout, probe.is_urgent).unwrap_or_default();
+
+    let mut hosts = BTreeMap::new();
+    for host in &probe.hosts {
+        // A router's answer says nothing about a host behind it.
+        let direct_hop = hops.get(host).filter(|hop| hop.address == *host);
+        let reach = match direct_hop.and_then(|hop| answers.get(hop)) {
+            Some(true) => Reachability::Answered,
+            Some(false) => Reachability::Silent,
+            None => Reachability::Unknown,
+        };
+        hosts.insert(*host, reach);
+    }
+
+    // A next hop that is not one of the probed hosts is a gateway or a router.
+    let is_witnessed = answers.iter().any(|(hop, has_answered)| *has_answered && !probe.hosts.contains(&hop.address));
+    ProbeResult { started: probe.started, hosts, is_witnessed }
+}
