@@ -1,5 +1,8 @@
 //! Determines how many of its assigned VIPs the node has bound and advertised. Performs no I/O.
 //!
+//! A node is assigned a VIP if it has a *claim* for the address, and the *grant* that the claim depends on, such as
+//! that of a lease, allows advertising. A node that fails to serve its VIPs hands them over.
+//!
 //! Only the addresses that a change affects are evaluated again. A renewal affects none.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +19,15 @@ use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
 
 /// Follows the VIPs of one kind of owner that this node should advertise.
 pub(super) struct CoverageTracker {
+    /// Selects the claims: those of the control plane, or those of Services.
     owners: fn(&Owner) -> bool,
+
     // The inputs of the last update.
     facts: Facts,
     announcer: AnnouncerState,
     sessions: Vec<SessionRoutes>,
-    /// The addresses that depend on each grant.
+
+    /// The addresses that depend on each grant. A grant is identified by the [`Nodes`] that may serve under it.
     vips_by_grant: BTreeMap<Nodes, BTreeSet<Vip>>,
     active: ActiveGrants,
     /// The addresses that have no error, or that clients reach despite one.

@@ -84,18 +84,18 @@ impl Health {
 /// Applies the rise and fall thresholds to check results.
 #[derive(Clone, Debug)]
 pub struct Gate {
-    rules: CheckPolicy,
+    policy: CheckPolicy,
     health: Health,
     /// Consecutive results that contradict the current state.
     streak: u32,
-    next: Instant,
+    next_check: Instant,
 }
 
 impl Gate {
     /// Starts in the unknown state, with the first check due immediately.
     #[must_use]
-    pub const fn new(rules: CheckPolicy, now: Instant) -> Self {
-        Self { rules, health: Health::UNKNOWN, streak: 0, next: now }
+    pub const fn new(policy: CheckPolicy, now: Instant) -> Self {
+        Self { policy, health: Health::UNKNOWN, streak: 0, next_check: now }
     }
 
     /// The current state.
@@ -107,7 +107,7 @@ impl Gate {
     /// When the next check should begin.
     #[must_use]
     pub const fn next_check(&self) -> Instant {
-        self.next
+        self.next_check
     }
 
     /// Records the result of a check that ran from `started` to `now`. `random` is a random number for jitter.
@@ -122,9 +122,9 @@ impl Gate {
             }
         }
 
-        let period = if self.health.was_good { self.rules.period } else { self.rules.period / STARTUP_SPEEDUP };
+        let period = if self.health.was_good { self.policy.period } else { self.policy.period / STARTUP_SPEEDUP };
         // A check that took longer than the period is followed by the next one at once.
-        self.next = now.max(started + jittered(period, random));
+        self.next_check = now.max(started + jittered(period, random));
     }
 
     fn record_success(&mut self) {
@@ -133,7 +133,7 @@ impl Gate {
             return;
         }
         self.streak += 1;
-        if self.streak >= self.rules.rise || !self.health.was_good {
+        if self.streak >= self.policy.rise || !self.health.was_good {
             self.health.was_good = true;
             self.transition(HealthState::Good);
         }
@@ -147,7 +147,7 @@ impl Gate {
             return;
         }
         self.streak += 1;
-        if is_certain || self.streak >= self.rules.fall || self.health.state == HealthState::Unknown {
+        if is_certain || self.streak >= self.policy.fall || self.health.state == HealthState::Unknown {
             self.transition(HealthState::Bad);
         }
     }

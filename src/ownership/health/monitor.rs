@@ -1,25 +1,29 @@
-//! Derives the node's condition from the health check, BGP sessions, links and drain state.
+//! Starts the health check, and the tasks that derive this node's conditions.
+//!
+//! A [`Condition`] says whether the node is healthy enough to serve. There is one for the control plane, which depends
+//! on the local API server, and one for Services, which does not.
+
+mod task;
 
 use std::collections::BTreeMap;
 
-use super::coverage::CoverageTracker;
 use super::path::PathTracker;
 use super::vip_port::{VipCheck, VipPort};
-use super::{CheckPolicy, CheckResult, ConditionTracker, Coverage, Failure, Health, HealthCheck, Observation, probe};
-use crate::base::clock::{Timer, now};
+use super::{CheckPolicy, CheckResult, Failure, Health, HealthCheck, probe};
+use crate::base::clock::now;
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Owner};
+use crate::base::vip::{Condition, Facts, Interface, Owner};
 use crate::host::net::Links;
 use crate::integrations::kube::local::{self, is_loopback_api};
 use crate::integrations::kube::{HttpProber, ProbeError, ProbeTarget, Vips};
 use crate::ownership::liveness::Liveness;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::{Config, HealthConfig, HealthTarget, ServicesConfig};
+use task::Monitor;
 
-type Statuses = BTreeMap<PeerKey, PeerStatus>;
+type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
 /// The node's state from which the conditions are derived.
 #[derive(Clone)]
@@ -27,7 +31,7 @@ pub(crate) struct Subscriptions {
     pub(crate) facts: publish::Receiver<Facts>,
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) links: publish::Receiver<Links>,
-    pub(crate) peers: publish::Receiver<Statuses>,
+    pub(crate) peers: publish::Receiver<PeerStatuses>,
     /// The virtual IPs of the control plane.
     pub(crate) vips: Vips,
     /// Whether the node is drained.
@@ -37,6 +41,7 @@ pub(crate) struct Subscriptions {
 
 /// The VIPs that a condition applies to.
 struct MonitorScope {
+    /// Selects the claims for those VIPs.
     owners: fn(&Owner) -> bool,
     /// What the node needs in order to announce them.
     path: PathTracker,
@@ -129,16 +134,7 @@ fn spawn_monitor(
     scope: MonitorScope,
 ) -> publish::Receiver<Condition> {
     let (condition_tx, condition) = publish::channel(Condition::default());
-    let monitor = Monitor {
-        health,
-        inputs: inputs.clone(),
-        path: scope.path,
-        coverage: scope.is_elected.then(|| CoverageTracker::new(scope.owners)),
-        tracker: ConditionTracker::new(now(), scope.is_elected),
-        logs_changes: scope.logs_changes,
-        condition: condition_tx,
-    };
-
+    let monitor = Monitor::new(health, inputs.clone(), scope, condition_tx);
     tasks.spawn("node health monitor", monitor.run());
     condition
 }
@@ -156,11 +152,12 @@ fn spawn_health_check(tasks: &mut Tasks, config: &Config, vips: Vips) -> publish
     let target = probe_target(&check, config, vips);
     let check_with_vips = VipCheck { check: HttpProber::new(target), vip_port };
 
-    let rules = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
-    tasks.spawn("health check", probe(rules, check.timeout, check_with_vips, tx, None));
+    let policy = CheckPolicy { period: check.period, fall: check.fall, rise: check.rise };
+    tasks.spawn("health check", probe(policy, check.timeout, check_with_vips, tx, None));
     health
 }
 
+/// What the health check requests. Only an API server gets the kubeconfig's credentials.
 pub(crate) fn probe_target(check: &HealthConfig, config: &Config, vips: Vips) -> ProbeTarget {
     let kubeconfig = match &check.target {
         HealthTarget::Own { .. } => Some(config.kubeconfig.clone()),
@@ -184,88 +181,5 @@ impl HealthCheck for HttpProber {
             Err(ProbeError::Refused(text)) => CheckResult::Refused(text),
             Err(ProbeError::Fault(text)) => CheckResult::Fault(text),
         }
-    }
-}
-
-/// The task that derives one condition from the node's state.
-struct Monitor {
-    health: publish::Receiver<Health>,
-    inputs: Subscriptions,
-    path: PathTracker,
-    /// `None` if no other node could take the VIPs over.
-    coverage: Option<CoverageTracker>,
-    tracker: ConditionTracker,
-    logs_changes: bool,
-    condition: publish::Sender<Condition>,
-}
-
-impl Monitor {
-    async fn run(mut self) -> std::io::Result<()> {
-        let mut timer = Timer::new()?;
-        let mut evidence = self.inputs.liveness.evidence.clone();
-        self.update_links();
-        self.update_peers();
-        loop {
-            let outage = evidence.get_and_update().outage();
-            let at = now();
-            self.evaluate(at, outage);
-
-            let is_elected = self.coverage.is_some();
-            tokio::select! {
-                Ok(()) = self.inputs.links.changed() => self.update_links(),
-                Ok(()) = self.inputs.peers.changed() => self.update_peers(),
-                Ok(()) = self.health.changed() => {}
-                Ok(()) = self.inputs.drained.changed() => {}
-                true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
-                Ok(()) = self.inputs.facts.changed(), if is_elected => {}
-                Ok(()) = self.inputs.announcer.changed(), if is_elected => {}
-                () = timer.until(self.tracker.next_deadline(at)) => {}
-            }
-        }
-    }
-
-    fn update_links(&mut self) {
-        self.path.set_links(&self.inputs.links.get_and_update());
-    }
-
-    fn update_peers(&mut self) {
-        self.path.set_peers(&self.inputs.peers.get_and_update(), &self.inputs.links.get());
-    }
-
-    fn evaluate(&mut self, now: Instant, outage: Option<&str>) {
-        let coverage = self.current_coverage(now);
-        let health = self.health.get_and_update();
-        let is_drained = *self.inputs.drained.get_and_update();
-        let observation = Observation { health: &health, path: self.path.state(), outage, is_drained, coverage };
-        let has_changed = self.tracker.update(now, observation);
-        if !has_changed {
-            return;
-        }
-
-        let condition = self.tracker.condition().clone();
-        if self.logs_changes {
-            log_change(self.condition.get().health, &condition);
-        }
-        self.condition.send(condition);
-    }
-
-    fn current_coverage(&mut self, now: Instant) -> Option<Coverage> {
-        let tracker = self.coverage.as_mut()?;
-        let facts = self.inputs.facts.get_and_update();
-        let announcer = self.inputs.announcer.get_and_update();
-        tracker.update(now, &facts, &announcer, &self.inputs.peers.get());
-        tracker.coverage()
-    }
-}
-
-fn log_change(before: NodeHealth, condition: &Condition) {
-    match (before, condition.health) {
-        (_, NodeHealth::Disconnected) => {
-            tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
-        }
-        (NodeHealth::Disconnected, NodeHealth::Healthy) => {
-            tracing::info!(event = "serving_recovered", "node is no longer degraded")
-        }
-        _ => {}
     }
 }

@@ -21,13 +21,13 @@ pub(crate) trait HealthCheck: Send + 'static {
 /// # Errors
 /// If a timer cannot be created.
 pub(crate) async fn probe(
-    rules: CheckPolicy,
+    policy: CheckPolicy,
     timeout: Duration,
     mut check: impl HealthCheck,
     tx: publish::Sender<Health>,
     subject: Option<String>,
 ) -> io::Result<()> {
-    let mut gate = Gate::new(rules, now());
+    let mut gate = Gate::new(policy, now());
     // One timer serves both waits, so that the timeout of a finished check cannot cause a wakeup.
     let mut timer = Timer::new()?;
     let mut state_log = StateLog { subject, ..StateLog::default() };
@@ -157,11 +157,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_timeout_is_a_failure_and_states_are_published() {
-        let rules = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
+        let policy = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
         let script =
             [Some(CheckResult::Good), Some(CheckResult::Failed("500".to_owned())), None, Some(CheckResult::Good)];
         let (tx, mut rx) = publish::channel(Health::OFF);
-        let _task = tokio::spawn(probe(rules, Duration::from_millis(10), Script(script.into()), tx, None));
+        let _task = tokio::spawn(probe(policy, Duration::from_millis(10), Script(script.into()), tx, None));
         let mut states = Vec::new();
         for wanted in [HealthState::Good, HealthState::Bad] {
             let health = rx.wait_for(|health| health.state == wanted).await.unwrap();

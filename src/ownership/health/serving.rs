@@ -55,7 +55,7 @@ enum Phase {
         status: ServingStatus,
     },
     /// The node failed and has no VIPs assigned now. It stays degraded until its penalty ends.
-    Failed {
+    Penalized {
         until: Instant,
         reason: String,
     },
@@ -84,21 +84,22 @@ impl ServingTracker {
             Phase::Healthy => now + FAILURE_GRACE,
             Phase::Failing { grace_until, .. } => *grace_until,
             // A node that has failed recently gets no second grace period.
-            Phase::Failed { .. } => now,
+            Phase::Penalized { .. } => now,
         };
         self.phase = Phase::Failing { grace_until, status };
     }
 
+    /// Starts the penalty if the node has lost its VIPs while a failure was being reported.
     fn become_idle(&mut self, now: Instant) {
         match &self.phase {
             Phase::Failing { grace_until, status: ServingStatus::Degraded(reason) | ServingStatus::Failed(reason) }
                 if now >= *grace_until =>
             {
-                self.phase = Phase::Failed { until: now + self.penalty, reason: reason.clone() };
+                self.phase = Phase::Penalized { until: now + self.penalty, reason: reason.clone() };
                 self.penalty = (self.penalty * 2).min(MAX_PENALTY);
             }
-            Phase::Failed { until, .. } if now < *until => {}
-            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => self.phase = Phase::Healthy,
+            Phase::Penalized { until, .. } if now < *until => {}
+            Phase::Healthy | Phase::Failing { .. } | Phase::Penalized { .. } => self.phase = Phase::Healthy,
         }
     }
 
@@ -107,10 +108,10 @@ impl ServingTracker {
     pub(crate) fn status_at(&self, now: Instant) -> ServingStatus {
         match &self.phase {
             Phase::Failing { grace_until, status } if now >= *grace_until => status.clone(),
-            Phase::Failed { until, reason } if now < *until => {
+            Phase::Penalized { until, reason } if now < *until => {
                 ServingStatus::Degraded(format!("{reason} (recent failure)"))
             }
-            Phase::Healthy | Phase::Failing { .. } | Phase::Failed { .. } => ServingStatus::Healthy,
+            Phase::Healthy | Phase::Failing { .. } | Phase::Penalized { .. } => ServingStatus::Healthy,
         }
     }
 
@@ -118,7 +119,7 @@ impl ServingTracker {
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.phase {
-            Phase::Failing { grace_until: at, .. } | Phase::Failed { until: at, .. } => Some(at).filter(|at| now < *at),
+            Phase::Failing { grace_until: at, .. } | Phase::Penalized { until: at, .. } => (now < at).then_some(at),
             Phase::Healthy => None,
         }
     }

@@ -1,0 +1,111 @@
+//! The task that derives one condition of the node from the health check, BGP sessions, links and drain state.
+
+use super::super::coverage::CoverageTracker;
+use super::super::path::PathTracker;
+use super::super::{ConditionTracker, Coverage, Health, Observation};
+use super::{MonitorScope, Subscriptions};
+use crate::base::clock::{Timer, now};
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::base::vip::{Condition, NodeHealth};
+
+pub(super) struct Monitor {
+    health: publish::Receiver<Health>,
+    inputs: Subscriptions,
+    path: PathTracker,
+    /// How many of its VIPs the node serves. `None` if no other node could take them over.
+    coverage: Option<CoverageTracker>,
+    tracker: ConditionTracker,
+    logs_changes: bool,
+    condition: publish::Sender<Condition>,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        health: publish::Receiver<Health>,
+        inputs: Subscriptions,
+        scope: MonitorScope,
+        condition: publish::Sender<Condition>,
+    ) -> Self {
+        Self {
+            health,
+            inputs,
+            path: scope.path,
+            coverage: scope.is_elected.then(|| CoverageTracker::new(scope.owners)),
+            tracker: ConditionTracker::new(now(), scope.is_elected),
+            logs_changes: scope.logs_changes,
+            condition,
+        }
+    }
+
+    pub(super) async fn run(mut self) -> std::io::Result<()> {
+        let mut timer = Timer::new()?;
+        let mut evidence = self.inputs.liveness.evidence.clone();
+        self.update_links();
+        self.update_peers();
+        loop {
+            let outage = evidence.get_and_update().outage();
+            let at = now();
+            self.evaluate(at, outage);
+
+            let is_elected = self.coverage.is_some();
+            tokio::select! {
+                Ok(()) = self.inputs.links.changed() => self.update_links(),
+                Ok(()) = self.inputs.peers.changed() => self.update_peers(),
+                Ok(()) = self.health.changed() => {}
+                Ok(()) = self.inputs.drained.changed() => {}
+                true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
+                Ok(()) = self.inputs.facts.changed(), if is_elected => {}
+                Ok(()) = self.inputs.announcer.changed(), if is_elected => {}
+                () = timer.until(self.tracker.next_deadline(at)) => {}
+            }
+        }
+    }
+
+    fn update_links(&mut self) {
+        self.path.set_links(&self.inputs.links.get_and_update());
+    }
+
+    fn update_peers(&mut self) {
+        self.path.set_peers(&self.inputs.peers.get_and_update(), &self.inputs.links.get());
+    }
+
+    /// Publishes the condition if it has changed. `outage` is why the failure detector considers the data path dead.
+    fn evaluate(&mut self, now: Instant, outage: Option<&str>) {
+        let coverage = self.current_coverage(now);
+        let health = self.health.get_and_update();
+        let is_drained = *self.inputs.drained.get_and_update();
+        let observation = Observation { health: &health, path: self.path.state(), outage, is_drained, coverage };
+        let has_changed = self.tracker.update(now, observation);
+        if !has_changed {
+            return;
+        }
+
+        let condition = self.tracker.condition().clone();
+        if self.logs_changes {
+            log_change(self.condition.get().health, &condition);
+        }
+        self.condition.send(condition);
+    }
+
+    fn current_coverage(&mut self, now: Instant) -> Option<Coverage> {
+        let tracker = self.coverage.as_mut()?;
+        let facts = self.inputs.facts.get_and_update();
+        let announcer = self.inputs.announcer.get_and_update();
+        tracker.update(now, &facts, &announcer, &self.inputs.peers.get());
+        tracker.coverage()
+    }
+}
+
+/// Logs the start and the end of a degradation. The health check logs its own changes.
+fn log_change(before: NodeHealth, condition: &Condition) {
+    match (before, condition.health) {
+        (_, NodeHealth::Disconnected) => {
+            tracing::warn!(reason = condition.reason, event = "serving_degraded", "node is degraded")
+        }
+        (NodeHealth::Disconnected, NodeHealth::Healthy) => {
+            tracing::info!(event = "serving_recovered", "node is no longer degraded")
+        }
+        _ => {}
+    }
+}
