@@ -42,6 +42,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of failing seeds whose trace is printed.
 const MAX_TRACES: usize = 2;
 
+/// The outcome of one simulation.
 struct Run {
     faults: Vec<Fault>,
     violation: Option<Violation>,

@@ -6,7 +6,8 @@
 //!      └──────────────────── Interest ────────────────┘       └──────── State ───────┘
 //! ```
 //!
-//! Each submodule names the driver that it mirrors. A change to the inputs that a driver passes on must be repeated here.
+//! Each submodule names the driver that it mirrors. A change to the inputs that a driver passes on must be repeated
+//! here.
 
 mod announcer;
 mod arp;
@@ -129,6 +130,7 @@ pub(super) struct Process {
     control_plane: Election,
     services: Election,
     placement: Placement,
+    /// The claims and grants, from which the announcer derives the addresses to serve.
     facts: Facts,
     announcer: Announcer,
 }
@@ -195,6 +197,7 @@ impl Process {
     fn dispatch(&mut self, context: &mut Context<'_>, input: Input) {
         let now = context.now;
         match input {
+            // `step` has handled these first.
             Input::Packet(_) => {}
             Input::GratuitousArp(vip) => self.announcer.handle_gratuitous_arp(now, vip),
             Input::KernelChanged => {
@@ -227,7 +230,11 @@ impl Process {
     }
 
     fn run_heartbeats(&mut self, context: &mut Context<'_>) {
-        if context.is_due(self.heartbeats.deadline) && self.heartbeats.poll(context) {
+        if !context.is_due(self.heartbeats.deadline) {
+            return;
+        }
+        let has_new_evidence = self.heartbeats.poll(context);
+        if has_new_evidence {
             self.health.deadline = Some(context.now);
             self.control_plane.invalidate(context.now);
             self.services.invalidate(context.now);
@@ -236,7 +243,11 @@ impl Process {
     }
 
     fn run_health(&mut self, context: &mut Context<'_>) {
-        if context.is_due(self.health.deadline) && self.health.poll(context, &self.heartbeats.evidence) {
+        if !context.is_due(self.health.deadline) {
+            return;
+        }
+        let has_new_condition = self.health.poll(context, &self.heartbeats.evidence);
+        if has_new_condition {
             self.control_plane.invalidate(context.now);
             self.services.invalidate(context.now);
             self.placement.invalidate(context.now);
@@ -250,7 +261,8 @@ impl Process {
                 continue;
             }
             let grant = election.poll(context, &self.health, &mut self.heartbeats, &self.facts, &self.announcer.state);
-            if self.facts.grants.insert(election.nodes.clone(), grant) != Some(grant) {
+            let previous = self.facts.grants.insert(election.nodes.clone(), grant);
+            if previous != Some(grant) {
                 self.announcer.invalidate_for(context.now, &self.facts, &election.nodes);
             }
         }
@@ -269,13 +281,18 @@ impl Process {
             served: &self.announcer.state,
         };
         self.placement.poll(context, &inputs, &mut self.heartbeats);
-        if self.placement.publish(context.now, &mut self.facts) {
+        let has_new_facts = self.placement.publish(context.now, &mut self.facts);
+        if has_new_facts {
             self.announcer.deadline = Some(context.now);
         }
     }
 
     fn run_announcer(&mut self, context: &mut Context<'_>) {
-        if context.is_due(self.announcer.deadline) && self.announcer.poll(context, &self.facts) {
+        if !context.is_due(self.announcer.deadline) {
+            return;
+        }
+        let has_new_state = self.announcer.poll(context, &self.facts);
+        if has_new_state {
             self.control_plane.invalidate(context.now);
             self.placement.invalidate(context.now);
         }

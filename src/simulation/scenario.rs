@@ -1,4 +1,7 @@
 //! Derives a cluster and its faults from a seed.
+//!
+//! Each `match` on a random number is a weighted choice. The order and the ranges of all draws decide what a seed
+//! means, so a change here makes the regression seeds in `mod.rs` test something else.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -58,8 +61,9 @@ impl Scenario {
     /// One round, as in the soak test: one fault or two overlapping ones. Most of them hit one of `owners`, which has
     /// the node of each address.
     pub(super) fn faults(&mut self, now: Duration, owners: &[usize]) -> Vec<Fault> {
-        let start = now + self.millis(0..1000);
-        // Random faults would rarely combine like these, so every range of seeds has its share.
+        let start = now + self.random_millis(0..1000);
+        // Random faults would rarely combine like these, so four seeds in thirty are reserved for them. The first
+        // combination needs ARP, which even seeds use.
         match self.seed % 30 {
             24 | 26 => self.flap_in_holdover(start, owners),
             28 | 29 => self.death_under_slow_api(start, owners),
@@ -67,6 +71,7 @@ impl Scenario {
         }
     }
 
+    /// One fault of a node (30 %) or of all nodes (20 %), or such a fault overlapped by one of a node (20 % and 30 %).
     fn random_faults(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
         match self.random.random_range(0..10) {
             0..=2 => vec![self.node_fault(start, owners)],
@@ -80,12 +85,12 @@ impl Scenario {
             }
             5..=6 => {
                 let first = self.node_fault(start, owners);
-                let second_start = self.during(&first);
+                let second_start = self.time_during(&first);
                 vec![first, self.node_fault(second_start, owners)]
             }
             _ => {
                 let first = self.shared_fault(start, owners);
-                let second_start = self.during(&first);
+                let second_start = self.time_during(&first);
                 vec![first, self.node_fault(second_start, owners)]
             }
         }
@@ -93,13 +98,14 @@ impl Scenario {
 
     /// An owner in holdover loses its carrier for a moment.
     fn flap_in_holdover(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
-        let outage = Fault { kind: FaultKind::ApiStall, start, duration: self.millis(11_000..14_000) };
+        let outage = Fault { kind: FaultKind::ApiStall, start, duration: self.random_millis(11_000..14_000) };
         let kind = FaultKind::CarrierLoss(self.service_owner(owners));
-        let flap_start = start + self.millis(4000..7000);
-        vec![outage, Fault { kind, start: flap_start, duration: self.millis(50..300) }]
+        let flap_start = start + self.random_millis(4000..7000);
+        vec![outage, Fault { kind, start: flap_start, duration: self.random_millis(50..300) }]
     }
 
-    /// An owner dies while every request takes longer than a retry period, and only the coordinator can revoke its epoch.
+    /// An owner dies while every request takes longer than a retry period, and only the coordinator can revoke its
+    /// epoch.
     fn death_under_slow_api(&mut self, start: Duration, owners: &[usize]) -> Vec<Fault> {
         // The faults outlast the checker's deadline, so that their end cannot be what restores the address.
         let duration = Duration::from_secs(40);
@@ -107,17 +113,19 @@ impl Scenario {
         let firewall = Fault { kind: FaultKind::HeartbeatsBlocked, start, duration };
 
         let slow_start = start + Duration::from_secs(1);
-        let slow = Fault { kind: FaultKind::SlowApi { latency: self.millis(1200..1600) }, start: slow_start, duration };
+        let slow =
+            Fault { kind: FaultKind::SlowApi { latency: self.random_millis(1200..1600) }, start: slow_start, duration };
         let kind = FaultKind::Kill(self.service_owner(owners));
-        vec![firewall, slow, Fault { kind, start: slow_start + self.millis(2000..4000), duration }]
+        vec![firewall, slow, Fault { kind, start: slow_start + self.random_millis(2000..4000), duration }]
     }
 
     fn service_owner(&mut self, owners: &[usize]) -> usize {
         owners[self.random.random_range(CONTROL_PLANE + 1..owners.len())]
     }
 
+    /// A fault of one node. All kinds are equally likely.
     fn node_fault(&mut self, start: Duration, owners: &[usize]) -> Fault {
-        let node = self.node(owners);
+        let node = self.victim(owners);
         let other = (node + self.random.random_range(1..self.topology.nodes)) % self.topology.nodes;
         let kind = match self.random.random_range(0..11) {
             0 => FaultKind::PowerLoss(node),
@@ -132,44 +140,47 @@ impl Scenario {
             9 => FaultKind::ApiPartition(node),
             _ => FaultKind::LocalApiRestart(node),
         };
-        Fault { kind, start, duration: self.duration() }
+        Fault { kind, start, duration: self.fault_duration() }
     }
 
+    /// A fault that affects all nodes, or the deletion of a Lease.
     fn shared_fault(&mut self, start: Duration, owners: &[usize]) -> Fault {
-        let mut duration = self.duration();
+        let mut duration = self.fault_duration();
         let kind = match self.random.random_range(0..9) {
             0 => FaultKind::ApiStall,
-            1 => FaultKind::SlowApi { latency: self.millis(200..3000) },
+            1 => FaultKind::SlowApi { latency: self.random_millis(200..3000) },
             2 | 3 => {
-                let forbidden_for = self.millis(200..1500);
+                let forbidden_for = self.random_millis(200..1500);
                 duration += forbidden_for;
                 FaultKind::ApiRestart { forbidden_for, is_denial_exposed: false }
             }
             4 | 5 => {
                 duration = Duration::ZERO;
-                FaultKind::Deletion(self.lease(owners))
+                FaultKind::Deletion(self.lease_to_delete(owners))
             }
             6 | 7 if self.topology.protocol == Protocol::Bgp => {
-                let stagger = self.millis(0..1000);
+                let stagger = self.random_millis(0..1000);
                 duration += stagger * u32::try_from(self.topology.nodes).unwrap();
-                FaultKind::RouterRestart { last: self.node(owners), stagger }
+                FaultKind::RouterRestart { last: self.victim(owners), stagger }
             }
+            // With ARP there is no router to restart, so this gets that share too.
             _ => FaultKind::AllLinksDead,
         };
         Fault { kind, start, duration }
     }
 
-    fn lease(&mut self, owners: &[usize]) -> DeletedLease {
+    fn lease_to_delete(&mut self, owners: &[usize]) -> DeletedLease {
         match self.random.random_range(0..5) {
             0 => DeletedLease::ControlPlane,
             1 => DeletedLease::Services,
             2 => DeletedLease::Plan,
-            3 => DeletedLease::Member(self.node(owners)),
-            _ => DeletedLease::Candidate(self.node(owners)),
+            3 => DeletedLease::Member(self.victim(owners)),
+            _ => DeletedLease::Candidate(self.victim(owners)),
         }
     }
 
-    fn node(&mut self, owners: &[usize]) -> usize {
+    /// The node that a fault hits. It is usually an owner, because the others matter less.
+    fn victim(&mut self, owners: &[usize]) -> usize {
         if owners.is_empty() || self.random.random_bool(0.3) {
             return self.random.random_range(0..self.topology.nodes);
         }
@@ -177,22 +188,22 @@ impl Scenario {
     }
 
     /// A duration around the heartbeat timeout, the renew deadline or the lease duration, or well beyond them.
-    fn duration(&mut self) -> Duration {
+    fn fault_duration(&mut self) -> Duration {
         match self.random.random_range(0..4) {
-            0 => self.millis(50..700),
-            1 => self.millis(700..3000),
-            2 => self.millis(3000..7000),
-            _ => self.millis(7000..13_500),
+            0 => self.random_millis(50..700),
+            1 => self.random_millis(700..3000),
+            2 => self.random_millis(3000..7000),
+            _ => self.random_millis(7000..13_500),
         }
     }
 
     /// A time while the fault lasts, or within a second of its end.
-    fn during(&mut self, fault: &Fault) -> Duration {
+    fn time_during(&mut self, fault: &Fault) -> Duration {
         let period = fault.duration + Duration::from_secs(1);
         fault.start + period.mul_f64(self.random.random())
     }
 
-    fn millis(&mut self, range: Range<u64>) -> Duration {
+    fn random_millis(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.random.random_range(range))
     }
 }

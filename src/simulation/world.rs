@@ -1,5 +1,6 @@
-//! The event loop: runs the processes on a virtual clock, carries their frames, and injects the faults.
+//! The event loop: runs the processes and their kernels on a virtual clock, and carries their frames.
 
+mod faults;
 mod observer;
 mod requests;
 
@@ -10,9 +11,9 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::api::{LeaseName, Purpose, Response, Selector, Store};
+use super::api::{Response, Selector, Store};
 use super::checker::Checker;
-use super::fault::{DeletedLease, Fault, FaultKind};
+use super::fault::{Fault, FaultKind};
 use super::host::{Host, SessionPath};
 use super::network::{GATEWAY, Network};
 use super::process::{Context, Identity, Input, Output, Process, Settings};
@@ -22,6 +23,10 @@ use crate::base::time::Instant;
 use crate::base::vip::Vip;
 use requests::{Call, Watch};
 
+/// The time at which a run begins.
+const START: Instant = Instant::from_boot(Duration::from_secs(100));
+/// The delays in milliseconds after which the processes first start.
+const START_DELAYS: std::ops::Range<u64> = 0..500;
 /// The time that a frame takes on the LAN.
 const LAN_LATENCY: Duration = Duration::from_micros(200);
 /// A process that is due this often without the clock advancing would spin in production.
@@ -51,8 +56,10 @@ enum Event {
 struct Node {
     host: Host,
     process: Option<Process>,
+    /// The inputs that the process has not handled yet.
     inbox: Vec<Input>,
     watches: BTreeMap<Selector, Watch>,
+    /// How often the node has rebooted.
     boots: u64,
 }
 
@@ -88,9 +95,10 @@ impl World {
             boots: 0,
         };
         let mut world = Self {
-            now: Instant::from_boot(Duration::from_secs(100)),
+            now: START,
             topology,
             settings: Settings::of(&topology),
+            // The scenario draws from `seed`, and this sequence must differ.
             random: StdRng::seed_from_u64(!seed),
             events: BTreeMap::new(),
             last_id: 0,
@@ -104,7 +112,7 @@ impl World {
             trace: Trace::new(level),
         };
         for node in 0..topology.nodes {
-            let delay = Duration::from_millis(world.random.random_range(0..500));
+            let delay = Duration::from_millis(world.random.random_range(START_DELAYS));
             world.schedule(world.now + delay, Event::Start(node));
         }
         world
@@ -128,6 +136,7 @@ impl World {
         self.observe();
     }
 
+    /// When the next event, kernel timer or process is due.
     fn next_instant(&self) -> Option<Instant> {
         let mut next = self.events.first_key_value().map(|((at, _), _)| *at);
         for (index, node) in self.nodes.iter().enumerate() {
@@ -142,8 +151,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        while let Some(entry) = self.events.first_entry().filter(|entry| entry.key().0 <= self.now) {
-            let event = entry.remove();
+        while let Some(event) = self.pop_due_event() {
             self.handle(event);
         }
         for node in 0..self.nodes.len() {
@@ -153,6 +161,12 @@ impl World {
         if self.must_observe {
             self.observe();
         }
+    }
+
+    fn pop_due_event(&mut self) -> Option<Event> {
+        let first = self.events.first_entry()?;
+        let (at, _) = *first.key();
+        if at <= self.now { Some(first.remove()) } else { None }
     }
 
     fn new_id(&mut self) -> u64 {
@@ -214,66 +228,6 @@ impl World {
         node.watches.clear();
         node.host.session.close(None);
         node.host.session.sent.clear();
-    }
-
-    fn inject(&mut self, fault: Fault) {
-        self.trace.write(Level::Events, self.now, format_args!("FAULT {:?}", fault.kind));
-        self.network.faults.push(fault);
-        self.checker.add_fault(fault);
-        self.must_observe = true;
-        match fault.kind {
-            FaultKind::Kill(node) => self.stop(node),
-            FaultKind::PowerLoss(node) => {
-                self.stop(node);
-                self.nodes[node].host.addresses.clear();
-                self.nodes[node].boots += 1;
-            }
-            FaultKind::CarrierLoss(node) => self.update_carrier(node),
-            FaultKind::ApiRestart { .. } => self.restart_all_watches(),
-            FaultKind::RouterRestart { .. } => self.close_all_sessions(),
-            FaultKind::Deletion(lease) => self.delete(match lease {
-                DeletedLease::ControlPlane => LeaseName::Election(Purpose::ControlPlane),
-                DeletedLease::Services => LeaseName::Election(Purpose::Services),
-                DeletedLease::Plan => LeaseName::Plan,
-                DeletedLease::Member(node) => LeaseName::Member(node),
-                DeletedLease::Candidate(node) => LeaseName::Candidate(Purpose::ControlPlane, node),
-            }),
-            // The other faults act through `Network`.
-            _ => {}
-        }
-    }
-
-    fn heal(&mut self, fault: Fault) {
-        self.trace.write(Level::Events, self.now, format_args!("HEALED {:?}", fault.kind));
-        self.network.faults.retain(|other| *other != fault);
-        self.must_observe = true;
-        match fault.kind {
-            FaultKind::Kill(node) | FaultKind::PowerLoss(node) => {
-                let is_still_down =
-                    self.network.has(FaultKind::Kill(node)) || self.network.has(FaultKind::PowerLoss(node));
-                if !is_still_down {
-                    self.start(node);
-                }
-            }
-            FaultKind::CarrierLoss(node) => self.update_carrier(node),
-            _ => {}
-        }
-    }
-
-    fn update_carrier(&mut self, node: usize) {
-        self.nodes[node].host.has_carrier = !self.network.has(FaultKind::CarrierLoss(node));
-        self.notify_of_kernel_change(node);
-    }
-
-    fn close_all_sessions(&mut self) {
-        for index in 0..self.nodes.len() {
-            let node = &mut self.nodes[index];
-            node.host.session.received.clear();
-            if node.process.is_some() {
-                node.host.session.close(Some(self.now));
-            }
-            self.notify_of_kernel_change(index);
-        }
     }
 
     fn notify_of_kernel_change(&mut self, node: usize) {

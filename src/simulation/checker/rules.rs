@@ -14,9 +14,25 @@ const MIN_PATH_FAULT: Duration = Duration::from_millis(400);
 /// docs/design/testing.md: a shorter API partition justifies no move.
 const MIN_API_PARTITION: Duration = Duration::from_millis(1400);
 
-const fn millis(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
+// How long two nodes may respond for one address.
+/// With BGP, from the successor's confirmation.
+const ROUTE_OVERLAP: Duration = Duration::from_millis(1500);
+/// The API requests that a handover of routes may take in addition.
+const HANDOVER_REQUESTS: u32 = 4;
+const ARP_OVERLAP: Duration = Duration::from_millis(300);
+/// After several faults, or if the old owner's process was stopped and so cannot yield.
+const LENIENT_ARP_OVERLAP: Duration = Duration::from_millis(1300);
+
+// How long an address may be unserved.
+const EARLY_TAKEOVER: Duration = Duration::from_millis(700);
+const INBOUND_LOSS_FAILOVER: Duration = Duration::from_millis(2400);
+/// From the return of the carrier, for an owner in holdover.
+const FLAP_RECOVERY: Duration = Duration::from_millis(100);
+/// A longer loss of carrier is no flap.
+const MAX_FLAP: Duration = Duration::from_millis(300);
+/// The API requests that a failover may take in addition, after one fault and after several.
+const ONE_FAULT_REQUESTS: u32 = 8;
+const SEVERAL_FAULTS_REQUESTS: u32 = 12;
 
 pub(super) struct Rules<'a> {
     pub(super) topology: &'a Topology,
@@ -66,7 +82,7 @@ impl Rules<'_> {
         if !self.is_arp() {
             // The old owner withdraws 0.75 s after the API has shown it the successor's confirmation.
             let confirmed_from = since.max(self.end_of(|kind| self.blocks_api(kind)));
-            return confirmed_from + millis(1500) + self.api_latency() * 4;
+            return confirmed_from + ROUTE_OVERLAP + self.api_latency() * HANDOVER_REQUESTS;
         }
 
         // Two nodes that are partitioned from each other may both answer until the partition heals.
@@ -76,24 +92,25 @@ impl Rules<'_> {
         });
         let stops_process = |fault: &Fault| matches!(fault.kind, FaultKind::Kill(_) | FaultKind::Pause(_));
         let is_lenient = self.faults.len() > 1 || self.faults.iter().any(stops_process);
-        since.max(healed_at) + if is_lenient { millis(1300) } else { millis(300) }
+        since.max(healed_at) + if is_lenient { LENIENT_ARP_OVERLAP } else { ARP_OVERLAP }
     }
 
     /// When an address that has been unserved from `since` must be served again. `owner` served it last.
     pub(super) fn recovery_deadline(&self, since: Duration, owner: Option<usize>) -> Duration {
+        // The cluster is starting.
         let Some(owner) = owner else { return since + LEASE_DURATION };
         match self.faults {
             [] => since,
             [fault] => self.deadline_for_one_fault(since, owner, fault),
-            [first, second] if self.is_flap_in_holdover(first, second) => since.max(second.end()) + millis(100),
+            [first, second] if self.is_flap_in_holdover(first, second) => since.max(second.end()) + FLAP_RECOVERY,
             _ => self.deadline_for_any_faults(since),
         }
     }
 
     /// docs/failover.md gives a bound for each single fault.
     fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
-        let requests = self.api_latency() * 8;
-        let early_takeover = since + millis(700) + requests;
+        let requests = self.api_latency() * ONE_FAULT_REQUESTS;
+        let early_takeover = since + EARLY_TAKEOVER + requests;
         let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + requests;
         match fault.kind {
             FaultKind::PowerLoss(node)
@@ -106,7 +123,7 @@ impl Rules<'_> {
             }
             // The leader's heartbeats still arrive.
             FaultKind::InboundLoss(node) if node == owner && self.topology.is_api_in_band => lease_expiry,
-            FaultKind::InboundLoss(node) if node == owner => since + millis(2400) + requests,
+            FaultKind::InboundLoss(node) if node == owner => since + INBOUND_LOSS_FAILOVER + requests,
             // With ARP, the kernel keeps answering until the address expires.
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner => early_takeover,
@@ -120,13 +137,14 @@ impl Rules<'_> {
             FaultKind::AllLinksDead => fault.end() + RETRY_PERIOD * 3 + requests,
             // Only Services have holdover.
             kind if kind.is_api_outage() && self.is_control_plane() => fault.end() + RETRY_PERIOD * 2 + requests,
+            // No other single fault may interrupt the address.
             _ => since,
         }
     }
 
     /// docs/arp.md: during an API outage, an owner keeps its addresses through a carrier loss.
     fn is_flap_in_holdover(&self, first: &Fault, second: &Fault) -> bool {
-        let is_flap = matches!(second.kind, FaultKind::CarrierLoss(_)) && second.duration < millis(300);
+        let is_flap = matches!(second.kind, FaultKind::CarrierLoss(_)) && second.duration < MAX_FLAP;
         self.is_arp() && !self.is_control_plane() && first.kind == FaultKind::ApiStall && is_flap
     }
 
@@ -138,16 +156,18 @@ impl Rules<'_> {
 
         // The Services lease and then the owner's epoch expire, and each node gets two retry periods after an outage.
         // A slow API adds five renewals of the coordinator, and the requests of both takeovers.
-        possible_from + LEASE_DURATION * 2 + RETRY_PERIOD * 2 + self.api_latency() * 12
+        possible_from + LEASE_DURATION * 2 + RETRY_PERIOD * 2 + self.api_latency() * SEVERAL_FAULTS_REQUESTS
     }
 
-    /// The table of the soak test in docs/design/testing.md.
+    /// Whether a fault justifies that the address leaves the node `from`. See the table of the soak test in
+    /// docs/design/testing.md.
     pub(super) fn justifies_move(&self, from: usize) -> bool {
         // Nodes start in any order, and the first one back does not keep all Services.
         if self.faults.is_empty() {
             return true;
         }
 
+        // A node that is cut off from two others may have lost both successors.
         let is_cut_from = |other: usize| {
             let directions =
                 [FaultKind::OneWayPartition { from, to: other }, FaultKind::OneWayPartition { from: other, to: from }];

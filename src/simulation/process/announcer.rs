@@ -48,11 +48,14 @@ impl Announcer {
     }
 
     pub(super) fn handle_gratuitous_arp(&mut self, now: Instant, vip: Vip) {
-        if self.arp.as_mut().is_some_and(|arp| arp.handle_claim(now, vip)) {
+        let Some(arp) = &mut self.arp else { return };
+        let is_announced_here = arp.handle_claim(now, vip);
+        if is_announced_here {
             self.deadline = Some(now);
         }
     }
 
+    /// Whether the address is announced, and would not be yielded to another node.
     pub(super) fn relies_on_lease(&self, vip: Vip) -> bool {
         self.directives.announcement(&vip).is_some_and(|announcement| !announcement.tenure.yields())
     }
@@ -92,6 +95,7 @@ impl Announcer {
         });
     }
 
+    /// Carries out a kernel request. Each outcome is whether it has added or removed the address, or found it.
     fn run(&self, context: &mut Context<'_>, request: Request) -> FinishedJob {
         let Request { operation, vips, bindings } = request;
         let mut outcomes = Vec::new();

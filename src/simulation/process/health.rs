@@ -41,14 +41,15 @@ pub(super) struct HealthMonitor {
 impl HealthMonitor {
     pub(super) fn new(now: Instant, settings: &Settings) -> Self {
         let check = settings.config.health.as_ref().unwrap();
+        let is_elected = true;
         Self {
             gate: Gate::new(CheckPolicy { period: check.period, fall: check.fall, rise: check.rise }, now),
             check: None,
             check_timeout: check.timeout,
             needs_session: settings.config.bgp.is_on,
             has_listed_services: false,
-            for_control_plane: ConditionTracker::new(now, true),
-            for_services: ConditionTracker::new(now, true),
+            for_control_plane: ConditionTracker::new(now, is_elected),
+            for_services: ConditionTracker::new(now, is_elected),
             deadline: Some(now),
         }
     }

@@ -30,13 +30,18 @@ pub(in crate::simulation) struct Packet {
     message: Message,
 }
 
+/// A neighbor probe. Its result is decided at its start, and reported when it times out.
+struct RunningProbe {
+    ends_at: Instant,
+    result: ProbeResult,
+}
+
 pub(super) struct Heartbeats {
     key: Key,
     detector: Detector,
     interests: BTreeMap<Client, Interest>,
     is_interest_changed: bool,
-    /// The result of the running probe, and when it is reported.
-    probe: Option<(Instant, ProbeResult)>,
+    probe: Option<RunningProbe>,
     pub(super) evidence: Arc<Evidence>,
     pub(super) deadline: Option<Instant>,
 }
@@ -47,6 +52,10 @@ fn key_of(identity: Identity) -> Key {
     bytes[0] = u8::try_from(identity.node).unwrap();
     bytes[1..9].copy_from_slice(&identity.id.to_be_bytes());
     Key(bytes)
+}
+
+fn node_of(key: Key) -> usize {
+    key.0[0].into()
 }
 
 impl Heartbeats {
@@ -87,7 +96,7 @@ impl Heartbeats {
 
     fn send(&self, context: &mut Context<'_>, to: Key, message: Message) {
         let input = Input::Packet(Packet { from: self.key, to, message });
-        context.outputs.push(Output::Frame { to: to.0[0].into(), input });
+        context.outputs.push(Output::Frame { to: node_of(to), input });
     }
 
     /// Returns whether the evidence has changed.
@@ -96,8 +105,8 @@ impl Heartbeats {
         if std::mem::take(&mut self.is_interest_changed) {
             self.detector.set_interest(now, self.interests.values().fold(Interest::default(), Interest::merge));
         }
-        if let Some((_, probed)) = self.probe.take_if(|(due, _)| now >= *due) {
-            self.detector.handle_probe(&probed);
+        if let Some(probe) = self.probe.take_if(|probe| now >= probe.ends_at) {
+            self.detector.handle_probe(&probe.result);
         }
 
         let actions = self.detector.poll(now);
@@ -105,9 +114,9 @@ impl Heartbeats {
             self.send(context, request.to, request.message);
         }
         if let Some(probe) = actions.probe {
-            self.probe = Some((now + probe.timeout, probe_neighbors(context, &probe)));
+            self.probe = Some(RunningProbe { ends_at: now + probe.timeout, result: probe_neighbors(context, &probe) });
         }
-        self.deadline = earliest(actions.deadline, self.probe.as_ref().map(|(due, _)| *due));
+        self.deadline = earliest(actions.deadline, self.probe.as_ref().map(|probe| probe.ends_at));
 
         let evidence = self.detector.evidence(now);
         if evidence == *self.evidence {
@@ -132,8 +141,8 @@ fn probe_neighbors(context: &Context<'_>, probe: &Probe) -> ProbeResult {
 }
 
 fn log(context: &mut Context<'_>, evidence: &Evidence) {
-    let promises: Vec<_> = evidence.promises.iter().map(|(key, promise)| (key.0[0], promise.quality)).collect();
-    let silent: Vec<u8> = evidence.silent.keys().map(|key| key.0[0]).collect();
+    let promises: Vec<_> = evidence.promises.iter().map(|(key, promise)| (node_of(*key), promise.quality)).collect();
+    let silent: Vec<usize> = evidence.silent.keys().copied().map(node_of).collect();
     let path = evidence.path;
     context.log(Level::Details, format_args!("path {path:?}, promises {promises:?}, silent {silent:?}"));
 }

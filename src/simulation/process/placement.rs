@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::election::Role;
 use super::heartbeats::{Client, Heartbeats};
-use super::settings::{INTERFACE, SUBNET, Settings, node_index, node_name};
+use super::settings::{INTERFACE, SUBNET, SUBNET_PREFIX, Settings, node_index, node_name};
 use super::{Caller, Context, Identity, Output};
 use crate::base::observed::AnnouncerState;
 use crate::base::time::Instant;
@@ -56,9 +56,12 @@ enum CommandStep {
 pub(super) struct Placement {
     settings: Rc<Settings>,
     placer: Placer,
+    /// Whether the request in flight for this node's member Lease is a read.
     is_reading_member: bool,
     command: Option<CommandStep>,
+    /// Whether the placer has produced claims. Until then, the Services' addresses are unknown.
     has_output: bool,
+    /// Whether this node's profile may have changed.
     is_outdated: bool,
     pub(super) deadline: Option<Instant>,
 }
@@ -132,6 +135,7 @@ impl Placement {
         self.deadline = Some(context.now);
     }
 
+    /// Continues the command in flight with its next request, or completes it, as `placement::records` does.
     pub(super) fn handle_command_response(&mut self, context: &mut Context<'_>, response: Response) {
         let result = match (self.command.take().unwrap(), response) {
             (CommandStep::Reading(write), Ok(Some(_))) => return self.send_step(context, CommandStep::Writing, write),
@@ -152,7 +156,7 @@ impl Placement {
         self.placer.agent.set_evidence(now, heartbeats.evidence.clone());
         self.placer.set_announced(node.served, &BTreeMap::new());
         if std::mem::take(&mut self.is_outdated) {
-            let profile = self.observe(context, node.condition, &inventory);
+            let profile = self.current_profile(context, node.condition, &inventory);
             self.placer.set_profile(profile);
         }
 
@@ -184,7 +188,8 @@ impl Placement {
         }
     }
 
-    fn observe(&self, context: &Context<'_>, condition: &Condition, inventory: &Inventory) -> Option<Profile> {
+    /// What this node publishes about its health and its link. `None` until its health is known.
+    fn current_profile(&self, context: &Context<'_>, condition: &Condition, inventory: &Inventory) -> Option<Profile> {
         let bgp = &self.settings.config.bgp;
         let mut fixed = Profile::default();
         if bgp.is_on {
@@ -207,13 +212,14 @@ impl Placement {
 
         if self.settings.announce_mode.uses_arp() {
             let names = vec![INTERFACE.to_owned()];
-            let subnets = [(SUBNET.into(), 24)].into();
+            let subnets = [(SUBNET.into(), SUBNET_PREFIX)].into();
             profile.interface = INTERFACE.to_owned();
             profile.links = vec![Attachment { names, has_carrier: context.host.has_carrier, subnets }];
         }
         Some(profile)
     }
 
+    /// Lets the placer derive the claims from its duties, and logs a change of the roles.
     fn render(&mut self, context: &mut Context<'_>, inventory: &Inventory) {
         // There is no profile before the Services are listed.
         if self.placer.profile().is_none() {

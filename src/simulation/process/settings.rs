@@ -16,8 +16,10 @@ use crate::simulation::api::Purpose;
 use crate::simulation::scenario::{ADDRESSES, CONTROL_PLANE, Protocol, Topology};
 
 pub(super) const INTERFACE: &str = "eth0";
-/// The LAN, a /24.
+/// The LAN.
 pub(super) const SUBNET: [u8; 4] = [10, 0, 0, 0];
+pub(super) const SUBNET_PREFIX: u8 = 24;
+/// The host number of the first address.
 const FIRST_VIP: usize = 100;
 
 pub(in crate::simulation) struct Settings {
@@ -93,6 +95,7 @@ fn host_address(number: usize) -> IpAddr {
     octets.into()
 }
 
+/// Runs the shipped reconciliation on the Services, which all have a ready endpoint.
 fn reconcile(config: ServicesConfig) -> Reconciled {
     let services: Vec<ServiceObject> = (1..ADDRESSES).map(service).collect();
     let mut readiness = Readiness::default();
@@ -100,7 +103,8 @@ fn reconcile(config: ServicesConfig) -> Reconciled {
 
     let mut cache = ServiceCache::new(config);
     cache.replace(services.iter().cloned());
-    cache.replace_endpoints(services.iter().map(|one| (one.full_name(), "slice".to_owned(), readiness.clone())));
+    cache
+        .replace_endpoints(services.iter().map(|service| (service.full_name(), "slice".to_owned(), readiness.clone())));
     let interfaces = [INTERFACE.to_owned()].into();
     cache.reconcile(&HostState { nodes: Some(Set::new()), interfaces, ..HostState::default() })
 }

@@ -12,7 +12,10 @@ use crate::simulation::trace::Level;
 
 /// The delays in milliseconds after which TCP or a watch tries again.
 const RETRY_DELAYS: std::ops::Range<u64> = 125..250;
+/// The shares of the mean round-trip time that one direction can take.
+const ONE_WAY_SHARES: std::ops::Range<f64> = 0.45..0.55;
 
+/// An API request, from when it is sent until its caller has a response.
 #[derive(Clone)]
 pub(super) struct Call {
     id: u64,
@@ -33,13 +36,14 @@ pub(super) struct Watch {
 impl World {
     /// The time for one direction of a request.
     fn api_delay(&mut self) -> Duration {
-        self.network.api_latency().mul_f64(self.random.random_range(0.45..0.55))
+        self.network.api_latency().mul_f64(self.random.random_range(ONE_WAY_SHARES))
     }
 
     fn retry_delay(&mut self) -> Duration {
         Duration::from_millis(self.random.random_range(RETRY_DELAYS))
     }
 
+    /// Schedules both the arrival of a request and its timeout. The caller gets whichever response comes first.
     pub(super) fn send_request(&mut self, sender: Identity, caller: Caller, request: Request) {
         let call = Call { id: self.new_id(), sender, caller, request, has_arrived: false };
         self.open_calls.insert(call.id);
@@ -50,6 +54,7 @@ impl World {
         self.schedule(arrival, Event::Request(call));
     }
 
+    /// Lets the API answer a request, or delays it while the API is unreachable or stalled.
     pub(super) fn receive_request(&mut self, mut call: Call) {
         let is_awaited =
             self.open_calls.contains(&call.id) && self.process_id(call.sender.node) == Some(call.sender.id);
@@ -57,6 +62,7 @@ impl World {
             ApiState::Available => self.execute(&call),
             ApiState::Refusing | ApiState::Starting { is_denial_exposed: false } => Err(ApiError::Unavailable),
             ApiState::Starting { is_denial_exposed: true } => Err(ApiError::Forbidden),
+            // Nobody retransmits the request any more.
             ApiState::Unreachable if !is_awaited && !call.has_arrived => return,
             state @ (ApiState::Unreachable | ApiState::Stalled) => {
                 call.has_arrived |= state == ApiState::Stalled;
@@ -78,6 +84,7 @@ impl World {
         response
     }
 
+    /// Delivers the first response to a call. One from the API waits while the path is broken.
     pub(super) fn receive_response(&mut self, call: Call, response: Response) {
         if !self.open_calls.contains(&call.id) {
             return;
@@ -126,6 +133,8 @@ impl World {
         }
     }
 
+    /// Delivers a watch's events up to `revision`, or up to the latest if that is `None`. It retries while the API is
+    /// down.
     pub(super) fn advance_watch(&mut self, index: usize, selector: Selector, revision: Option<usize>) {
         let is_available = self.network.api_state(self.now, index) == ApiState::Available;
         let node = &mut self.nodes[index];
