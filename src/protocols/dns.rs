@@ -76,14 +76,36 @@ pub(crate) async fn connect(target: &str) -> io::Result<TcpStream> {
 
 /// Resolves `names` periodically and reports each round's results, in the order of `names`. Never returns.
 pub(crate) async fn watch(names: &[String], mut report: impl FnMut(Vec<io::Result<Vec<IpAddr>>>)) {
-    let mut retry = FIRST_RETRY;
+    let mut schedule = WatchSchedule::new();
     loop {
         let started = now();
         let results = join_all(names.iter().map(|name| lookup(name))).await;
-        let delay = if results.iter().all(Result::is_ok) { WATCH_INTERVAL } else { retry };
+        let delay = if results.iter().all(Result::is_ok) { schedule.after_success() } else { schedule.after_failure() };
         report(results);
-        retry = WATCH_INTERVAL.min(retry * 2);
         sleep_until(started + delay).await;
+    }
+}
+
+/// The delays between the rounds of [`watch`].
+struct WatchSchedule {
+    /// The delay after the next failed round.
+    retry: Duration,
+}
+
+impl WatchSchedule {
+    const fn new() -> Self {
+        Self { retry: FIRST_RETRY }
+    }
+
+    const fn after_success(&mut self) -> Duration {
+        self.retry = FIRST_RETRY;
+        WATCH_INTERVAL
+    }
+
+    fn after_failure(&mut self) -> Duration {
+        let delay = self.retry;
+        self.retry = WATCH_INTERVAL.min(delay * 2);
+        delay
     }
 }
 
@@ -145,4 +167,20 @@ struct Answer {
     addresses: Vec<IpAddr>,
     /// The lowest TTL of the records, including any CNAME that led to them.
     ttl: Duration,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_outage_starts_with_the_first_retry_delay() {
+        let mut schedule = WatchSchedule::new();
+        for _outage in 0..2 {
+            let retries = [(); 5].map(|()| schedule.after_failure().as_millis());
+            assert_eq!(retries, [500, 1000, 2000, 3000, 3000]);
+            let checks = [(); 3].map(|()| schedule.after_success().as_millis());
+            assert_eq!(checks, [3000; 3]);
+        }
+    }
 }
