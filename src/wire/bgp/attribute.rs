@@ -1,10 +1,11 @@
 //! Path attribute encoding (RFC 4271 §4.3), validation and error handling (RFC 7606 §3, §7).
 
 use super::notification::error;
-use super::{Notification, Session, header, multiprotocol};
+use super::{ErrorCode, Notification, Session, header, multiprotocol};
 use crate::wire::hex::Hex;
 use crate::wire::reader::Reader;
 
+// Attribute type codes, from the IANA registry "BGP Path Attributes".
 pub(super) const ORIGIN: u8 = 1;
 pub(super) const AS_PATH: u8 = 2;
 pub(super) const NEXT_HOP: u8 = 3;
@@ -25,6 +26,7 @@ pub(super) const LARGE_COMMUNITIES: u8 = 32;
 const ONLY_TO_CUSTOMER: u8 = 35;
 const PREFIX_SID: u8 = 40;
 
+// Attribute flags (RFC 4271 §4.3).
 const OPTIONAL: u8 = 0x80;
 const TRANSITIVE: u8 = 0x40;
 const EXTENDED_LENGTH: u8 = 0x10;
@@ -39,6 +41,12 @@ const AS_CONFED_SET: u8 = 4;
 
 /// The maximum number of ASNs sent in a path: two full segments, which fit in a message with either ASN encoding.
 pub(super) const MAX_AS_PATH: usize = 510;
+
+// The octets of one community of each kind.
+pub(super) const COMMUNITY_LEN: usize = 4;
+pub(super) const EXTENDED_COMMUNITY_LEN: usize = 8;
+pub(super) const LARGE_COMMUNITY_LEN: usize = 12;
+const IPV6_EXTENDED_COMMUNITY_LEN: usize = 20;
 
 /// One attribute of a received UPDATE.
 #[derive(Clone, Copy, Debug)]
@@ -68,29 +76,39 @@ enum ErrorHandling {
     Withdraw,
 }
 
-/// The name, required Optional and Transitive flags, and error handling of a recognized attribute.
-const fn spec_of(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
+/// What the RFCs specify for a recognized attribute.
+struct Spec {
+    name: &'static str,
+    /// The required Optional and Transitive flags.
+    flags: u8,
+    handling: ErrorHandling,
+}
+
+/// Returns `None` for an unrecognized attribute.
+const fn spec_of(code: u8) -> Option<Spec> {
     use ErrorHandling::{Discard, Withdraw};
     Some(match code {
-        ORIGIN => ("ORIGIN", WELL_KNOWN, Withdraw),
-        AS_PATH => ("AS_PATH", WELL_KNOWN, Withdraw),
-        NEXT_HOP => ("NEXT_HOP", WELL_KNOWN, Withdraw),
-        MULTI_EXIT_DISC => ("MULTI_EXIT_DISC", OPTIONAL, Withdraw),
-        LOCAL_PREF => ("LOCAL_PREF", WELL_KNOWN, Withdraw),
-        ATOMIC_AGGREGATE => ("ATOMIC_AGGREGATE", WELL_KNOWN, Discard),
-        AGGREGATOR => ("AGGREGATOR", OPTIONAL_TRANSITIVE, Discard),
-        COMMUNITIES => ("COMMUNITIES", OPTIONAL_TRANSITIVE, Withdraw),
-        ORIGINATOR_ID => ("ORIGINATOR_ID", OPTIONAL, Withdraw),
-        CLUSTER_LIST => ("CLUSTER_LIST", OPTIONAL, Withdraw),
-        MP_REACH_NLRI => ("MP_REACH_NLRI", OPTIONAL, Withdraw),
-        MP_UNREACH_NLRI => ("MP_UNREACH_NLRI", OPTIONAL, Withdraw),
-        EXTENDED_COMMUNITIES => ("EXTENDED_COMMUNITIES", OPTIONAL_TRANSITIVE, Withdraw),
-        AS4_PATH => ("AS4_PATH", OPTIONAL_TRANSITIVE, Discard),
-        AS4_AGGREGATOR => ("AS4_AGGREGATOR", OPTIONAL_TRANSITIVE, Discard),
-        IPV6_EXTENDED_COMMUNITIES => ("IPV6_EXTENDED_COMMUNITIES", OPTIONAL_TRANSITIVE, Withdraw),
-        LARGE_COMMUNITIES => ("LARGE_COMMUNITIES", OPTIONAL_TRANSITIVE, Withdraw),
-        ONLY_TO_CUSTOMER => ("ONLY_TO_CUSTOMER", OPTIONAL_TRANSITIVE, Withdraw),
-        PREFIX_SID => ("PREFIX_SID", OPTIONAL_TRANSITIVE, Discard),
+        ORIGIN => Spec { name: "ORIGIN", flags: WELL_KNOWN, handling: Withdraw },
+        AS_PATH => Spec { name: "AS_PATH", flags: WELL_KNOWN, handling: Withdraw },
+        NEXT_HOP => Spec { name: "NEXT_HOP", flags: WELL_KNOWN, handling: Withdraw },
+        MULTI_EXIT_DISC => Spec { name: "MULTI_EXIT_DISC", flags: OPTIONAL, handling: Withdraw },
+        LOCAL_PREF => Spec { name: "LOCAL_PREF", flags: WELL_KNOWN, handling: Withdraw },
+        ATOMIC_AGGREGATE => Spec { name: "ATOMIC_AGGREGATE", flags: WELL_KNOWN, handling: Discard },
+        AGGREGATOR => Spec { name: "AGGREGATOR", flags: OPTIONAL_TRANSITIVE, handling: Discard },
+        COMMUNITIES => Spec { name: "COMMUNITIES", flags: OPTIONAL_TRANSITIVE, handling: Withdraw },
+        ORIGINATOR_ID => Spec { name: "ORIGINATOR_ID", flags: OPTIONAL, handling: Withdraw },
+        CLUSTER_LIST => Spec { name: "CLUSTER_LIST", flags: OPTIONAL, handling: Withdraw },
+        MP_REACH_NLRI => Spec { name: "MP_REACH_NLRI", flags: OPTIONAL, handling: Withdraw },
+        MP_UNREACH_NLRI => Spec { name: "MP_UNREACH_NLRI", flags: OPTIONAL, handling: Withdraw },
+        EXTENDED_COMMUNITIES => Spec { name: "EXTENDED_COMMUNITIES", flags: OPTIONAL_TRANSITIVE, handling: Withdraw },
+        AS4_PATH => Spec { name: "AS4_PATH", flags: OPTIONAL_TRANSITIVE, handling: Discard },
+        AS4_AGGREGATOR => Spec { name: "AS4_AGGREGATOR", flags: OPTIONAL_TRANSITIVE, handling: Discard },
+        IPV6_EXTENDED_COMMUNITIES => {
+            Spec { name: "IPV6_EXTENDED_COMMUNITIES", flags: OPTIONAL_TRANSITIVE, handling: Withdraw }
+        }
+        LARGE_COMMUNITIES => Spec { name: "LARGE_COMMUNITIES", flags: OPTIONAL_TRANSITIVE, handling: Withdraw },
+        ONLY_TO_CUSTOMER => Spec { name: "ONLY_TO_CUSTOMER", flags: OPTIONAL_TRANSITIVE, handling: Withdraw },
+        PREFIX_SID => Spec { name: "PREFIX_SID", flags: OPTIONAL_TRANSITIVE, handling: Discard },
         _ => return None,
     })
 }
@@ -98,7 +116,7 @@ const fn spec_of(code: u8) -> Option<(&'static str, u8, ErrorHandling)> {
 /// The name of an attribute in logs: `LOCAL_PREF (5)`, `attribute 77`.
 pub(super) fn label(code: u8) -> String {
     match spec_of(code) {
-        Some((name, ..)) => format!("{name} ({code})"),
+        Some(Spec { name, .. }) => format!("{name} ({code})"),
         None => format!("attribute {code}"),
     }
 }
@@ -115,27 +133,27 @@ impl<'a> Attribute<'a> {
     }
 
     /// Builds a NOTIFICATION with this attribute as its data.
-    pub(super) fn to_notification(self, error: (u8, u8)) -> Notification {
+    pub(super) fn to_notification(self, error: ErrorCode) -> Notification {
         Notification::with_data(error, self.raw.to_vec())
     }
 
     /// Validates the flags and value. For the two multiprotocol attributes, only the flags are checked here.
     pub(super) fn check(&self, session: &Session) -> Result<(), AttributeError> {
-        let Some((_, required_flags, handling)) = spec_of(self.code) else { return self.check_unknown() };
+        let Some(spec) = spec_of(self.code) else { return self.check_unknown() };
         let name = label(self.code);
         if let Some(reason) = self.discard_reason(session) {
             return Err(AttributeError::Discard(format!("{name} {reason}")));
         }
 
         // RFC 7606 §3(c). The Partial bit is not checked.
-        if self.flags & OPTIONAL_TRANSITIVE != required_flags {
+        if self.flags & OPTIONAL_TRANSITIVE != spec.flags {
             return Err(AttributeError::Withdraw(format!("{name} has the wrong flags, 0x{:02x}", self.flags)));
         }
         if self.is_well_formed(session) {
             return Ok(());
         }
         let text = format!("{name} is malformed, {} octets: {}", self.value.len(), Hex(self.value));
-        Err(match handling {
+        Err(match spec.handling {
             ErrorHandling::Discard => AttributeError::Discard(text),
             ErrorHandling::Withdraw => AttributeError::Withdraw(text),
         })
@@ -181,11 +199,13 @@ impl<'a> Attribute<'a> {
             AS4_AGGREGATOR => len == 8 && !begins_with_as_zero(self.value, 4),
             // RFC 6793 §6: confederation segments do not make this one malformed, and it may not be empty.
             AS4_PATH => path_is_well_formed(self.value, 4, AS_CONFED_SET) && len != 0,
-            COMMUNITIES | CLUSTER_LIST => list_of(4),
-            EXTENDED_COMMUNITIES => list_of(8),
-            LARGE_COMMUNITIES => list_of(12),
-            IPV6_EXTENDED_COMMUNITIES => list_of(20),
+            COMMUNITIES => list_of(COMMUNITY_LEN),
+            CLUSTER_LIST => list_of(size_of::<u32>()),
+            EXTENDED_COMMUNITIES => list_of(EXTENDED_COMMUNITY_LEN),
+            LARGE_COMMUNITIES => list_of(LARGE_COMMUNITY_LEN),
+            IPV6_EXTENDED_COMMUNITIES => list_of(IPV6_EXTENDED_COMMUNITY_LEN),
             PREFIX_SID => tlvs_fit(self.value),
+            // The caller parses the multiprotocol attributes.
             _ => true,
         }
     }
@@ -232,7 +252,7 @@ pub(super) const fn encoded_len(len: usize) -> usize {
 
 /// Appends a recognized attribute with its flags, using Extended Length if needed.
 pub(super) fn push(out: &mut Vec<u8>, code: u8, value: &[u8]) {
-    let flags = spec_of(code).map_or(OPTIONAL, |(_, flags, _)| flags);
+    let flags = spec_of(code).map_or(OPTIONAL, |spec| spec.flags);
     match u8::try_from(value.len()) {
         Ok(len) => out.extend([flags, code, len]),
         Err(_) => {

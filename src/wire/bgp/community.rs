@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::attribute::{COMMUNITY_LEN, EXTENDED_COMMUNITY_LEN, LARGE_COMMUNITY_LEN};
+
 /// Names of the registry "BGP Well-known Communities", with the document that gives each its meaning.
 const WELL_KNOWN: [(&str, u32); 9] = [
     ("graceful-shutdown", 0xffff_0000),   // RFC 8326
@@ -25,9 +27,9 @@ const FOUR_OCTET_AS: u8 = 2;
 /// The bit in the Type octet that confines a community to the AS (RFC 4360 §2).
 const NON_TRANSITIVE: u8 = 0x40;
 
-/// The text prefix and the Sub-Type octet (RFC 4360 §4, §5).
-const ROUTE_TARGET: (&str, u8) = ("rt", 2);
-const ROUTE_ORIGIN: (&str, u8) = ("soo", 3);
+/// The Sub-Type octets of a route target and of a route origin (RFC 4360 §4, §5).
+const ROUTE_TARGET: u8 = 2;
+const ROUTE_ORIGIN: u8 = 3;
 
 /// The Sub-Type octet of the link bandwidth.
 const LINK_BANDWIDTH: u8 = 4;
@@ -80,9 +82,9 @@ impl Community {
     /// The encoded length in octets.
     const fn len(self) -> usize {
         match self {
-            Self::Standard(_) => 4,
-            Self::Extended(_) => 8,
-            Self::Large { .. } => 12,
+            Self::Standard(_) => COMMUNITY_LEN,
+            Self::Extended(_) => EXTENDED_COMMUNITY_LEN,
+            Self::Large { .. } => LARGE_COMMUNITY_LEN,
         }
     }
 }
@@ -103,17 +105,21 @@ impl fmt::Display for Community {
 /// Formats a route target or route origin as `PREFIX:GLOBAL:LOCAL`, and any other extended community in hexadecimal.
 fn fmt_extended(octets: [u8; 8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     let [kind, subtype, value @ ..] = octets;
-    let named = [ROUTE_TARGET, ROUTE_ORIGIN].into_iter().find(|(_, known)| *known == subtype);
-    match (kind, named) {
-        (TWO_OCTET_AS, Some((prefix, _))) => {
+    let prefix = match subtype {
+        ROUTE_TARGET => Some("rt"),
+        ROUTE_ORIGIN => Some("soo"),
+        _ => None,
+    };
+    match (kind, prefix) {
+        (TWO_OCTET_AS, Some(prefix)) => {
             let [high, low, local @ ..] = value;
             write!(f, "{prefix}:{}:{}", u16::from_be_bytes([high, low]), u32::from_be_bytes(local))
         }
-        (IPV4_ADDRESS, Some((prefix, _))) => {
+        (IPV4_ADDRESS, Some(prefix)) => {
             let [global @ .., high, low] = value;
             write!(f, "{prefix}:{}:{}", Ipv4Addr::from(global), u16::from_be_bytes([high, low]))
         }
-        (FOUR_OCTET_AS, Some((prefix, _))) => {
+        (FOUR_OCTET_AS, Some(prefix)) => {
             let [global @ .., high, low] = value;
             let asn = u32::from_be_bytes(global);
             // Without the suffix, a small AS number would parse as the two-octet format.
@@ -166,9 +172,9 @@ impl FromStr for Community {
         let parts: Vec<&str> = text.split(':').collect();
         match *parts.as_slice() {
             ["ext", digits] => parse_raw_extended(digits).ok_or(CommunityError::Digits),
-            ["rt", admin, number] => parse_extended(ROUTE_TARGET.1, admin, number).ok_or(CommunityError::Extended),
+            ["rt", admin, number] => parse_extended(ROUTE_TARGET, admin, number).ok_or(CommunityError::Extended),
             ["soo" | "origin", admin, number] => {
-                parse_extended(ROUTE_ORIGIN.1, admin, number).ok_or(CommunityError::Extended)
+                parse_extended(ROUTE_ORIGIN, admin, number).ok_or(CommunityError::Extended)
             }
             ["rt" | "soo" | "origin", ..] => Err(CommunityError::Extended),
             [high, low] if is_number(high) && is_number(low) => {

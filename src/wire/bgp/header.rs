@@ -11,6 +11,12 @@ pub const MAX_LEN: usize = 4096;
 
 const MARKER: [u8; 16] = [0xff; 16];
 
+// The shortest valid messages, including the header (RFC 4271 §4, RFC 2918 §3).
+const MIN_OPEN_LEN: usize = 29;
+const MIN_UPDATE_LEN: usize = 23;
+const MIN_NOTIFICATION_LEN: usize = 21;
+const MIN_ROUTE_REFRESH_LEN: usize = 23;
+
 /// The message type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
@@ -60,9 +66,10 @@ impl MessageType {
     /// RFC 4271 §6.1, RFC 2918 §3: a ROUTE-REFRESH may be longer, with the filters of RFC 5291.
     const fn is_valid_length(self, len: usize) -> bool {
         match self {
-            Self::Open => len >= 29,
-            Self::Update | Self::RouteRefresh => len >= 23,
-            Self::Notification => len >= 21,
+            Self::Open => len >= MIN_OPEN_LEN,
+            Self::Update => len >= MIN_UPDATE_LEN,
+            Self::RouteRefresh => len >= MIN_ROUTE_REFRESH_LEN,
+            Self::Notification => len >= MIN_NOTIFICATION_LEN,
             Self::Keepalive => len == HEADER_LEN,
         }
     }
@@ -83,7 +90,7 @@ pub fn message_type(bytes: &[u8]) -> Option<MessageType> {
 /// Returns the NOTIFICATION to send (RFC 4271 §6.1) as early as possible: Connection Not Synchronized at the first
 /// invalid marker octet, and Bad Message Length or Bad Message Type once the header is complete.
 pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
-    if buf.iter().zip(MARKER).any(|(&octet, one)| octet != one) {
+    if buf.iter().zip(MARKER).any(|(&octet, expected)| octet != expected) {
         return Err(Notification::plain(error::CONNECTION_NOT_SYNCHRONIZED));
     }
     let Some(&[high, low, octet]) = buf.get(MARKER.len()..HEADER_LEN).and_then(<[u8]>::first_chunk) else {

@@ -1,154 +1,23 @@
-//! UPDATE messages (RFC 4271 §4.3): encoding, and validation of received ones under RFC 7606.
+//! Encodes UPDATE messages (RFC 4271 §4.3). The `decoding` module validates received ones.
+
+mod decoding;
 
 use ipnetwork::IpNetwork;
 
-use super::attribute::{self, Attribute, AttributeError};
-use super::notification::error;
-use super::{Communities, Community, Family, NextHop, Notification, Outcome, ReceivedUpdate, Route, Session, Update};
-use super::{header, multiprotocol, open, prefix};
-use crate::wire::reader::Reader;
+use super::{
+    Communities, Community, Family, NextHop, Route, Session, Update, attribute, header, multiprotocol, open, prefix,
+};
+
+pub(super) use self::decoding::decode;
 
 /// The octets of the Withdrawn Routes Length and Total Path Attribute Length fields.
 const LENGTH_FIELDS_LEN: usize = 4;
 
-/// # Errors
-/// Returns the errors for which RFC 7606 requires a session reset: inconsistent lengths, malformed NLRI, an
-/// unrecognized well-known attribute, or a duplicate or malformed multiprotocol attribute.
-pub(super) fn decode(body: &[u8], session: &Session) -> Result<ReceivedUpdate, Notification> {
-    let malformed = || Notification::plain(error::MALFORMED_ATTRIBUTE_LIST);
-    let invalid = || Notification::plain(error::INVALID_NETWORK_FIELD);
+/// Room for the attributes of a typical route, to avoid reallocation.
+const TYPICAL_ATTRIBUTES_LEN: usize = 96;
 
-    let mut reader = Reader::new(body);
-    let withdrawn = reader.field16().ok_or_else(malformed)?;
-    let attributes = reader.field16().ok_or_else(malformed)?;
-    let announced = prefix::count(reader.rest(), Family::Ipv4Unicast).ok_or_else(invalid)?;
-    let withdrawn = prefix::count(withdrawn, Family::Ipv4Unicast).ok_or_else(invalid)?;
-
-    let mut scan = Scan::new(announced, withdrawn);
-    scan.attributes(attributes, session)?;
-    let has_nlri = announced != 0;
-    scan.finish(has_nlri, session)
-}
-
-/// The state accumulated while parsing an UPDATE's attributes.
-struct Scan {
-    /// Which attributes have occurred, indexed by type code.
-    seen: [bool; 256],
-    /// An MP_REACH_NLRI for a supported family was seen.
-    has_supported_reach: bool,
-    announced: usize,
-    withdrawn: usize,
-    outcome: Outcome,
-}
-
-impl Scan {
-    const fn new(announced: usize, withdrawn: usize) -> Self {
-        Self { seen: [false; 256], has_supported_reach: false, announced, withdrawn, outcome: Outcome::Accepted }
-    }
-
-    fn attributes(&mut self, block: &[u8], session: &Session) -> Result<(), Notification> {
-        let mut reader = Reader::new(block);
-        while !reader.is_empty() {
-            let Some(attribute) = Attribute::take(&mut reader) else {
-                // RFC 7606 §4: the Total Path Attribute Length still locates the NLRI.
-                self.treat_as_withdraw("the attribute list is truncated".to_owned());
-                return Ok(());
-            };
-            if self.has_seen(attribute.code) {
-                self.handle_duplicate(attribute.code)?;
-                continue;
-            }
-            self.mark_seen(attribute.code);
-
-            match attribute.check(session) {
-                Ok(()) => {}
-                Err(AttributeError::Discard(text)) => self.discard(text),
-                Err(AttributeError::Withdraw(text)) => self.treat_as_withdraw(text),
-                Err(AttributeError::Reset(notification)) => return Err(notification),
-            }
-            self.read_multiprotocol(&attribute)?;
-        }
-        Ok(())
-    }
-
-    fn mark_seen(&mut self, code: u8) {
-        if let Some(seen) = self.seen.get_mut(usize::from(code)) {
-            *seen = true;
-        }
-    }
-
-    fn has_seen(&self, code: u8) -> bool {
-        self.seen.get(usize::from(code)).is_some_and(|&seen| seen)
-    }
-
-    /// RFC 7606 §3(g): the first occurrence is used, but duplicate multiprotocol NLRI is ambiguous and fatal.
-    fn handle_duplicate(&mut self, code: u8) -> Result<(), Notification> {
-        if matches!(code, attribute::MP_REACH_NLRI | attribute::MP_UNREACH_NLRI) {
-            return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
-        }
-        self.discard(format!("{} appears twice", attribute::label(code)));
-        Ok(())
-    }
-
-    fn read_multiprotocol(&mut self, attribute: &Attribute<'_>) -> Result<(), Notification> {
-        let unreadable = |_: multiprotocol::Malformed| attribute.to_notification(error::OPTIONAL_ATTRIBUTE);
-        match attribute.code {
-            attribute::MP_REACH_NLRI => {
-                if let Some(reach) = multiprotocol::decode_reach(attribute.value).map_err(unreadable)? {
-                    self.has_supported_reach = true;
-                    self.announced += reach.count;
-                    if reach.martian {
-                        self.treat_as_withdraw(format!("{} has no usable next hop", attribute::label(attribute.code)));
-                    }
-                }
-            }
-            attribute::MP_UNREACH_NLRI => {
-                self.withdrawn += multiprotocol::decode_unreach(attribute.value).map_err(unreadable)?;
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Records an attribute discard. The first error of the highest severity is kept.
-    fn discard(&mut self, text: String) {
-        if self.outcome == Outcome::Accepted {
-            self.outcome = Outcome::AttributeDiscard(text);
-        }
-    }
-
-    fn treat_as_withdraw(&mut self, text: String) {
-        if !matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
-            self.outcome = Outcome::TreatAsWithdraw(text);
-        }
-    }
-
-    /// Applies the rules that concern the whole message. `has_nlri` refers to the IPv4 NLRI field only.
-    fn finish(mut self, has_nlri: bool, session: &Session) -> Result<ReceivedUpdate, Notification> {
-        if let Some(code) = self.missing_attribute(has_nlri, session) {
-            self.treat_as_withdraw(format!("{} is missing", attribute::label(code)));
-        }
-        // RFC 7606 §5.2: without reachable NLRI, the routes to treat as withdrawn cannot be identified.
-        let has_reachable_nlri = has_nlri || self.has_seen(attribute::MP_REACH_NLRI);
-        if !has_reachable_nlri && matches!(self.outcome, Outcome::TreatAsWithdraw(_)) {
-            return Err(Notification::plain(error::MALFORMED_ATTRIBUTE_LIST));
-        }
-        Ok(ReceivedUpdate { announced: self.announced, withdrawn: self.withdrawn, outcome: self.outcome })
-    }
-
-    /// The first mandatory attribute that is not there (RFC 4271 §5, RFC 4760 §3, RFC 7606 §3(d)).
-    fn missing_attribute(&self, has_nlri: bool, session: &Session) -> Option<u8> {
-        let has_routes = has_nlri || self.has_supported_reach;
-        let attributes = [
-            (attribute::ORIGIN, has_routes),
-            (attribute::AS_PATH, has_routes),
-            (attribute::NEXT_HOP, has_nlri),
-            (attribute::LOCAL_PREF, has_routes && session.ibgp),
-        ];
-        let (code, _) = attributes.into_iter().find(|&(code, is_mandatory)| is_mandatory && !self.has_seen(code))?;
-        Some(code)
-    }
-}
+/// The ORIGIN of a route that this speaker originates.
+const ORIGIN_IGP: u8 = 0;
 
 pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
     match update {
@@ -170,7 +39,7 @@ pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Sess
 
 /// Attributes in the order of their codes (RFC 4271 §5), but MP_REACH_NLRI before them all (RFC 7606 §5.1).
 fn encode_announcement(route: &Route, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
-    let mut attributes = Vec::with_capacity(96);
+    let mut attributes = Vec::with_capacity(TYPICAL_ATTRIBUTES_LEN);
     // Only an IPv4 route with an IPv4 next hop uses NEXT_HOP and the NLRI field. All others use MP_REACH_NLRI.
     let ipv4_next_hop = match (route.prefix, route.next_hop) {
         (IpNetwork::V4(_), NextHop::V4(next_hop)) => Some(next_hop.octets()),
@@ -181,7 +50,7 @@ fn encode_announcement(route: &Route, prefixes: &[IpNetwork], session: &Session)
         attribute::push(&mut attributes, attribute::MP_REACH_NLRI, &value);
     }
 
-    attribute::push(&mut attributes, attribute::ORIGIN, &[0]); // IGP
+    attribute::push(&mut attributes, attribute::ORIGIN, &[ORIGIN_IGP]);
     attribute::push(&mut attributes, attribute::AS_PATH, &as_path(&route.as_path, session));
     if let Some(next_hop) = ipv4_next_hop {
         attribute::push(&mut attributes, attribute::NEXT_HOP, &next_hop);
@@ -212,15 +81,22 @@ fn push_last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route
     // Communities get the room that the rest of the message leaves.
     let taken = header::HEADER_LEN + LENGTH_FIELDS_LEN + attributes.len() + as4_path.len() + nlri_len;
     let mut room = header::MAX_LEN.saturating_sub(taken);
-    let [standard, extended, large] = community_values(&route.communities, session);
-    push_list(attributes, &mut room, attribute::COMMUNITIES, &standard, 4);
-    push_list(attributes, &mut room, attribute::EXTENDED_COMMUNITIES, &extended, 8);
+    let CommunityValues { standard, extended, large } = community_values(&route.communities, session);
+    push_list(attributes, &mut room, attribute::COMMUNITIES, &standard, attribute::COMMUNITY_LEN);
+    push_list(attributes, &mut room, attribute::EXTENDED_COMMUNITIES, &extended, attribute::EXTENDED_COMMUNITY_LEN);
     attributes.extend(as4_path);
-    push_list(attributes, &mut room, attribute::LARGE_COMMUNITIES, &large, 12);
+    push_list(attributes, &mut room, attribute::LARGE_COMMUNITIES, &large, attribute::LARGE_COMMUNITY_LEN);
 }
 
-/// The values of the three attributes, sorted; RFC 4360 §6: non-transitive ones do not leave the AS.
-fn community_values(communities: &Communities, session: &Session) -> [Vec<u8>; 3] {
+/// The values of the three community attributes.
+struct CommunityValues {
+    standard: Vec<u8>,
+    extended: Vec<u8>,
+    large: Vec<u8>,
+}
+
+/// Encodes the communities in sorted order. RFC 4360 §6: non-transitive ones do not leave the AS.
+fn community_values(communities: &Communities, session: &Session) -> CommunityValues {
     let mut standard = Vec::new();
     let mut extended = Vec::new();
     let mut large = Vec::new();
@@ -233,7 +109,7 @@ fn community_values(communities: &Communities, session: &Session) -> [Vec<u8>; 3
             }
         }
     }
-    [standard, extended, large]
+    CommunityValues { standard, extended, large }
 }
 
 /// Appends a list attribute with as many `size`-octet values as fit in the message. An empty attribute is omitted.
@@ -275,6 +151,7 @@ fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
     field
 }
 
+/// Joins the three fields of an UPDATE.
 fn body(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
     let mut body = Vec::with_capacity(LENGTH_FIELDS_LEN + withdrawn.len() + attributes.len() + nlri.len());
     body.extend(header::len16(withdrawn.len()));

@@ -1,4 +1,4 @@
-//! DHCPv4 messages.
+//! DHCPv4 client messages and server replies (RFC 2131, with the options of RFC 2132).
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
@@ -9,8 +9,8 @@ use dhcproto::error::EncodeResult;
 use dhcproto::v4::borrowed::{self, DhcpOptionIterator};
 use dhcproto::v4::{DhcpOption, Flags, HType, Message, MessageType, Opcode, OptionCode};
 
-use super::Client;
 use super::message::{Grant, Reply, ReplyKind, Request, is_assignable, printable};
+use super::{Client, Server};
 
 /// Some relays and servers discard shorter messages (RFC 1542 §2.1).
 const MIN_LENGTH: usize = 300;
@@ -20,16 +20,45 @@ const FILE_FIELD: Range<usize> = 108..236;
 /// Each bit of the Option Overload option, with the field that then holds further options (RFC 2132 §9.3).
 const OVERLOADED_FIELDS: [(u8, Range<usize>); 2] = [(1, FILE_FIELD), (2, SNAME_FIELD)];
 
-/// Fills in the fields according to RFC 2131, table 5.
+/// The fields that distinguish the client's messages (RFC 2131, table 5).
+struct Fields<'a> {
+    kind: MessageType,
+    /// The address that the client already uses.
+    ciaddr: Option<&'a IpAddr>,
+    /// The Requested IP Address option.
+    requested: Option<&'a IpAddr>,
+    /// The Server Identifier option.
+    server: Option<&'a Server>,
+}
+
+impl<'a> Fields<'a> {
+    const fn new(kind: MessageType) -> Self {
+        Self { kind, ciaddr: None, requested: None, server: None }
+    }
+
+    fn of(request: &'a Request) -> Self {
+        match request {
+            Request::Discover(preferred) => Self { requested: preferred.as_ref(), ..Self::new(MessageType::Discover) },
+            Request::Select(address, server) => {
+                Self { requested: Some(address), server: Some(server), ..Self::new(MessageType::Request) }
+            }
+            Request::Reboot(address) => Self { requested: Some(address), ..Self::new(MessageType::Request) },
+            Request::Renew(address, _) | Request::Rebind(address) => {
+                Self { ciaddr: Some(address), ..Self::new(MessageType::Request) }
+            }
+            Request::Decline(address, server) => {
+                Self { requested: Some(address), server: Some(server), ..Self::new(MessageType::Decline) }
+            }
+            Request::Release(address, server) => {
+                Self { ciaddr: Some(address), server: Some(server), ..Self::new(MessageType::Release) }
+            }
+        }
+    }
+}
+
+/// `elapsed` is the time since the first transmission of this exchange.
 pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Request) -> EncodeResult<Vec<u8>> {
-    let (kind, ciaddr, requested, server) = match request {
-        Request::Discover(preferred) => (MessageType::Discover, None, preferred.as_ref(), None),
-        Request::Select(address, server) => (MessageType::Request, None, Some(address), Some(server)),
-        Request::Reboot(address) => (MessageType::Request, None, Some(address), None),
-        Request::Renew(address, _) | Request::Rebind(address) => (MessageType::Request, Some(address), None, None),
-        Request::Decline(address, server) => (MessageType::Decline, None, Some(address), Some(server)),
-        Request::Release(address, server) => (MessageType::Release, Some(address), None, Some(server)),
-    };
+    let Fields { kind, ciaddr, requested, server } = Fields::of(request);
 
     let none = Ipv4Addr::UNSPECIFIED;
     let mut header = Message::new_with_id(xid, none, none, none, none, &client.mac.0);
@@ -68,7 +97,10 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
 pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     let message = borrowed::Message::new(bytes).ok()?;
     // `chaddr` panics if `hlen` exceeds the message.
-    if message.opcode() != Opcode::BootReply || message.xid() != xid || message.hlen() != 6 {
+    if message.opcode() != Opcode::BootReply
+        || message.xid() != xid
+        || usize::from(message.hlen()) != client.mac.0.len()
+    {
         return None;
     }
     if message.chaddr() != client.mac.0 {
@@ -86,7 +118,7 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     let address = IpAddr::V4(message.yiaddr());
     let server = value(&options, OptionCode::ServerIdentifier).unwrap_or_default();
     // Requesting and renewing a lease needs the server identifier, which is an IPv4 address.
-    let is_usable = is_assignable(address) && server.len() == 4;
+    let is_usable = is_assignable(address) && server.len() == size_of::<Ipv4Addr>();
     let kind = reply_kind(&options, is_usable.then_some(address))?;
     Some(Reply { server: server.to_vec(), kind })
 }
@@ -113,6 +145,7 @@ fn reply_kind(options: &[borrowed::DhcpOption<'_>], usable_address: Option<IpAdd
             let text = value(options, OptionCode::Message).unwrap_or_default();
             Some(ReplyKind::Nak(printable(text)))
         }
+        // The other types are not replies to these requests.
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! DHCPv6 messages.
+//! DHCPv6 client messages and server replies (RFC 8415), for one non-temporary address.
 
 use std::net::IpAddr;
 use std::time::Duration;
