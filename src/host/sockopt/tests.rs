@@ -1,6 +1,8 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
+use secrecy::SecretString;
+
 use super::*;
 
 fn loopback() -> (TcpStream, TcpStream) {
