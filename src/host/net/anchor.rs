@@ -7,13 +7,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, AddressScope, CacheInfo};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use super::interface::{link_lookup, links};
+use super::interface::{Interface, link_lookup, list_interfaces};
 use super::mark::address_of;
 use super::netlink::{Socket, blocking};
 use super::owner::Owner;
@@ -45,14 +45,14 @@ impl Anchor {
     pub(super) fn create(owner: u32) -> io::Result<()> {
         let mut link = link_lookup(&Self::name(owner));
         link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]));
-        Socket::open(NETLINK_ROUTE)?.request(RouteNetlinkMessage::NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())
+        Socket::open(NETLINK_ROUTE)?.create(RouteNetlinkMessage::NewLink(link))
     }
 
     /// Removes the interface, and with it the address and the routes.
     pub(super) fn delete(self) -> io::Result<()> {
         let mut link = LinkMessage::default();
         link.header.index = self.index;
-        match Socket::open(NETLINK_ROUTE)?.request(RouteNetlinkMessage::DelLink(link), 0, |_| ()) {
+        match Socket::open(NETLINK_ROUTE)?.execute(RouteNetlinkMessage::DelLink(link)) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
             result => result,
         }
@@ -140,8 +140,8 @@ pub(crate) async fn remove_abandoned() {
 
 /// Returns the number of abandoned interfaces that still have their anchor.
 async fn remove_expired() -> Result<usize, Error> {
-    let mut abandoned = links().await?;
-    abandoned.retain(|(_, name)| owner_of(name).is_some_and(|owner| !Owner::is_alive(owner)));
+    let mut abandoned = list_interfaces().await?;
+    abandoned.retain(|interface| owner_of(&interface.name).is_some_and(|owner| !Owner::is_alive(owner)));
     if abandoned.is_empty() {
         return Ok(0);
     }
@@ -150,7 +150,7 @@ async fn remove_expired() -> Result<usize, Error> {
     anchors.retain(|message| address_of(message) == Some(ANCHOR));
 
     let mut remaining = 0;
-    for (index, _) in abandoned {
+    for Interface { index, .. } in abandoned {
         if anchors.iter().any(|message| message.header.index == index) {
             remaining += 1;
         } else {

@@ -6,15 +6,15 @@ use std::net::Ipv4Addr;
 use socket2::{SockFilter, Socket};
 use tokio::io::unix::AsyncFd;
 
-use super::lan::{ACCEPT, ARP, DROP, IF_EQUAL, LOAD_BYTE, arp_socket, link_address, received};
+use super::bpf::{ACCEPT, DROP, load_u8, skip_unless_equal};
+use super::packet_socket::{ARP, arp_socket, link_address, receive_batch};
 use crate::wire::arp::{self, Mac, Operation, Packet};
 
 /// The offset of the opcode's low octet in an ARP packet.
 const OPCODE_OFFSET: u32 = 7;
 const OPCODE_REQUEST: u32 = 1;
 /// A BPF program that accepts only requests.
-const REQUESTS: [SockFilter; 4] =
-    [SockFilter::new(LOAD_BYTE, 0, 0, OPCODE_OFFSET), SockFilter::new(IF_EQUAL, 0, 1, OPCODE_REQUEST), ACCEPT, DROP];
+const REQUESTS: [SockFilter; 4] = [load_u8(OPCODE_OFFSET), skip_unless_equal(OPCODE_REQUEST, 1), ACCEPT, DROP];
 
 /// Answers ARP requests on one link.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl ArpResponder {
     /// Answers for the addresses that are still owned, until the socket fails. Cancel-safe.
     pub(crate) async fn serve(&self, is_owned: impl Fn(Ipv4Addr) -> bool) -> io::Error {
         loop {
-            let packets = match received(&self.socket, arp::LENGTH).await {
+            let packets = match receive_batch(&self.socket, arp::LENGTH).await {
                 Ok(packets) => packets,
                 Err(error) => return error,
             };

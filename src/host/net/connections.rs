@@ -93,7 +93,7 @@ pub(super) fn reset(addresses: &BTreeSet<IpAddr>) -> Outcome {
 fn reset_family(family: u8, addresses: &BTreeSet<IpAddr>, outcome: &mut Outcome) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_SOCK_DIAG)?;
     for connection in list(&mut socket, family, addresses)? {
-        match socket.request(SockDiagDestroy::new(request(family, connection.socket_id)), 0, |_| ()) {
+        match socket.execute(SockDiagDestroy::new(request(family, connection.socket_id))) {
             // After a timeout, a late reply would be mistaken for the reply to the next request.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
             result => outcome.record(connection.state, result),

@@ -134,9 +134,14 @@ fn delete_request(entry: &[u8]) -> Option<NetfilterMessage> {
             kind @ (CTA_ID | CTA_ZONE) => kind,
             _ => continue,
         };
-        has_tuple |= attribute.kind() == CTA_TUPLE_ORIG;
+        if attribute.kind() == CTA_TUPLE_ORIG {
+            has_tuple = true;
+        }
         key.push(ConntrackAttribute::Other(DefaultNla::new(kind, attribute.value().to_vec())));
     }
     let family = NetfilterProtoFamily::from(*entry.first()?);
-    has_tuple.then(|| message(family, ConntrackMessage::Delete(key)))
+    if !has_tuple {
+        return None;
+    }
+    Some(message(family, ConntrackMessage::Delete(key)))
 }

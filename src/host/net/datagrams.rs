@@ -8,15 +8,13 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::unix::AsyncFd;
 
 use super::Mac;
-use super::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, link_address, received, watched};
+use super::bpf::{ACCEPT, DROP, READ_IPV4_HEADER_LENGTH, load_u8, load_u16, load_u16_after_header, skip_unless_equal};
+use super::packet_socket::{link_address, receive_batch, register};
 use crate::wire::udp::{Datagram, UDP};
 
 /// ETH_P_IP and ETH_P_IPV6.
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
-/// Classic BPF opcodes: load the length of the IPv4 header, and load 16 bits at an offset after that header.
-const LOAD_HEADER_LENGTH: u16 = 0xb1;
-const LOAD_HALF_AFTER_HEADER: u16 = 0x48;
 const IPV4_PROTOCOL_OFFSET: u32 = 9;
 const IPV6_NEXT_HEADER_OFFSET: u32 = 6;
 const IPV6_HEADER_LENGTH: u32 = 40;
@@ -43,7 +41,7 @@ impl Datagrams {
         // The socket receives nothing until it is bound, so no packet bypasses the filter.
         socket.attach_filter(&port_filter(port, is_v6))?;
         socket.bind(&link_address(ethertype, index, Mac::UNKNOWN))?;
-        Ok(Self { index, ethertype, socket: watched(socket)? })
+        Ok(Self { index, ethertype, socket: register(socket)? })
     }
 
     /// Sends an IPv4 broadcast or an IPv6 multicast datagram.
@@ -67,7 +65,7 @@ impl Datagrams {
     /// # Errors
     /// If the interface is down or no longer exists.
     pub async fn received(&self) -> io::Result<Vec<Vec<u8>>> {
-        let packets = received(&self.socket, MAX_PACKET_LENGTH).await?;
+        let packets = receive_batch(&self.socket, MAX_PACKET_LENGTH).await?;
         let datagrams = packets.iter().filter_map(|packet| Datagram::decode(packet));
         Ok(datagrams.map(|datagram| datagram.payload.to_vec()).collect())
     }
@@ -89,20 +87,20 @@ fn port_filter(port: u16, is_v6: bool) -> Vec<SockFilter> {
     // Each failed comparison jumps to DROP.
     if is_v6 {
         vec![
-            SockFilter::new(LOAD_BYTE, 0, 0, IPV6_NEXT_HEADER_OFFSET),
-            SockFilter::new(IF_EQUAL, 0, 3, UDP.into()),
-            SockFilter::new(LOAD_HALF, 0, 0, IPV6_HEADER_LENGTH + UDP_DESTINATION_PORT_OFFSET),
-            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            load_u8(IPV6_NEXT_HEADER_OFFSET),
+            skip_unless_equal(UDP.into(), 3),
+            load_u16(IPV6_HEADER_LENGTH + UDP_DESTINATION_PORT_OFFSET),
+            skip_unless_equal(port.into(), 1),
             ACCEPT,
             DROP,
         ]
     } else {
         vec![
-            SockFilter::new(LOAD_BYTE, 0, 0, IPV4_PROTOCOL_OFFSET),
-            SockFilter::new(IF_EQUAL, 0, 4, UDP.into()),
-            SockFilter::new(LOAD_HEADER_LENGTH, 0, 0, 0),
-            SockFilter::new(LOAD_HALF_AFTER_HEADER, 0, 0, UDP_DESTINATION_PORT_OFFSET),
-            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            load_u8(IPV4_PROTOCOL_OFFSET),
+            skip_unless_equal(UDP.into(), 4),
+            READ_IPV4_HEADER_LENGTH,
+            load_u16_after_header(UDP_DESTINATION_PORT_OFFSET),
+            skip_unless_equal(port.into(), 1),
             ACCEPT,
             DROP,
         ]

@@ -7,6 +7,9 @@
 //!
 //! The table with these rules disappears with the process. A second table, the guard, outlives it for a short time, so
 //! that a restart does not let forwarded pods leave with their node's address.
+//!
+//! The *owner* is the node that has the Service's address. A pod on another node is *forwarded*: its packets reach the
+//! owner through the tunnel. A [`Plan`] describes all of this for one node, and [`Egress`] applies it.
 
 mod plan;
 mod policy_rules;
@@ -19,12 +22,12 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-pub(crate) use plan::{Hop, Peer, Plan, Policy, Route};
-pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
-use tunnel::Tunnel;
-
+use self::tunnel::Tunnel;
 use super::step::StepError;
 use super::{Firewall, MarkMask, conntrack};
+
+pub(crate) use plan::{Hop, Peer, Plan, Policy, Route};
+pub(super) use tunnel::ADDRESS as TUNNEL_ADDRESS;
 
 /// The name of the tunnel interface, of the guard table, and of the socket that reserves them.
 pub(super) const NAME: &str = "vipcast-egress";
@@ -37,11 +40,17 @@ const PROBE: &[u8] = b"\0vipcast tunnel probe";
 /// How often [`Egress::apply`] must run while the plan has a tunnel.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
+/// What the kernel needs for the nftables rules, as shown in errors.
+const NFTABLES: &str =
+    "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for IPVS, nft_fib_inet";
+
 /// This process's part of the kernel state. All methods block.
 #[derive(Debug)]
 pub(crate) struct Egress {
     mask: MarkMask,
+    /// `None` while the plan is empty.
     table: Option<InstalledTable>,
+    /// `None` unless the plan has a tunnel and this process has reserved it.
     forwarding: Option<Forwarding>,
     /// The plan that the conntrack table agrees with.
     flushed: Plan,
@@ -153,8 +162,8 @@ impl Egress {
         let forwarding = match self.forwarding.take() {
             Some(forwarding) => forwarding,
             None => {
-                let what = format!("reserve the interface {NAME}, which only one vipcast on a node can use");
-                Forwarding::claim().map_err(StepError::of(what, "Unix sockets"))?
+                let step = format!("reserve the interface {NAME}, which only one vipcast on a node can use");
+                Forwarding::claim().map_err(StepError::of(step, "Unix sockets"))?
             }
         };
         let forwarding = self.forwarding.insert(forwarding);
@@ -222,9 +231,6 @@ impl Drop for Egress {
         }
     }
 }
-
-const NFTABLES: &str =
-    "version 5.12 or later, with the modules nf_tables, nft_ct, nft_nat, nft_chain_nat and, for IPVS, nft_fib_inet";
 
 fn nftables_error(source: io::Error) -> StepError {
     StepError::of("install the nftables rules for egress", NFTABLES)(source)

@@ -8,6 +8,7 @@ mod egress;
 mod expr;
 mod return_path;
 mod rules;
+mod sets;
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -18,6 +19,9 @@ use netlink_packet_netfilter::NetfilterMessage;
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rustix::net::{RecvFlags, recv};
 use socket2::{Domain, Protocol, Socket, Type};
+
+/// Runs after DNAT, so that route lookups see the same addresses as `rp_filter` and the reply do.
+const AFTER_DNAT: i32 = libc::NF_IP_PRI_NAT_DST + 10;
 
 /// A transaction must fit into a single datagram.
 const SEND_BUFFER: usize = 16 << 20;

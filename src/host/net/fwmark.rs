@@ -8,6 +8,9 @@
 //!
 //! A return-path mark selects a default route, so it must not match by accident. Its highest bit excludes small numbers
 //! and wg-quick's 0xca6c, and it is never that bit alone, which Cilium sets for an IPsec key.
+//!
+//! A *slot* numbers an interface that needs a return path. A *hairpin* is a packet that leaves through the interface on
+//! which it arrived.
 
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleMessage};
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use crate::base::peer::BGP_PORT;
+
 /// Documentation addresses (RFC 5737, RFC 3849), which only a default route matches. Nothing is sent to them.
 const DEFAULT_ROUTE_TARGETS: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
@@ -81,9 +83,10 @@ pub(crate) fn source_towards(target: SocketAddr) -> Option<SocketAddr> {
 
 /// The source address of a BGP connection to `peer`.
 fn source_for_peer(peer: IpAddr) -> Option<IpAddr> {
-    source_towards(SocketAddr::new(peer, 179)).map(|source| source.ip())
+    source_towards(SocketAddr::new(peer, BGP_PORT)).map(|source| source.ip())
 }
 
+/// Whether the address is a unicast address that is valid beyond its link.
 pub(super) fn is_global(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local(),

@@ -1,24 +1,23 @@
-//! Sends and receives ARP and NDP packets on one link.
-#![expect(unsafe_code, reason = "socket2 does not support sockaddr_ll; each block has a safety comment")]
+//! Announces and probes addresses on one link with ARP and NDP, and observes the claims of other hosts.
+//!
+//! A *claim* is any ARP packet or Neighbor Advertisement which shows that a host uses an address.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
+use socket2::{SockFilter, Socket};
 use tokio::io::unix::AsyncFd;
 
+use super::bpf::{ACCEPT, DROP, load_u32, skip_if_above, skip_if_below, skip_unless_equal};
+use super::packet_socket::{ARP, arp_socket, link_address, ndp_socket, receive_batch, register};
 use super::{ArpResponder, NdpResponder};
 use crate::wire::arp::{Mac, Operation, Packet};
 use crate::wire::ndp::{self, Message};
 
-/// ETH_P_ARP.
-pub(super) const ARP: u16 = 0x0806;
 /// Packets are truncated to this length, which covers all fields that are used.
 const READ_LENGTH: usize = 64;
-/// The maximum number of packets per read, so that a flood cannot starve other work.
-const MAX_READ_BATCH: usize = 64;
 /// The number of addresses that fit in a BPF filter (BPF_MAXINSNS). With more, all ARP packets are received.
 const MAX_FILTER_ADDRESSES: usize = 2000;
 
@@ -155,11 +154,11 @@ impl Lan {
 
     /// Collects the hosts that claim each address during `time`.
     pub(crate) async fn collect_claims(&self, time: Duration) -> BTreeMap<IpAddr, Vec<Mac>> {
-        let mut found: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
+        let mut hosts: BTreeMap<IpAddr, Vec<Mac>> = BTreeMap::new();
         let listen = async {
             while let Ok(claims) = self.receive_claims().await {
                 for ObservedClaim { address, mac, .. } in claims {
-                    let macs = found.entry(address).or_default();
+                    let macs = hosts.entry(address).or_default();
                     if !macs.contains(&mac) {
                         macs.push(mac);
                     }
@@ -167,7 +166,7 @@ impl Lan {
             }
         };
         let _ = tokio::time::timeout(time, listen).await;
-        found
+        hosts
     }
 
     /// Waits for claims by other hosts, which may include unrelated addresses. Cancel-safe.
@@ -176,17 +175,17 @@ impl Lan {
     /// If the link is gone. The sockets must then be reopened.
     pub(crate) async fn receive_claims(&self) -> io::Result<Vec<ObservedClaim>> {
         let claims: Vec<ObservedClaim> = tokio::select! {
-            packets = received(&self.arp, READ_LENGTH) => {
+            packets = receive_batch(&self.arp, READ_LENGTH) => {
                 packets?.iter().filter_map(|packet| arp_claim(packet)).collect()
             }
-            messages = self.received_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
+            messages = self.receive_ndp() => messages?.iter().filter_map(|message| ndp_claim(message)).collect(),
         };
         Ok(claims.into_iter().filter(|claim| claim.mac != self.mac).collect())
     }
 
-    async fn received_ndp(&self) -> io::Result<Vec<Vec<u8>>> {
+    async fn receive_ndp(&self) -> io::Result<Vec<Vec<u8>>> {
         match &self.ndp {
-            Some(socket) => received(socket, READ_LENGTH).await,
+            Some(socket) => receive_batch(socket, READ_LENGTH).await,
             None => std::future::pending().await,
         }
     }
@@ -231,76 +230,8 @@ fn ndp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     Some(ObservedClaim { address: IpAddr::V6(target), mac: mac?, claim })
 }
 
-pub(super) fn watched(socket: Socket) -> io::Result<AsyncFd<Socket>> {
-    #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
-    AsyncFd::new(socket)
-}
-
-/// Waits for packets and returns a batch, each truncated to `length` bytes.
-pub(super) async fn received(socket: &AsyncFd<Socket>, length: usize) -> io::Result<Vec<Vec<u8>>> {
-    let mut ready = socket.readable().await?;
-    let mut packets = Vec::new();
-    while packets.len() < MAX_READ_BATCH {
-        let mut bytes = vec![0; length];
-        match ready.try_io(|socket| socket.get_ref().read(&mut bytes)) {
-            Ok(length) => {
-                bytes.truncate(length?);
-                packets.push(bytes);
-            }
-            Err(_would_block) => break,
-        }
-    }
-    Ok(packets)
-}
-
-pub(super) fn arp_socket(index: u32, filter: &[SockFilter]) -> io::Result<AsyncFd<Socket>> {
-    let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking().cloexec(), None)?;
-    // Attach the filter before binding, so that no unfiltered packet is queued.
-    socket.attach_filter(filter)?;
-    socket.bind(&link_address(ARP, index, Mac::UNKNOWN))?;
-    watched(socket)
-}
-
 fn advertisement_socket(index: u32) -> io::Result<AsyncFd<Socket>> {
-    watched(ndp_socket(index, ndp::NEIGHBOR_ADVERTISEMENT)?)
-}
-
-/// A socket that receives one type of NDP message on a link and sends with hop limit 255.
-pub(super) fn ndp_socket(index: u32, icmp_type: u8) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6))?;
-    socket.attach_filter(&ndp_filter(icmp_type))?;
-    let name = rustix::net::netdevice::index_to_name(&socket, index)?;
-    socket.bind_device(Some(name.as_bytes()))?;
-    socket.set_multicast_hops_v6(u8::MAX.into())?;
-    socket.set_multicast_loop_v6(false)?;
-    socket.set_unicast_hops_v6(u8::MAX.into())?;
-    Ok(socket)
-}
-
-/// Classic BPF opcodes (linux/bpf_common.h).
-pub(super) const LOAD_BYTE: u16 = 0x30;
-pub(super) const LOAD_HALF: u16 = 0x28;
-pub(super) const LOAD_WORD: u16 = 0x20;
-pub(super) const IF_EQUAL: u16 = 0x15;
-const IF_ABOVE: u16 = 0x25;
-const IF_AT_LEAST: u16 = 0x35;
-const RETURN: u16 = 0x06;
-/// Return instructions that accept or drop the packet.
-pub(super) const ACCEPT: SockFilter = SockFilter::new(RETURN, 0, 0, u32::MAX);
-pub(super) const DROP: SockFilter = SockFilter::new(RETURN, 0, 0, 0);
-
-/// Accepts messages of one type with hop limit 255, which no router has forwarded (RFC 4861 §7.1).
-const fn ndp_filter(icmp_type: u8) -> [SockFilter; 6] {
-    /// SKF_NET_OFF: counts from the IPv6 header, where the hop limit is the eighth octet.
-    const HOP_LIMIT_OFFSET: u32 = 0xfff0_0000 + 7;
-    [
-        SockFilter::new(LOAD_BYTE, 0, 0, HOP_LIMIT_OFFSET),
-        SockFilter::new(IF_EQUAL, 0, 3, 255),
-        SockFilter::new(LOAD_BYTE, 0, 0, 0),
-        SockFilter::new(IF_EQUAL, 0, 1, icmp_type as u32),
-        ACCEPT,
-        DROP,
-    ]
+    register(ndp_socket(index, ndp::NEIGHBOR_ADVERTISEMENT)?)
 }
 
 /// The offset of the sender's IP address in an ARP packet.
@@ -308,48 +239,25 @@ const SENDER_IP_OFFSET: u32 = 14;
 
 /// A filter for ARP packets with a sender address from `first` to `last`.
 const fn sender_range_filter(first: Ipv4Addr, last: Ipv4Addr) -> [SockFilter; 5] {
-    [
-        SockFilter::new(LOAD_WORD, 0, 0, SENDER_IP_OFFSET),
-        SockFilter::new(IF_AT_LEAST, 0, 2, first.to_bits()),
-        SockFilter::new(IF_ABOVE, 1, 0, last.to_bits()),
-        ACCEPT,
-        DROP,
-    ]
+    [load_u32(SENDER_IP_OFFSET), skip_if_below(first.to_bits(), 2), skip_if_above(last.to_bits(), 1), ACCEPT, DROP]
 }
 
 /// A filter for ARP packets with one of these sender addresses.
 fn sender_filter(addresses: &[IpAddr]) -> Vec<SockFilter> {
-    let ipv4 = addresses.iter().filter_map(|address| if let IpAddr::V4(v4) = address { Some(*v4) } else { None });
+    let ipv4 = addresses.iter().filter_map(|address| match address {
+        IpAddr::V4(v4) => Some(*v4),
+        IpAddr::V6(_) => None,
+    });
     let ipv4: Vec<Ipv4Addr> = ipv4.collect();
     if ipv4.len() > MAX_FILTER_ADDRESSES {
         return vec![ACCEPT];
     }
-    let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, SENDER_IP_OFFSET)];
+    let mut filter = vec![load_u32(SENDER_IP_OFFSET)];
     for address in ipv4 {
-        filter.extend([SockFilter::new(IF_EQUAL, 0, 1, address.to_bits()), ACCEPT]);
+        filter.extend([skip_unless_equal(address.to_bits(), 1), ACCEPT]);
     }
     filter.push(DROP);
     filter
-}
-
-/// The packet socket address for an EtherType, link and destination.
-pub(super) fn link_address(kind: u16, index: u32, to: Mac) -> SockAddr {
-    let [a, b, c, d, e, f] = to.0;
-    let address = libc::sockaddr_ll {
-        sll_family: libc::AF_PACKET as libc::c_ushort,
-        sll_protocol: kind.to_be(),
-        sll_ifindex: libc::c_int::try_from(index).unwrap_or_default(),
-        sll_hatype: 0,
-        sll_pkttype: 0,
-        sll_halen: 6,
-        sll_addr: [a, b, c, d, e, f, 0, 0],
-    };
-    let mut storage = SockAddrStorage::zeroed();
-    // SAFETY: `sockaddr_ll` is one of the platform's socket addresses.
-    *unsafe { storage.view_as::<libc::sockaddr_ll>() } = address;
-    let length = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
-    // SAFETY: the storage holds a `sockaddr_ll`, which is as long as `length` says.
-    unsafe { SockAddr::new(storage, length) }
 }
 
 #[cfg(test)]

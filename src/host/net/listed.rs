@@ -1,4 +1,7 @@
-//! Decides whether an address in the kernel's list may be updated or removed.
+//! The entries of the kernel's address list, and the rules for which of them vipcast may update or remove.
+//!
+//! Several vipcast processes and kube-vip can share a host. Each vipcast [marks](super::mark) its addresses, so an
+//! entry shows whose it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,23 +11,35 @@ use rtnetlink::packet_route::address::AddressScope;
 /// The kernel's entries for each address. An address can be on several interfaces, and can also be a local route.
 pub(super) type AddressList = BTreeMap<IpAddr, Vec<AddressEntry>>;
 
+/// The vipcast process whose mark an address carries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MarkedBy {
+    /// Another program bound the address, or the kernel does not store marks.
+    #[default]
+    Nobody,
+    ThisProcess,
+    /// Another vipcast that is running.
+    OtherProcess,
+    /// A vipcast that has exited, whose addresses any other may adopt or remove.
+    ExitedProcess,
+}
+
 /// A compact summary of an address in the kernel's list.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct AddressEntry {
+    /// The index of the interface.
     pub(super) index: u32,
+    /// The prefix length.
     pub(super) length: u8,
     pub(super) scope: AddressScope,
     /// The position in the kernel's address list.
     pub(super) position: usize,
+    /// It is no VIP, and could be the node's own IP.
     pub(super) is_node_address: bool,
     /// It has the prefix length and flags of a vipcast or kube-vip VIP.
     pub(super) is_vip: bool,
-    /// This process bound it.
-    pub(super) is_this_process: bool,
-    /// Another running vipcast bound it.
-    pub(super) has_other_owner: bool,
-    /// This process bound it, or a vipcast that has exited.
-    pub(super) is_ours: bool,
+    pub(super) marked_by: MarkedBy,
+    /// It is bound in a way that keeps the kernel from choosing it as a source address.
     pub(super) is_never_source: bool,
     /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated
     /// VIP.
@@ -42,27 +57,36 @@ impl AddressEntry {
     /// Whether a correctly bound address needs no update. Another running vipcast's address is never changed. An
     /// expiring address is renewed even without a mark, because kernels before 5.18 do not store one.
     pub(super) const fn is_up_to_date(&self, expires: bool) -> bool {
-        if self.has_other_owner {
-            return true;
+        match self.marked_by {
+            MarkedBy::OtherProcess => true,
+            // The address must get this process's mark.
+            MarkedBy::ExitedProcess => false,
+            MarkedBy::ThisProcess | MarkedBy::Nobody => !expires,
         }
-        // The address of a vipcast that has exited must get this process's mark.
-        let has_stale_mark = self.is_ours && !self.is_this_process;
-        !expires && !has_stale_mark
+    }
+
+    /// Whether this process has marked it, or a vipcast that has exited.
+    pub(super) const fn is_ours_or_abandoned(&self) -> bool {
+        matches!(self.marked_by, MarkedBy::ThisProcess | MarkedBy::ExitedProcess)
     }
 
     /// Whether it is a local route of this process.
     pub(super) const fn is_own_route(&self) -> bool {
-        self.is_this_process && self.route_of.is_some()
+        matches!(self.marked_by, MarkedBy::ThisProcess) && self.route_of.is_some()
     }
 
-    /// Whether the address may be removed. Another running vipcast's address never is.
+    /// Whether the address may be removed. Without a mark, it must look like a VIP on one of `interfaces`.
     pub(super) fn is_removable(&self, interfaces: &BTreeSet<u32>) -> bool {
-        self.is_ours || (!self.has_other_owner && self.is_vip_on(interfaces))
+        match self.marked_by {
+            MarkedBy::ThisProcess | MarkedBy::ExitedProcess => true,
+            MarkedBy::OtherProcess => false,
+            MarkedBy::Nobody => self.is_vip_on(interfaces),
+        }
     }
 }
 
 /// The entry on the interface with this index.
-pub(super) fn entry(listed: Option<&Vec<AddressEntry>>, index: u32) -> Option<&AddressEntry> {
+pub(super) fn entry_on(listed: Option<&Vec<AddressEntry>>, index: u32) -> Option<&AddressEntry> {
     listed.into_iter().flatten().find(|entry| entry.index == index)
 }
 
@@ -76,22 +100,18 @@ mod tests {
         let length = 32;
         let is_vip = true;
         let is_never_source = true;
-        let is_current = |is_this_process, has_other_owner, is_ours| {
-            let listed = AddressEntry {
-                index,
-                length,
-                is_vip,
-                is_this_process,
-                has_other_owner,
-                is_ours,
-                is_never_source,
-                ..AddressEntry::default()
-            };
+        let is_current = |marked_by| {
+            let listed = AddressEntry { index, length, is_vip, marked_by, is_never_source, ..AddressEntry::default() };
             [false, true].map(|expires| listed.is_up_to_date(expires))
         };
-        // Owned by this process, by a running one, by a dead one, and unmarked.
-        assert_eq!([is_current(true, false, true), is_current(false, true, false)], [[true, false], [true, true]]);
-        assert_eq!([is_current(false, false, true), is_current(false, false, false)], [[false, false], [true, false]]);
+        assert_eq!(
+            [is_current(MarkedBy::ThisProcess), is_current(MarkedBy::OtherProcess)],
+            [[true, false], [true, true]]
+        );
+        assert_eq!(
+            [is_current(MarkedBy::ExitedProcess), is_current(MarkedBy::Nobody)],
+            [[false, false], [true, false]]
+        );
     }
 
     #[test]
@@ -100,23 +120,16 @@ mod tests {
         let length = 32;
         let is_vip = true;
         let is_never_source = true;
-        let is_this_process = false;
-        let is_removable = |has_other_owner, is_ours| {
-            let listed = AddressEntry {
-                index,
-                length,
-                is_vip,
-                is_this_process,
-                has_other_owner,
-                is_ours,
-                is_never_source,
-                ..AddressEntry::default()
-            };
+        let is_removable = |marked_by| {
+            let listed = AddressEntry { index, length, is_vip, marked_by, is_never_source, ..AddressEntry::default() };
             [1, 2].map(|place| listed.is_removable(&[place].into()))
         };
-        // Owned by a running process, by a dead one, and unmarked.
         assert_eq!(
-            [is_removable(true, false), is_removable(false, true), is_removable(false, false)],
+            [
+                is_removable(MarkedBy::OtherProcess),
+                is_removable(MarkedBy::ExitedProcess),
+                is_removable(MarkedBy::Nobody)
+            ],
             [[false; 2], [true; 2], [true, false]]
         );
     }

@@ -1,4 +1,7 @@
 //! Reads address attributes and writes the mark that identifies vipcast's addresses.
+//!
+//! The mark has two parts. The protocol number [`PROTOCOL`] shows that a vipcast bound the address, and the metric
+//! holds the number of that process's [`Owner`].
 
 use std::net::IpAddr;
 
@@ -10,18 +13,18 @@ use rtnetlink::packet_route::address::{
 use super::identity::is_global;
 use super::owner::Owner;
 
-/// The protocol number that marks vipcast's addresses and local routes; `ip -d address` shows `proto 0x76`. Kernels
-/// before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.
+/// The protocol number that marks vipcast's addresses, routes and policy rules; `ip -d address` shows `proto 0x76`.
+/// Kernels before 5.18 ignore IFA_PROTO, so only configured VIPs are removed there.
 pub(super) const PROTOCOL: u8 = 0x76;
 
 /// IFA_LOCAL if present (IPv4), otherwise IFA_ADDRESS.
 pub(super) fn address_of(message: &AddressMessage) -> Option<IpAddr> {
-    let local = message.attributes.iter().find_map(|a| match a {
+    let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(ip) => Some(*ip),
         _ => None,
     });
     local.or_else(|| {
-        message.attributes.iter().find_map(|a| match a {
+        message.attributes.iter().find_map(|attribute| match attribute {
             AddressAttribute::Address(ip) => Some(*ip),
             _ => None,
         })
@@ -75,8 +78,14 @@ pub(super) fn is_never_source(message: &AddressMessage) -> bool {
 
 /// The number of the vipcast that bound the address, zero if it is unknown, or `None` for another program's address.
 pub(super) fn owner_of(message: &AddressMessage) -> Option<u32> {
-    let is_ours = |a: &AddressAttribute| matches!(a, AddressAttribute::Protocol(p) if u8::from(*p) == PROTOCOL);
-    message.attributes.iter().any(is_ours).then(|| metric(message).unwrap_or_default())
+    if !message.attributes.iter().any(is_vipcast_protocol) {
+        return None;
+    }
+    Some(metric(message).unwrap_or_default())
+}
+
+fn is_vipcast_protocol(attribute: &AddressAttribute) -> bool {
+    matches!(attribute, AddressAttribute::Protocol(protocol) if u8::from(*protocol) == PROTOCOL)
 }
 
 /// Marks an address as ours, with the owner's number as its metric. The preferred lifetime of zero keeps an IPv6 VIP

@@ -16,11 +16,12 @@ use socket2::{SockRef, Socket};
 use tokio::io::unix::AsyncFd;
 
 use self::rate_limit::RateLimit;
-pub(crate) use self::subject::Subject;
 use self::subject::Subscription;
-use super::lan::watched;
+use super::packet_socket::register;
 use crate::base::clock::{now, sleep_until};
 use crate::base::time::{Instant, LogThrottle};
+
+pub(crate) use self::subject::Subject;
 
 /// Network managers remove objects one by one. This delay lets one restoration cover them all.
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
@@ -122,7 +123,7 @@ impl Listener {
         for group in &subscription.groups {
             netlink.add_membership(*group)?;
         }
-        Ok(Self { socket: watched(SockRef::from(&netlink).try_clone()?)?, subscription })
+        Ok(Self { socket: register(SockRef::from(&netlink).try_clone()?)?, subscription })
     }
 
     /// Waits for a relevant notification, or for the loss of some.

@@ -8,7 +8,7 @@ use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
-use super::lan::ndp_socket;
+use super::packet_socket::ndp_socket;
 use crate::wire::arp::Mac;
 use crate::wire::ndp;
 

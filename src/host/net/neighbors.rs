@@ -6,7 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, Parseable as _};
+use rtnetlink::packet_core::NLM_F_CREATE;
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -14,8 +14,8 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage,
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-use super::interface::route_lookup;
 use super::netlink::Socket;
+use super::routing::route_lookup;
 use crate::base::clock::now;
 
 /// How often the state of a probed entry is read.
@@ -32,10 +32,8 @@ impl NextHop {
     /// The neighbor that receives packets for `destination`. `None` without a route to another host.
     pub(crate) fn towards(destination: IpAddr) -> Option<Self> {
         let request = RouteNetlinkMessage::GetRoute(route_lookup(destination));
-        let mut route = None;
         let mut socket = Socket::open(NETLINK_ROUTE).ok()?;
-        socket.request(request, 0, |payload| route = RouteMessage::parse(payload).ok()).ok()?;
-        let route = route?;
+        let route: RouteMessage = socket.get(request).ok()??;
         if route.header.kind != RouteType::Unicast {
             return None;
         }
@@ -69,14 +67,10 @@ impl NextHop {
 
     /// The state and flags of the kernel's entry, or the defaults if there is none.
     fn entry(self, socket: &mut Socket) -> io::Result<(NeighbourState, NeighbourFlags)> {
-        let mut entry = None;
-        let request = RouteNetlinkMessage::GetNeighbour(self.message());
-        let result = socket.request(request, 0, |payload| entry = NeighbourMessage::parse(payload).ok());
-        if let Err(error) = result
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            return Err(error);
-        }
+        let entry = match socket.get::<NeighbourMessage>(RouteNetlinkMessage::GetNeighbour(self.message())) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            result => result?,
+        };
         Ok(entry.map(|entry| (entry.header.state, entry.header.flags)).unwrap_or_default())
     }
 
@@ -88,33 +82,35 @@ impl NextHop {
         }
 
         match state {
-            // NTF_USE starts address resolution, as a packet for the neighbor would.
             NeighbourState::None | NeighbourState::Incomplete | NeighbourState::Failed => {
-                self.update(socket, NeighbourState::None, NeighbourFlags::Use, NLM_F_CREATE)?;
+                self.start_resolution(socket)?;
             }
             // Restarting resets the kernel's counter, so an entry with an outdated MAC address would never be replaced.
             NeighbourState::Probe if !is_urgent => {}
             // The entry stays valid, so traffic continues. Only a change of state sends a packet.
             NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe => {
-                self.update(socket, NeighbourState::Stale, NeighbourFlags::empty(), 0)?;
-                self.update(socket, NeighbourState::Probe, NeighbourFlags::empty(), 0)?;
+                self.set_state(socket, NeighbourState::Stale)?;
+                self.set_state(socket, NeighbourState::Probe)?;
             }
+            // A permanent or NOARP entry is never probed.
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn update(
-        self,
-        socket: &mut Socket,
-        state: NeighbourState,
-        flags: NeighbourFlags,
-        request_flags: u16,
-    ) -> io::Result<()> {
+    /// Starts address resolution, as a packet for the neighbor would (NTF_USE).
+    fn start_resolution(self, socket: &mut Socket) -> io::Result<()> {
+        let mut message = self.message();
+        message.header.state = NeighbourState::None;
+        message.header.flags = NeighbourFlags::Use;
+        socket.request(RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE)
+    }
+
+    fn set_state(self, socket: &mut Socket, state: NeighbourState) -> io::Result<()> {
         let mut message = self.message();
         message.header.state = state;
-        message.header.flags = flags;
-        socket.request(RouteNetlinkMessage::NewNeighbour(message), request_flags, |_| ())
+        message.header.flags = NeighbourFlags::empty();
+        socket.execute(RouteNetlinkMessage::NewNeighbour(message))
     }
 }
 

@@ -6,8 +6,9 @@ use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
 use rtnetlink::packet_core::{
-    DoneBuffer, ErrorBuffer, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
-    NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    DoneBuffer, ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REPLACE,
+    NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NetlinkHeader, NetlinkMessage, NetlinkPayload,
+    NetlinkSerializable, Parseable,
 };
 use socket2::SockRef;
 
@@ -45,14 +46,31 @@ impl Socket {
         Ok(Self { socket, buffer: vec![0; BUFFER_SIZE] })
     }
 
-    /// Sends a request, passes each reply payload to `each`, and waits for the acknowledgement.
-    pub(super) fn request(
-        &mut self,
-        message: impl NetlinkSerializable,
-        flags: u16,
-        each: impl FnMut(&[u8]),
-    ) -> io::Result<()> {
-        self.exchange(&encode(message, NLM_F_ACK | flags), each).map(drop)
+    /// Sends a request with these `NLM_F_*` flags, and waits for the acknowledgement.
+    pub(super) fn request(&mut self, message: impl NetlinkSerializable, flags: u16) -> io::Result<()> {
+        self.exchange(&encode(message, NLM_F_ACK | flags), |_| ()).map(drop)
+    }
+
+    /// Sends a request that needs no flags, such as a change or a removal.
+    pub(super) fn execute(&mut self, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.request(message, 0)
+    }
+
+    /// Creates an object. Fails with `EEXIST` if it exists.
+    pub(super) fn create(&mut self, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.request(message, NLM_F_CREATE | NLM_F_EXCL)
+    }
+
+    /// Creates an object, or replaces the existing one.
+    pub(super) fn replace(&mut self, message: impl NetlinkSerializable) -> io::Result<()> {
+        self.request(message, NLM_F_CREATE | NLM_F_REPLACE)
+    }
+
+    /// Looks up one object. Returns `None` if the reply cannot be parsed.
+    pub(super) fn get<T: Parseable<[u8]>>(&mut self, message: impl NetlinkSerializable) -> io::Result<Option<T>> {
+        let mut object = None;
+        self.exchange(&encode(message, NLM_F_ACK), |payload| object = T::parse(payload).ok())?;
+        Ok(object)
     }
 
     /// Sends several requests in one datagram and returns the result of each. The acknowledgements must fit into the

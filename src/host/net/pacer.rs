@@ -1,4 +1,7 @@
 //! Limits the rate of ARP and NDP packets on each interface, because switches police it.
+//!
+//! Each packet costs the inverse of the rate in time. A sender is *ahead* by the cost that has not elapsed yet, and
+//! must wait once that reaches [`MAX_BURST`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,6 +19,7 @@ pub(crate) struct Pacer(Arc<Mutex<Budgets>>);
 
 #[derive(Debug, Default)]
 struct Budgets {
+    /// The cost of one packet.
     per_packet: Duration,
     /// By interface index, when the packets sent so far are paid for.
     paid_at: BTreeMap<u32, Instant>,

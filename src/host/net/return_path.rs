@@ -6,6 +6,9 @@
 //! ```
 //!
 //! The nftables table disappears with the process. Rules and routes do not, but have no effect without it.
+//!
+//! Each such interface is a [`Network`]. It claims a [`Slot`], which gives it a packet mark, a routing table and rule
+//! priorities that no other interface or vipcast process on this host uses.
 
 mod defaults;
 mod routes;
@@ -17,51 +20,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::rule::RuleMessage;
-use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
-pub(crate) use defaults::{DefaultRoute, default_routes};
-use slot::Claim;
-pub(super) use slot::Slot;
-
+use self::slot::Claim;
 use super::netlink::Socket;
-use super::step::{StepError as Error, removed};
+use super::step::{StepError, removed};
 use super::{Firewall, MarkMask};
 
-/// The protocol number of vipcast's rules and routes, which also marks its addresses.
-const PROTOCOL: u8 = 0x76;
+pub(crate) use defaults::{DefaultRoute, default_routes};
+pub(super) use slot::Slot;
+
+pub(crate) use super::ip_version::IpVersion;
 
 const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
-
-/// An IP version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum IpVersion {
-    V4,
-    V6,
-}
-
-impl IpVersion {
-    pub(crate) const ALL: [Self; 2] = [Self::V4, Self::V6];
-
-    pub(crate) const fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() { Self::V4 } else { Self::V6 }
-    }
-
-    pub(super) const fn family(self) -> AddressFamily {
-        match self {
-            Self::V4 => AddressFamily::Inet,
-            Self::V6 => AddressFamily::Inet6,
-        }
-    }
-}
-
-impl std::fmt::Display for IpVersion {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if *self == Self::V4 { "IPv4" } else { "IPv6" })
-    }
-}
 
 /// An interface whose replies need policy routing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,20 +71,20 @@ impl ReturnPath {
 
     /// Makes the kernel state match `networks`, and removes what exited processes have left. An error on one network
     /// does not affect the others.
-    pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<Error> {
+    pub(crate) fn apply(&mut self, networks: &[Network], vips: &BTreeSet<IpAddr>) -> Vec<StepError> {
         let mut errors = Vec::new();
         let slots = self.claim_slots(networks, &mut errors);
         if let Err(error) = self.apply_routing(&slots, &mut errors) {
             errors.push(error);
         }
         if let Err(error) = self.apply_marking(slots, vips) {
-            errors.push(Error::of("install the nftables rules", NFTABLES)(error));
+            errors.push(StepError::of("install the nftables rules", NFTABLES)(error));
         }
         errors
     }
 
     /// Releases the slots of former networks, and claims one for each new network. Returns the networks that have one.
-    fn claim_slots(&mut self, networks: &[Network], errors: &mut Vec<Error>) -> Vec<(Slot, Network)> {
+    fn claim_slots(&mut self, networks: &[Network], errors: &mut Vec<StepError>) -> Vec<(Slot, Network)> {
         self.claims.retain(|index, _| networks.iter().any(|network| network.index == *index));
 
         let mut slots = Vec::new();
@@ -125,7 +98,9 @@ impl ReturnPath {
                     slots.push((claim.slot(), network.clone()));
                     self.claims.insert(network.index, claim);
                 }
-                Err(error) => errors.push(Error::routing(format!("reserve a packet mark for {}", network.name))(error)),
+                Err(error) => {
+                    errors.push(StepError::routing(format!("reserve a packet mark for {}", network.name))(error))
+                }
             }
         }
         slots
@@ -133,8 +108,8 @@ impl ReturnPath {
 
     /// Synchronizes routes, rules and `src_valid_mark`. A failed change goes to `errors`; a failed listing ends the
     /// attempt.
-    fn apply_routing(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<Error>) -> Result<(), Error> {
-        let socket = Socket::open(NETLINK_ROUTE).map_err(Error::routing("open a netlink socket"))?;
+    fn apply_routing(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<StepError>) -> Result<(), StepError> {
+        let socket = Socket::open(NETLINK_ROUTE).map_err(StepError::routing("open a netlink socket"))?;
         let mut sync = SyncPass { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
         routes::synchronize(&mut sync, networks)?;
         rules::synchronize(&mut sync, self.mask, networks)?;
@@ -165,26 +140,27 @@ impl ReturnPath {
     }
 }
 
-/// One synchronization attempt.
+/// One pass over the routes, rules and sysctls. It continues after a failed change, and collects the errors.
 struct SyncPass<'a> {
     socket: Socket,
-    errors: &'a mut Vec<Error>,
+    errors: &'a mut Vec<StepError>,
     /// The slots that this process has claimed.
     own: BTreeSet<Slot>,
 }
 
 impl SyncPass<'_> {
-    fn change(&mut self, what: String, message: RouteNetlinkMessage, flags: u16) {
-        if let Err(error) = self.socket.request(message, flags, |_| ()) {
-            self.errors.push(Error::routing(what)(error));
+    /// Keeps the error of a failed change, which does not end the pass. `step` describes the change.
+    fn record(&mut self, step: String, result: io::Result<()>) {
+        if let Err(error) = result {
+            self.errors.push(StepError::routing(step)(error));
         }
     }
 
     /// Returns whether the rule exists afterwards. All processes restore a shared rule at the same moment.
     fn add_rule(&mut self, version: IpVersion, rule: RuleMessage) -> bool {
-        match self.socket.request(RouteNetlinkMessage::NewRule(rule), NLM_F_CREATE | NLM_F_EXCL, |_| ()) {
+        match self.socket.create(RouteNetlinkMessage::NewRule(rule)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                self.errors.push(Error::routing(format!("add an {version} policy rule"))(error));
+                self.errors.push(StepError::routing(format!("add an {version} policy rule"))(error));
                 false
             }
             Ok(()) | Err(_) => true,
@@ -192,18 +168,17 @@ impl SyncPass<'_> {
     }
 
     /// Sends a removal, which also succeeds if the object is already gone.
-    fn remove(&mut self, what: String, message: RouteNetlinkMessage) {
-        if let Err(error) = removed(self.socket.request(message, 0, |_| ())) {
-            self.errors.push(Error::routing(what)(error));
-        }
+    fn remove(&mut self, step: String, message: RouteNetlinkMessage) {
+        let result = removed(self.socket.execute(message));
+        self.record(step, result);
     }
 
     /// Removes an object of `slot`, unless another running process has claimed that slot.
-    fn remove_unless_foreign(&mut self, slot: Slot, what: String, message: RouteNetlinkMessage) {
+    fn remove_unless_foreign(&mut self, slot: Slot, step: String, message: RouteNetlinkMessage) {
         // The claim is held during the removal, so that no other process starts to use the slot meanwhile.
         let orphan = Claim::new(slot);
         if self.own.contains(&slot) || orphan.is_ok() {
-            self.remove(what, message);
+            self.remove(step, message);
         }
     }
 }

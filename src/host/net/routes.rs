@@ -31,15 +31,15 @@ impl Table {
     /// # Errors
     /// When the kernel does not list them.
     pub async fn list(&self, host: &Addresses) -> Result<BTreeSet<IpAddr>, Error> {
-        let mut found = BTreeSet::new();
+        let mut destinations = BTreeSet::new();
         for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
             let result = dump::routes(self.filter(family), length, select).await;
             let addresses = result.map_err(|error| host.failures().record(error))?;
-            found.extend(addresses);
+            destinations.extend(addresses);
         }
-        Ok(found)
+        Ok(destinations)
     }
 
     fn filter(&self, family: AddressFamily) -> RouteMessage {
@@ -117,6 +117,7 @@ impl Table {
     }
 }
 
+/// The destination of a host route, or `None` for any other route.
 pub(super) fn destination(route: &RouteMessage) -> Option<IpAddr> {
     let address = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),

@@ -4,21 +4,24 @@ use std::io;
 
 /// A failed step. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: {source}{}", self.hint())]
+#[error("{step}: {source}{}", self.hint())]
 pub(crate) struct StepError {
-    what: String,
+    /// What was attempted.
+    step: String,
     /// The kernel features that the step depends on.
     requires: &'static str,
     source: io::Error,
 }
 
 impl StepError {
-    pub(super) fn of(what: impl Into<String>, requires: &'static str) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self { what: what.into(), requires, source }
+    /// Returns the conversion for `map_err`.
+    pub(super) fn of(step: impl Into<String>, requires: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self { step: step.into(), requires, source }
     }
 
-    pub(super) fn routing(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        Self::of(what, "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES")
+    /// Like [`Self::of`], for a step that needs policy routing.
+    pub(super) fn routing(step: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        Self::of(step, "CONFIG_IP_MULTIPLE_TABLES and CONFIG_IPV6_MULTIPLE_TABLES")
     }
 
     fn hint(&self) -> String {

@@ -8,9 +8,9 @@ use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, 
 use rtnetlink::packet_core::{Emitable as _, NetlinkBuffer, NlasIterator, Parseable as _};
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, TokioSocket};
-use socket2::{SockFilter, SockRef};
+use socket2::SockRef;
 
-use super::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_HALF};
+use super::bpf::{ACCEPT, DROP, load_u16, skip_unless_equal};
 use super::netlink::Socket;
 
 /// The attributes INET_DIAG_INFO and INET_DIAG_CGROUP_ID.
@@ -86,8 +86,8 @@ impl ClosedSockets {
         let mut subscription = TokioSocket::new(NETLINK_SOCK_DIAG)?;
         let socket = subscription.socket_mut();
         SockRef::from(&*socket).attach_filter(&[
-            SockFilter::new(LOAD_HALF, 0, 0, REMOTE_PORT_OFFSET),
-            SockFilter::new(IF_EQUAL, 0, 1, port.into()),
+            load_u16(REMOTE_PORT_OFFSET),
+            skip_unless_equal(port.into(), 1),
             ACCEPT,
             DROP,
         ])?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, Parseable as _};
+use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::RouteNetlinkMessage::{DelLink, GetLink, NewLink};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
@@ -28,8 +28,7 @@ pub(crate) struct Vlan {
 ///
 /// The mark is the interface group, which unlike an alias is set by the request that creates the interface.
 pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
-    let [low, middle, high, ..] = instance.to_le_bytes();
-    let mark = LinkAttribute::Group(u32::from_be_bytes([PROTOCOL, high, middle, low]));
+    let mark = mark_of(instance);
     let (mut socket, present) = match list_links(&mark) {
         Ok(listed) => listed,
         Err(error) => return vec![(String::new(), StepError::of("list interfaces", REQUIRES)(error))],
@@ -40,7 +39,7 @@ pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec
         if !link.is_ours || wanted.contains_key(&link.name) {
             continue;
         }
-        if let Err(error) = removed(socket.request(DelLink(link_lookup(&link.name)), 0, |_| ())) {
+        if let Err(error) = removed(socket.execute(DelLink(link_lookup(&link.name)))) {
             errors.push(failure("remove", &link.name, error));
         }
     }
@@ -53,6 +52,12 @@ pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec
         }
     }
     errors
+}
+
+/// The interface group of this instance: vipcast's protocol number, followed by the low 24 bits of `instance`.
+fn mark_of(instance: u64) -> LinkAttribute {
+    let [low, middle, high, ..] = instance.to_le_bytes();
+    LinkAttribute::Group(u32::from_be_bytes([PROTOCOL, high, middle, low]))
 }
 
 struct ExistingLink {
@@ -77,7 +82,7 @@ fn create(socket: &mut Socket, name: &str, vlan: &Vlan, mark: &LinkAttribute) ->
     link.header.change_mask = LinkFlags::Up;
     let info = vec![LinkInfo::Kind(InfoKind::Vlan), LinkInfo::Data(InfoData::Vlan(vec![InfoVlan::Id(vlan.tag)]))];
     link.attributes.extend([LinkAttribute::Link(vlan.parent), mark.clone(), LinkAttribute::LinkInfo(info)]);
-    socket.request(NewLink(link), NLM_F_CREATE | NLM_F_EXCL, |_| ())
+    socket.create(NewLink(link))
 }
 
 fn failure(verb: &str, name: &str, error: io::Error) -> (String, StepError) {

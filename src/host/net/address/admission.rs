@@ -4,16 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use futures::TryStreamExt;
-use rtnetlink::packet_route::link::LinkMessage;
-
 use super::{Addresses, Binding, locked};
 use crate::base::clock::now;
 use crate::host::net::error::Error;
-use crate::host::net::interface::{links, names};
+use crate::host::net::interface::{list_interfaces, names};
 use crate::host::net::lan::Lan;
 use crate::host::net::links::mac_of;
-use crate::host::net::listed::AddressList;
+use crate::host::net::listed::{AddressList, MarkedBy};
 use crate::wire::arp::Mac;
 
 /// How long to wait for replies to conflict probes.
@@ -52,7 +49,7 @@ impl Addresses {
         }
 
         // List the interfaces once for all error messages.
-        let available = if indexes.len() < interfaces.len() { names(links().await?) } else { Vec::new() };
+        let available = if indexes.len() < interfaces.len() { names(list_interfaces().await?) } else { Vec::new() };
         let admitted = bindings.iter().map(|binding| {
             // The replies may include addresses that were not probed, so they count only for a binding that gives way.
             if binding.gives_way {
@@ -77,10 +74,10 @@ impl Addresses {
             return Ok(BTreeMap::new());
         }
 
-        let mut found = BTreeMap::new();
+        let mut conflicts = BTreeMap::new();
         // Probes may be lost. A send error counts as no conflict.
         for _ in 0..PROBE_COUNT {
-            let unanswered: Vec<IpAddr> = addresses.iter().filter(|ip| !found.contains_key(*ip)).copied().collect();
+            let unanswered: Vec<IpAddr> = addresses.iter().filter(|ip| !conflicts.contains_key(*ip)).copied().collect();
             // Charging before the wait puts the probes ahead of queued announcements.
             let delay = self.pacer.delay(index, now());
             self.pacer.charge(index, u32::try_from(unanswered.len()).unwrap_or(u32::MAX), now());
@@ -90,14 +87,9 @@ impl Addresses {
             for address in unanswered {
                 let _ = lan.probe(address);
             }
-            found.extend(lan.collect_claims(PROBE_TIMEOUT / PROBE_COUNT).await);
+            conflicts.extend(lan.collect_claims(PROBE_TIMEOUT / PROBE_COUNT).await);
         }
-        Ok(found)
-    }
-
-    pub(super) async fn link(&self, index: u32) -> Result<Option<LinkMessage>, Error> {
-        let mut answers = self.handle.link().get().match_index(index).execute();
-        answers.try_next().await.map_err(self.rejected("query interface", index))
+        Ok(conflicts)
     }
 }
 
@@ -107,7 +99,7 @@ fn check_unused(address: IpAddr, conflicts: &BTreeMap<IpAddr, Vec<Mac>>, listed:
     if let Some(mac) = conflicts.get(&address).into_iter().flatten().min() {
         return Err(Error::Taken(address, *mac));
     }
-    if listed.get(&address).into_iter().flatten().any(|entry| entry.has_other_owner) {
+    if listed.get(&address).into_iter().flatten().any(|entry| entry.marked_by == MarkedBy::OtherProcess) {
         return Err(Error::Anothers(address));
     }
     Ok(())

@@ -3,14 +3,19 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ipnetwork::IpNetwork;
+
 use super::placement::{LOOPBACK, Placement, Topology};
-use super::{Addresses, Binding, BoundAddress, LOCAL_ROUTE_TIMEOUT, locked};
+use super::verification::LOCAL_ROUTE_TIMEOUT;
+use super::{Addresses, Binding, BoundAddress, locked};
 use crate::base::clock;
 use crate::base::time::{FOREVER, LATE, Until, lifetime};
 use crate::host::net::error::Error;
-use crate::host::net::interface::Uplinks;
-use crate::host::net::listed::{AddressEntry, AddressList, entry};
+use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy, entry_on};
 use crate::host::net::mark::{host_prefix_length, mark};
+use crate::host::net::routing::Uplinks;
+
+const IPV4_HOST_LENGTH: u8 = 32;
 
 impl Addresses {
     /// Finds the default routes and the node's own addresses, which decide where VIPs are placed.
@@ -26,6 +31,26 @@ impl Addresses {
     /// Where this process last bound the address.
     pub(super) fn placement(&self, address: IpAddr) -> Option<Placement> {
         locked(&self.bound).get(&address).map(|bound| bound.placement)
+    }
+
+    /// The prefix length for a VIP. An IPv4 VIP is a /32 unless the node has an address in the same subnet: as the
+    /// primary address it would become the source address, and removing it would remove the secondary addresses too.
+    pub(super) fn prefix_length_on(&self, address: IpAddr, index: u32, all: &AddressList) -> u8 {
+        let length = self.configured_length(address);
+        if address.is_ipv6() || length == IPV4_HOST_LENGTH {
+            return length;
+        }
+
+        // An existing /32 stays a /32.
+        if entry_on(all.get(&address), index).is_some_and(|entry| entry.length == IPV4_HOST_LENGTH) {
+            return IPV4_HOST_LENGTH;
+        }
+
+        let Ok(subnet) = IpNetwork::new(address, length) else { return IPV4_HOST_LENGTH };
+        let in_subnet = all.iter().filter(|(own, _)| subnet.contains(**own));
+        let mut entries = in_subnet.flat_map(|(_, entries)| entries);
+        let has_node_address = entries.any(|entry| entry.index == index && entry.length == length && !entry.is_vip);
+        if has_node_address { length } else { IPV4_HOST_LENGTH }
     }
 
     /// Binds a VIP for the interface with index `configured`. Returns whether the address was added.
@@ -46,33 +71,25 @@ impl Addresses {
             topology.place(address, configured, self.prefix_length_on(address, configured, all))
         };
 
-        // Another running vipcast's address is used as it is. Any other must be safe from source address selection,
-        // and in the right position.
-        let existing = entry(listed, placement.index);
-        let usable = existing.filter(|entry| {
-            let has_safe_form = entry.is_never_source || previous == Some(placement);
-            entry.has_other_owner || (has_safe_form && !topology.is_misplaced(address, entry, placement))
-        });
+        let existing = entry_on(listed, placement.index);
+        let usable = existing.filter(|entry| is_usable(address, entry, placement, previous, topology));
         let is_up_to_date = usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
-
         if !is_up_to_date {
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable.is_some_and(|entry| entry.length == placement.length);
             if existing.is_some() && !can_update {
-                // Established connections survive, because they are not reset here.
-                let mut entries = listed.cloned().unwrap_or_default();
-                entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[placement.index].into()));
-                self.unbind_one(address, entries).await?;
+                self.remove_from_interface(address, placement.index, all).await?;
             }
-            let is_bound = existing.is_some_and(|entry| entry.is_this_process);
+            let is_bound = existing.is_some_and(|entry| entry.marked_by == MarkedBy::ThisProcess);
             self.add(binding, placement, is_bound).await?;
         }
         self.relocated.update_if(|all| all.put(address, is_relocated));
 
-        // The new form exists before the old ones are removed, so the address is never missing.
+        // Remove the address from other interfaces and its routes only now, so that it is never missing.
         for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
             let was_placed_here = previous.is_some_and(|previous| previous.index == stale.index);
-            if stale.is_removable(&[configured].into()) || (was_placed_here && !stale.has_other_owner) {
+            let is_foreign = stale.marked_by == MarkedBy::OtherProcess;
+            if stale.is_removable(&[configured].into()) || (was_placed_here && !is_foreign) {
                 self.remove_stale(address, stale).await?;
             }
         }
@@ -85,6 +102,14 @@ impl Addresses {
         // An address that replaces this process's route has only changed its form.
         let was_route = listed.into_iter().flatten().any(AddressEntry::is_own_route);
         Ok(usable.is_none() && !was_route)
+    }
+
+    /// Removes an address that is about to be added again. Its connections are not reset, so they survive.
+    async fn remove_from_interface(&self, address: IpAddr, index: u32, all: &AddressList) -> Result<(), Error> {
+        let mut entries = all.get(&address).cloned().unwrap_or_default();
+        entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[index].into()));
+        self.unbind_one(address, entries).await?;
+        Ok(())
     }
 
     async fn remove_stale(&self, address: IpAddr, stale: &AddressEntry) -> Result<(), Error> {
@@ -127,6 +152,24 @@ impl Addresses {
             }
         }
     }
+}
+
+/// Whether an existing entry can stay, given the `wanted` placement and the one that this process last used.
+fn is_usable(
+    address: IpAddr,
+    entry: &AddressEntry,
+    wanted: Placement,
+    previous: Option<Placement>,
+    topology: &Topology,
+) -> bool {
+    // Another running vipcast's address is never changed.
+    if entry.marked_by == MarkedBy::OtherProcess {
+        return true;
+    }
+
+    // Any other must be safe from source address selection, and in the right position.
+    let has_safe_form = entry.is_never_source || previous == Some(wanted);
+    has_safe_form && !topology.is_misplaced(address, entry, wanted)
 }
 
 fn warn_node_address_hidden(address: IpAddr) {

@@ -7,8 +7,8 @@ use super::placement::LOOPBACK;
 use super::{Addresses, Binding, locked};
 use crate::host::net::address_cache::{self, AddressCache, Record};
 use crate::host::net::error::Error;
-use crate::host::net::interface::{links, name_of};
-use crate::host::net::listed::{AddressEntry, AddressList};
+use crate::host::net::interface::{list_interfaces, name_of};
+use crate::host::net::listed::{AddressEntry, AddressList, MarkedBy};
 use crate::host::net::owner::Owner;
 
 /// Caches which owners are running, because one owner may have thousands of addresses.
@@ -48,22 +48,22 @@ impl Addresses {
     ) -> Result<BTreeSet<IpAddr>, Error> {
         // An address of the node itself must never be managed as a VIP.
         if let Some(own) = records.iter().find(|record| configured.contains(&record.address) && !self.is_vip(record)) {
-            let links = links().await?;
-            let interface = name_of(&links, own.entry.index).unwrap_or_default().to_owned();
+            let interfaces = list_interfaces().await?;
+            let interface = name_of(&interfaces, own.entry.index).unwrap_or_default().to_owned();
             return Err(Error::OwnAddress { address: own.address, length: own.entry.length, interface });
         }
 
         let interfaces = self.index_of(&self.name).await?.into_iter().collect();
         let mut owners = OwnerCache::default();
-        let mut found = BTreeSet::new();
+        let mut leftovers = BTreeSet::new();
         for record in records {
             let entry = self.classify(record, &mut owners);
             // kube-vip and old kernels leave no mark, so a configured VIP on the interface counts too.
-            if entry.is_ours || (entry.is_vip_on(&interfaces) && configured.contains(&record.address)) {
-                found.insert(record.address);
+            if entry.is_ours_or_abandoned() || (entry.is_vip_on(&interfaces) && configured.contains(&record.address)) {
+                leftovers.insert(record.address);
             }
         }
-        Ok(found)
+        Ok(leftovers)
     }
 
     /// The entries of these addresses, and of the node's addresses that decide how they are bound.
@@ -83,7 +83,8 @@ impl Addresses {
         self.listed(addresses).await
     }
 
-    /// Binding an address again verifies it, which must also find the changes that the kernel has not reported.
+    /// The entries that these bindings depend on. Binding an address again verifies it, which must also find the
+    /// changes that the kernel has not reported, so that bypasses the cache.
     pub(super) async fn list_for_binding(&self, bindings: &[Binding]) -> Result<AddressList, Error> {
         let addresses: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
         let is_any_bound =
@@ -94,6 +95,7 @@ impl Addresses {
         self.listed(&addresses).await
     }
 
+    /// The records that [`Self::listed`] needs, from the address cache.
     async fn records(&self, addresses: &BTreeSet<IpAddr>) -> Result<Vec<Record>, Error> {
         // The cache is taken out, so that the lock is not held while it loads.
         let known = locked(&self.cache).take();
@@ -108,27 +110,24 @@ impl Addresses {
 
     /// Whether the address has the form of a vipcast or kube-vip VIP.
     fn is_vip(&self, record: &Record) -> bool {
-        let has_vip_length = record.entry.length == self.length(record.address);
+        let has_vip_length = record.entry.length == self.configured_length(record.address);
         record.is_host || (has_vip_length && (record.is_deprecated || record.owner.is_some()))
     }
 
     /// Completes a record's entry with what depends on the configuration and on which processes are running.
     fn classify(&self, record: &Record, owners: &mut OwnerCache) -> AddressEntry {
-        let is_this_process = record.owner.is_some_and(|owner| self.owner.is(owner));
-        let has_other_owner = !is_this_process && record.owner.is_some_and(|owner| owners.is_alive(owner));
+        let marked_by = match record.owner {
+            None => MarkedBy::Nobody,
+            Some(owner) if self.owner.is(owner) => MarkedBy::ThisProcess,
+            Some(owner) if owners.is_alive(owner) => MarkedBy::OtherProcess,
+            Some(_) => MarkedBy::ExitedProcess,
+        };
 
         // Before Linux 5.18, only the metric names the process that relocated a VIP to `lo`.
         let looks_relocated = record.entry.index == LOOPBACK && record.entry.is_never_source;
         let is_left_on_loopback = looks_relocated && record.metric.is_some_and(|number| !owners.is_alive(number));
 
-        AddressEntry {
-            is_vip: self.is_vip(record),
-            is_this_process,
-            has_other_owner,
-            is_ours: record.owner.is_some() && !has_other_owner,
-            is_left_on_loopback,
-            ..record.entry
-        }
+        AddressEntry { is_vip: self.is_vip(record), marked_by, is_left_on_loopback, ..record.entry }
     }
 }
 

@@ -13,9 +13,9 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::address::AddressScope;
 
-use crate::host::net::interface::Uplinks;
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::listed::AddressEntry;
-use crate::host::net::return_path::IpVersion;
+use crate::host::net::routing::Uplinks;
 
 /// The index of `lo` in every network namespace.
 pub(super) const LOOPBACK: u32 = 1;

@@ -5,7 +5,6 @@
 
 use std::io;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::AddressMessage;
 use rtnetlink::sys::protocols::NETLINK_ROUTE;
@@ -70,7 +69,7 @@ fn renew(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()
         let before = now();
         let lifetime = lifetime(until, before).ok_or(io::ErrorKind::TimedOut)?;
         mark(&mut message, owner, lifetime);
-        socket.request(RouteNetlinkMessage::NewAddress(message), NLM_F_REPLACE | NLM_F_CREATE, |_| ())?;
+        socket.replace(RouteNetlinkMessage::NewAddress(message))?;
         // The lifetime starts when the kernel processes the request. After a delay, a full bind corrects it.
         if now() >= before + LATE {
             return Err(io::ErrorKind::Other.into());

@@ -30,6 +30,7 @@ pub(super) struct SharedLifetime {
     pub(super) routed: BTreeSet<IpAddr>,
 }
 
+/// Whether this process has its anchor interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AnchorInterface {
     #[default]
@@ -146,6 +147,7 @@ impl Addresses {
         let listed = self.list_for_binding(bindings).await?;
         let admitted = self.admit(bindings, &listed).await?;
         let mut outcomes = Outcomes::new();
+        // The configured interface of each address that has not failed so far.
         let mut interfaces = BTreeMap::new();
         for (binding, index) in bindings.iter().zip(admitted) {
             match index {
@@ -158,21 +160,8 @@ impl Addresses {
             }
         }
 
-        // Recorded first, so that unbinding removes the routes even if this job is cancelled.
-        locked(&self.shared).routed.extend(interfaces.keys());
-
-        // Verification also refreshes the lifetime of IPv6 routes.
-        let due = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(&listed, address));
-        let owner = self.owner.number();
-        let routes = due.map(|&address| LocalRoute { address, owner }).collect();
-        let add = move || add_routes(anchor, routes, until);
-        let failed = self.blocking("add local routes on", Anchor::name(owner), add).await?;
-        for (address, error) in failed {
+        for (address, error) in self.install_routes(anchor, &interfaces, &listed, until).await? {
             interfaces.remove(&address);
-            if !has_own_route(&listed, &address) {
-                locked(&self.shared).routed.remove(&address);
-            }
-            let error = self.failures.record(refused("bind", address, &error));
             outcomes.insert(address, Err(error));
         }
 
@@ -186,6 +175,34 @@ impl Addresses {
         let replaced = stream::iter(interfaces.into_iter().map(replace)).buffered(MAX_IN_FLIGHT);
         outcomes.extend(replaced.collect::<Vec<_>>().await);
         Ok(outcomes)
+    }
+
+    /// Adds the routes for the keys of `interfaces`, and extends the anchor. Returns the addresses that failed.
+    async fn install_routes(
+        &self,
+        anchor: Anchor,
+        interfaces: &BTreeMap<IpAddr, u32>,
+        listed: &AddressList,
+        until: Until,
+    ) -> Result<Vec<(IpAddr, Error)>, Error> {
+        // Recorded first, so that unbinding removes the routes even if this job is cancelled.
+        locked(&self.shared).routed.extend(interfaces.keys());
+
+        // An IPv6 route has a lifetime of its own, which adding it again refreshes.
+        let due = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(listed, address));
+        let owner = self.owner.number();
+        let routes = due.map(|&address| LocalRoute { address, owner }).collect();
+        let add = move || add_routes(anchor, routes, until);
+        let rejected = self.blocking("add local routes on", Anchor::name(owner), add).await?;
+
+        let mut errors = Vec::new();
+        for (address, error) in rejected {
+            if !has_own_route(listed, &address) {
+                locked(&self.shared).routed.remove(&address);
+            }
+            errors.push((address, self.failures.record(refused("bind", address, &error))));
+        }
+        Ok(errors)
     }
 
     /// Removes what this process's route for `address` replaces. Returns whether the address is new on this node.

@@ -1,4 +1,7 @@
 //! Removes VIPs from the kernel, and resets their connections.
+//!
+//! A leader is *fenced* while it cannot rule out that a successor takes over. It unbinds its VIPs then, but often binds
+//! them again moments later. Connections are therefore reset only if the address is still unbound after the fence.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -35,7 +38,8 @@ impl Addresses {
         until.is_some_and(|until| !until.is_over(now().saturating_sub(FENCE_LAG)))
     }
 
-    /// Without the address no reset can be sent, but local clients and servers still see their connections end.
+    /// Resets the connections of those addresses that stay unbound after the fence. Without the address no reset can be
+    /// sent, but local clients and servers still see their connections end.
     fn reset_later(&self, mut addresses: BTreeSet<IpAddr>) {
         let bound = self.bound.clone();
         let shared = self.shared.clone();
@@ -100,7 +104,7 @@ impl Addresses {
 
     fn may_remove(&self, address: IpAddr, entry: &AddressEntry, interfaces: &BTreeSet<u32>) -> bool {
         // A process that holds the lease now may have bound the address of an expired route.
-        if self.is_shared(address) { entry.is_ours } else { entry.is_removable(interfaces) }
+        if self.is_shared(address) { entry.is_ours_or_abandoned() } else { entry.is_removable(interfaces) }
     }
 
     /// Removes one VIP in all its forms, and forgets it. Returns whether it was listed as bound.

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
 
 use crate::host::net::ANCHOR;
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::listed::AddressEntry;
 use crate::host::net::local_route::LocalRoute;
 use crate::host::net::mark::{address_of, is_host, is_never_source, is_node_address, metric, owner_of};
-use crate::host::net::return_path::IpVersion;
 
 /// What the kernel says about an address on one interface, or about one local route.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,9 @@ pub(in crate::host::net) struct Record {
     pub(in crate::host::net) entry: AddressEntry,
     /// The vipcast that has marked it.
     pub(in crate::host::net) owner: Option<u32>,
+    /// Holds the owner's number even on kernels that do not store the rest of the mark.
     pub(in crate::host::net) metric: Option<u32>,
+    /// Whether it is a /32 or /128.
     pub(in crate::host::net) is_host: bool,
     pub(in crate::host::net) is_deprecated: bool,
     /// Whether it belongs to a point-to-point link, which can have it once for each peer.

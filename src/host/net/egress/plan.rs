@@ -1,4 +1,6 @@
 //! The egress state that the kernel should have, and the conntrack entries that contradict it. Performs no I/O.
+//!
+//! The *owner* of an egress address is the node that has it, and that translates the pods' connections to it with SNAT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,10 +29,12 @@ pub(crate) struct Plan {
 /// The connections that leave with one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Policy {
+    /// The source address that the connections get.
     pub(crate) address: IpAddr,
     pub(crate) route: Route,
     /// Whether the connections must not leave with any other address.
     pub(crate) is_guarded: bool,
+    /// The selected pods on this node.
     pub(crate) local_pods: BTreeSet<IpAddr>,
     /// The pods whose nodes forward to this one.
     pub(crate) remote_pods: BTreeMap<IpAddr, Hop>,
@@ -43,14 +47,16 @@ pub(crate) struct Policy {
     pub(crate) includes_cluster: bool,
 }
 
-/// Where the address is.
+/// Which node owns an egress address, as seen from this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
+    /// This node owns it.
     Here,
+    /// Another node owns it, and this one forwards its pods' packets through the tunnel.
     Via(Hop),
-    /// On a node that this one does not forward to.
+    /// Another node owns it, and this one does not forward to that node.
     Elsewhere,
-    /// It has no owner at the moment.
+    /// No node owns it at the moment.
     Nowhere,
 }
 
@@ -89,7 +95,7 @@ impl Plan {
     }
 
     /// Whether a connection has another source address than it would get now. While an address has no owner, its
-    /// connections are kept, because this node may resume.
+    /// connections are kept, because this node may get it back. `previous` is the plan that was in force before.
     pub(super) fn is_stale(&self, previous: &Self, flow: &Flow) -> bool {
         let is_translated = flow.final_source != flow.source;
         let Some(policy) = self.policy(flow) else {
@@ -111,7 +117,7 @@ impl Plan {
     /// Whether a connection that this node would not translate now still leaves with an egress address.
     fn has_outdated_translation(&self, previous: &Self, flow: &Flow) -> bool {
         match self.policy_with(flow.final_source) {
-            // Without an owner, this node may resume.
+            // While no node owns the address, this one may get it back, so its connections are kept.
             Some(policy) => policy.route != Route::Nowhere,
             // Any other source address was chosen by another program.
             None => previous.policy_with(flow.final_source).is_some(),

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, Parseable as _};
+use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule, NewRule};
 use rtnetlink::packet_route::route::RouteProtocol;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::mark::{PROTOCOL, host_prefix_length};
 use crate::host::net::netlink::Socket;
-use crate::host::net::return_path::IpVersion;
 use crate::host::net::step::{StepError, removed};
 
 /// The table with a route to each remote pod. The tables of forwarded addresses follow it.
@@ -19,6 +19,7 @@ pub(super) const REPLY_TABLE: u32 = 118_000;
 /// Just before the rules of the return path.
 const PRIORITY: u32 = 1178;
 
+/// `from SOURCE fwmark MARK lookup TABLE`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rule {
     version: IpVersion,
@@ -29,6 +30,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
+    /// The rule that forwards the packets of a local pod. `table` has the default route to the owner.
     pub(super) fn to_owner(pod: IpAddr, mask: MarkMask, table: u32) -> Self {
         Self { version: IpVersion::of(pod), source: Some(pod), mark: mask.egress(EgressMark::ToOwner), table }
     }
@@ -71,6 +73,7 @@ impl Rule {
     }
 }
 
+/// Adds the missing rules, and removes vipcast's other egress rules.
 pub(super) fn synchronize(socket: &mut Socket, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
     for version in IpVersion::ALL {
         let wanted: BTreeSet<Rule> = wanted.iter().copied().filter(|rule| rule.version == version).collect();
@@ -86,16 +89,16 @@ fn synchronize_version(socket: &mut Socket, version: IpVersion, wanted: &BTreeSe
     let present: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
         // A kernel without rules for this version has no leftovers either.
         Err(_) if wanted.is_empty() => return Ok(()),
-        found => found.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect(),
+        result => result.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect(),
     };
 
     for rule in wanted.difference(&present) {
-        let result = socket.request(NewRule(rule.message()), NLM_F_CREATE | NLM_F_EXCL, |_| ());
+        let result = socket.create(NewRule(rule.message()));
         result.map_err(StepError::routing(format!("add an {version} policy rule")))?;
     }
 
     for rule in present.difference(wanted) {
-        let result = removed(socket.request(DelRule(rule.message()), 0, |_| ()));
+        let result = removed(socket.execute(DelRule(rule.message())));
         result.map_err(StepError::routing(format!("remove an {version} policy rule")))?;
     }
     Ok(())

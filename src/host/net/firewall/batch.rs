@@ -11,14 +11,21 @@ use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily, NetfilterSubsystem};
 use rtnetlink::packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage};
 
-use super::expr::Family;
-use super::rules::{TYPE_IP6ADDR, TYPE_IPADDR};
+use crate::host::net::ip_version::IpVersion;
 use crate::host::net::netlink::SEQUENCE;
 
 const NFNETLINK_V0: u8 = 0;
 /// Keeps the element list below the 64 KiB limit of a netlink attribute.
 const ELEMENTS_PER_MESSAGE: usize = 1000;
 
+// Data types of the `nft` tool. A concatenation packs the type of each part into TYPE_BITS bits.
+const TYPE_IPADDR: u32 = 7;
+const TYPE_IP6ADDR: u32 = 8;
+const TYPE_INET_PROTOCOL: u32 = 12;
+const TYPE_INET_SERVICE: u32 = 13;
+const TYPE_BITS: u32 = 6;
+
+/// What a base chain may do: filter packets, translate addresses, or cause a new route lookup by changing the mark.
 #[derive(Clone, Copy)]
 pub(super) enum ChainType {
     Filter,
@@ -36,12 +43,33 @@ pub(super) struct KeyType {
 }
 
 impl KeyType {
-    pub(super) const fn address(family: Family) -> Self {
+    pub(super) const fn address(family: IpVersion) -> Self {
         match family {
-            Family::V4 => Self { datatype: TYPE_IPADDR, length: 4 },
-            Family::V6 => Self { datatype: TYPE_IP6ADDR, length: 16 },
+            IpVersion::V4 => Self { datatype: TYPE_IPADDR, length: 4 },
+            IpVersion::V6 => Self { datatype: TYPE_IP6ADDR, length: 16 },
         }
     }
+
+    /// `inet_proto . inet_service`. Each part is padded to four bytes.
+    pub(super) const PROTOCOL_AND_PORT: Self =
+        Self { datatype: (TYPE_INET_PROTOCOL << TYPE_BITS) | TYPE_INET_SERVICE, length: 8 };
+
+    /// `ipv4_addr . inet_proto . inet_service`, or the same for IPv6.
+    pub(super) const fn address_protocol_and_port(family: IpVersion) -> Self {
+        let address = Self::address(family);
+        Self {
+            datatype: (address.datatype << (2 * TYPE_BITS)) | Self::PROTOCOL_AND_PORT.datatype,
+            length: address.length + Self::PROTOCOL_AND_PORT.length,
+        }
+    }
+}
+
+/// A range of keys in an interval set.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Interval {
+    pub(super) first: Vec<u8>,
+    /// The key after the last one, or `None` if the range ends the key space.
+    pub(super) end: Option<Vec<u8>>,
 }
 
 /// Messages that the kernel applies completely or not at all.
@@ -49,6 +77,7 @@ pub(super) struct Batch {
     family: NetfilterProtoFamily,
     table: String,
     bytes: Vec<u8>,
+    /// The kernel requires an ID for each new set, which is unique within the transaction.
     last_set_id: u32,
 }
 
@@ -142,11 +171,11 @@ impl Batch {
         self.add_set_with(name, key, [flags, timeout(lifetime)], std::iter::empty());
     }
 
-    /// Each interval has its first key and the key after its last, if there is one.
-    pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[(Vec<u8>, Option<Vec<u8>>)]) {
-        let elements = intervals.iter().flat_map(|(first, after)| {
-            let start = vec![element_key(first)];
-            let end = after.as_deref().map(interval_end);
+    /// Adds a set of ranges, which must not overlap.
+    pub(super) fn add_interval_set(&mut self, name: &str, key: KeyType, intervals: &[Interval]) {
+        let elements = intervals.iter().flat_map(|interval| {
+            let start = vec![element_key(&interval.first)];
+            let end = interval.end.as_deref().map(interval_end);
             std::iter::once(start).chain(end)
         });
         self.add_set_with(name, key, [SetAttribute::Flags(SetFlags::Interval)], elements);

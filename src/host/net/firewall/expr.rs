@@ -1,5 +1,7 @@
 //! Compiles nftables matches and statements to kernel expressions. The comments give the equivalent `nft` syntax.
 
+mod routing;
+
 use std::net::IpAddr;
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -9,7 +11,11 @@ use netlink_packet_netfilter::nftables::{
 };
 use rtnetlink::packet_core::DefaultNla;
 
-use super::rules::{IPPROTO_TCP, octets};
+use crate::host::net::ip_version::IpVersion;
+
+pub(super) use self::routing::{Mark, arrived_on, is_for_this_host, leaves_through, returns_elsewhere};
+
+pub(super) const IPPROTO_TCP: u8 = 6;
 
 // netlink-packet-netfilter has no types for `nat`, `ct`, `dynset` and `exthdr`. These attributes are from
 // linux/netfilter/nf_tables.h.
@@ -26,9 +32,9 @@ const NFTA_EXTHDR_LEN: u16 = 4;
 const NFTA_EXTHDR_OP: u16 = 6;
 const NFTA_EXTHDR_SREG: u16 = 7;
 const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
-pub(super) const NFTA_CT_DREG: u16 = 1;
-pub(super) const NFTA_CT_KEY: u16 = 2;
-pub(super) const NFTA_CT_DIRECTION: u16 = 3;
+const NFTA_CT_DREG: u16 = 1;
+const NFTA_CT_KEY: u16 = 2;
+const NFTA_CT_DIRECTION: u16 = 3;
 pub(super) const IP_CT_DIR_ORIGINAL: u8 = 0;
 const IP_CT_DIR_REPLY: u8 = 1;
 
@@ -48,22 +54,15 @@ const MSS_VALUE_LENGTH: u32 = 2;
 const PORT_LENGTH: u32 = 2;
 
 /// Every statement starts at this register. Longer values continue in the following registers.
-pub(super) const REGISTER: Register = Register::Reg32_00;
+const REGISTER: Register = Register::Reg32_00;
 const REGISTER_LENGTH: u32 = 4;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Family {
-    V4,
-    V6,
-}
+/// The expressions of one match or statement. A rule is a sequence of these.
+pub(super) type Statement = Vec<Expressions>;
 
-impl Family {
-    pub(super) const fn of(address: IpAddr) -> Self {
-        if address.is_ipv4() { Self::V4 } else { Self::V6 }
-    }
-
+impl IpVersion {
     /// `meta nfproto FAMILY`
-    pub(super) fn matches(self) -> Vec<Expressions> {
+    pub(super) fn matches(self) -> Statement {
         Field::Family.is(&[self.nfproto()])
     }
 
@@ -87,17 +86,19 @@ pub(super) enum Field {
     /// `oifname`
     OutputName,
     /// `ip saddr` or `ip6 saddr`
-    Source(Family),
+    Source(IpVersion),
     /// `ct original ip saddr`: the source before SNAT.
-    OriginalSource(Family),
+    OriginalSource(IpVersion),
+    /// `ct original ip daddr`: the destination before DNAT.
+    OriginalDestination(IpVersion),
     /// `ct reply ip daddr`: the source after SNAT.
-    TranslatedSource(Family),
+    TranslatedSource(IpVersion),
     /// `ct status`
     Status,
     /// `tcp flags`
     TcpFlags,
     /// `ip daddr` or `ip6 daddr`
-    Destination(Family),
+    Destination(IpVersion),
     /// `th dport`
     DestinationPort,
     /// `ct direction`
@@ -111,7 +112,7 @@ pub(super) enum Field {
 impl Field {
     /// The bytes that it occupies in registers and in a concatenated set key.
     pub(super) const fn padded_length(self) -> u32 {
-        if matches!(self, Self::Source(Family::V6) | Self::Destination(Family::V6)) {
+        if matches!(self, Self::Source(IpVersion::V6) | Self::Destination(IpVersion::V6)) {
             4 * REGISTER_LENGTH
         } else {
             REGISTER_LENGTH
@@ -119,21 +120,21 @@ impl Field {
     }
 
     /// `FIELD == VALUE`
-    pub(super) fn is(self, value: &[u8]) -> Vec<Expressions> {
+    pub(super) fn is(self, value: &[u8]) -> Statement {
         self.compare(Operator::Equal, value)
     }
 
     /// `FIELD != VALUE`
-    pub(super) fn is_not(self, value: &[u8]) -> Vec<Expressions> {
+    pub(super) fn is_not(self, value: &[u8]) -> Statement {
         self.compare(Operator::NotEqual, value)
     }
 
     /// `FIELD & BITS == 0`, for a field of 32 bits in host byte order.
-    pub(super) fn lacks(self, bits: u32) -> Vec<Expressions> {
+    pub(super) fn lacks(self, bits: u32) -> Statement {
         vec![self.load(REGISTER.into()), and_xor(bits, 0), compare(Operator::Equal, 0)]
     }
 
-    fn compare(self, operator: Operator, value: &[u8]) -> Vec<Expressions> {
+    fn compare(self, operator: Operator, value: &[u8]) -> Statement {
         let value = Cmp::Data(DataAttribute::Value(value.to_vec()));
         vec![
             self.load(REGISTER.into()),
@@ -152,16 +153,18 @@ impl Field {
             Self::Protocol => meta(MetaKey::L4Proto),
             Self::InputName => meta(MetaKey::Iifname),
             Self::OutputName => meta(MetaKey::Oifname),
-            Self::Source(Family::V4) => address(IPV4_SOURCE_OFFSET),
-            Self::Source(Family::V6) => address(IPV6_SOURCE_OFFSET),
-            Self::OriginalSource(Family::V4) => conntrack(libc::NFT_CT_SRC_IP, Some(IP_CT_DIR_ORIGINAL)),
-            Self::OriginalSource(Family::V6) => conntrack(libc::NFT_CT_SRC_IP6, Some(IP_CT_DIR_ORIGINAL)),
-            Self::TranslatedSource(Family::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
-            Self::TranslatedSource(Family::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
+            Self::Source(IpVersion::V4) => address(IPV4_SOURCE_OFFSET),
+            Self::Source(IpVersion::V6) => address(IPV6_SOURCE_OFFSET),
+            Self::OriginalSource(IpVersion::V4) => conntrack(libc::NFT_CT_SRC_IP, Some(IP_CT_DIR_ORIGINAL)),
+            Self::OriginalSource(IpVersion::V6) => conntrack(libc::NFT_CT_SRC_IP6, Some(IP_CT_DIR_ORIGINAL)),
+            Self::OriginalDestination(IpVersion::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_ORIGINAL)),
+            Self::OriginalDestination(IpVersion::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_ORIGINAL)),
+            Self::TranslatedSource(IpVersion::V4) => conntrack(libc::NFT_CT_DST_IP, Some(IP_CT_DIR_REPLY)),
+            Self::TranslatedSource(IpVersion::V6) => conntrack(libc::NFT_CT_DST_IP6, Some(IP_CT_DIR_REPLY)),
             Self::Status => conntrack(libc::NFT_CT_STATUS, None),
             Self::TcpFlags => transport(TCP_FLAGS_OFFSET, 1),
-            Self::Destination(Family::V4) => address(IPV4_DESTINATION_OFFSET),
-            Self::Destination(Family::V6) => address(IPV6_DESTINATION_OFFSET),
+            Self::Destination(IpVersion::V4) => address(IPV4_DESTINATION_OFFSET),
+            Self::Destination(IpVersion::V6) => address(IPV6_DESTINATION_OFFSET),
             Self::DestinationPort => transport(DESTINATION_PORT_OFFSET, PORT_LENGTH),
             Self::Direction => conntrack(libc::NFT_CT_DIRECTION, None),
             Self::OriginalPort => conntrack(libc::NFT_CT_PROTO_DST, Some(IP_CT_DIR_ORIGINAL)),
@@ -192,7 +195,7 @@ fn load_conntrack(register: u32, key: i32, direction: Option<u8>) -> Expressions
 }
 
 /// `FIELD . FIELD … @SET`
-pub(super) fn in_set(fields: &[Field], set: &str) -> Vec<Expressions> {
+pub(super) fn in_set(fields: &[Field], set: &str) -> Statement {
     let mut expressions = Vec::new();
     let mut register = u32::from(REGISTER);
     for field in fields {
@@ -204,14 +207,14 @@ pub(super) fn in_set(fields: &[Field], set: &str) -> Vec<Expressions> {
 }
 
 /// `FIELD != @SET`
-pub(super) fn not_in_set(field: Field, set: &str) -> Vec<Expressions> {
+pub(super) fn not_in_set(field: Field, set: &str) -> Statement {
     let inverted = Lookup::Flags(libc::NFT_LOOKUP_F_INV.cast_unsigned());
     let lookup = vec![Lookup::Set(set.to_owned()), Lookup::SourceRegister(REGISTER), inverted];
     vec![field.load(REGISTER.into()), Expressions::Lookup(lookup)]
 }
 
 /// `update @SET { FIELD }`
-pub(super) fn update_set(set: &str, field: Field) -> Vec<Expressions> {
+pub(super) fn update_set(set: &str, field: Field) -> Statement {
     let attributes = vec![
         DefaultNla::new(NFTA_DYNSET_SET_NAME, [set.as_bytes(), b"\0"].concat()),
         be32(NFTA_DYNSET_OP, libc::NFT_DYNSET_OP_UPDATE.cast_unsigned()),
@@ -221,29 +224,29 @@ pub(super) fn update_set(set: &str, field: Field) -> Vec<Expressions> {
 }
 
 /// `accept` for `NF_ACCEPT`, `drop` for `NF_DROP`
-pub(super) fn verdict(code: i32) -> Vec<Expressions> {
+pub(super) fn verdict(code: i32) -> Statement {
     let code = VerdictAttribute::Code(Verdict::Other(code.cast_unsigned()));
     vec![immediate(Register::Verdict, DataAttribute::Verdict(vec![code]))]
 }
 
 /// `dnat to :PORT`. Unlike `redirect`, it keeps the address, so it also works on an unnumbered interface.
-pub(super) fn dnat_to_port(family: Family, port: u16) -> Vec<Expressions> {
+pub(super) fn dnat_to_port(family: IpVersion, port: u16) -> Statement {
     vec![load_port(port), nat(libc::NFT_NAT_DNAT, family, NFTA_NAT_REG_PROTO_MIN)]
 }
 
 /// `snat to ADDRESS`
-pub(super) fn snat_to(address: IpAddr) -> Vec<Expressions> {
+pub(super) fn snat_to(address: IpAddr) -> Statement {
     let load = immediate(REGISTER, DataAttribute::Value(octets(address)));
-    vec![load, nat(libc::NFT_NAT_SNAT, Family::of(address), NFTA_NAT_REG_ADDR_MIN)]
+    vec![load, nat(libc::NFT_NAT_SNAT, IpVersion::of(address), NFTA_NAT_REG_ADDR_MIN)]
 }
 
 /// `snat to ip saddr`. Unlike `accept`, it keeps other tables from translating the connection.
-pub(super) fn snat_to_itself(family: Family) -> Vec<Expressions> {
+pub(super) fn snat_to_itself(family: IpVersion) -> Statement {
     vec![Field::Source(family).load(REGISTER.into()), nat(libc::NFT_NAT_SNAT, family, NFTA_NAT_REG_ADDR_MIN)]
 }
 
 /// `operand` tells what the register holds.
-fn nat(kind: i32, family: Family, operand: u16) -> Expressions {
+fn nat(kind: i32, family: IpVersion, operand: u16) -> Expressions {
     let attributes = vec![
         be32(NFTA_NAT_TYPE, kind.cast_unsigned()),
         be32(NFTA_NAT_FAMILY, family.nfproto().into()),
@@ -253,7 +256,7 @@ fn nat(kind: i32, family: Family, operand: u16) -> Expressions {
 }
 
 /// `tcp flags syn tcp option maxseg size set MSS`. The kernel never raises the value.
-pub(super) fn clamp_mss(mss: u16) -> Vec<Expressions> {
+pub(super) fn clamp_mss(mss: u16) -> Statement {
     let attributes = vec![
         DefaultNla::new(NFTA_EXTHDR_TYPE, vec![TCP_OPTION_MSS]),
         be32(NFTA_EXTHDR_OFFSET, MSS_VALUE_OFFSET),
@@ -277,7 +280,7 @@ pub(super) fn clamp_mss(mss: u16) -> Vec<Expressions> {
 }
 
 /// `tcp dport set PORT`
-pub(super) fn set_tcp_port(port: u16) -> Vec<Expressions> {
+pub(super) fn set_tcp_port(port: u16) -> Statement {
     let write = Expressions::Payload(vec![
         Payload::SourceRegister(REGISTER),
         Payload::Base(libc::NFT_PAYLOAD_TRANSPORT_HEADER.cast_unsigned()),
@@ -297,15 +300,15 @@ fn immediate(register: Register, data: DataAttribute) -> Expressions {
     Expressions::Immediate(vec![Immediate::DestinationRegister(register), Immediate::Data(data)])
 }
 
-pub(super) fn be32(kind: u16, value: u32) -> DefaultNla {
+fn be32(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }
 
-pub(super) fn compare(operator: Operator, value: u32) -> Expressions {
+fn compare(operator: Operator, value: u32) -> Expressions {
     Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), Cmp::Data(data(value))])
 }
 
-pub(super) fn and_xor(mask: u32, xor: u32) -> Expressions {
+fn and_xor(mask: u32, xor: u32) -> Expressions {
     bitwise(mask.to_ne_bytes().to_vec(), xor.to_ne_bytes().to_vec())
 }
 
@@ -322,4 +325,11 @@ fn bitwise(mask: Vec<u8>, xor: Vec<u8>) -> Expressions {
 /// Marks, status bits and interface indexes are in host byte order.
 fn data(value: u32) -> DataAttribute {
     DataAttribute::Value(value.to_ne_bytes().to_vec())
+}
+
+pub(super) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(v4) => v4.octets().to_vec(),
+        IpAddr::V6(v6) => v6.octets().to_vec(),
+    }
 }

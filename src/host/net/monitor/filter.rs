@@ -4,7 +4,7 @@
 
 use socket2::SockFilter;
 
-use crate::host::net::lan::{ACCEPT, DROP, IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD};
+use crate::host::net::bpf::{ACCEPT, DROP, load_u8, load_u16, load_u32, skip_unless_equal};
 use crate::host::net::netlink::SEQUENCE;
 
 // Offsets in `struct nlmsghdr`, and in the `struct rtmsg` that follows it.
@@ -46,15 +46,15 @@ impl Match {
 
     /// Accepts a matching message, and otherwise continues after the last instruction.
     fn instructions(self) -> Vec<SockFilter> {
-        let load_type = SockFilter::new(LOAD_HALF, 0, 0, TYPE);
+        let load_type = load_u16(TYPE);
         let message_type = self.message_type.to_be().into();
         match self.field {
-            None => vec![load_type, SockFilter::new(IF_EQUAL, 0, 1, message_type), ACCEPT],
+            None => vec![load_type, skip_unless_equal(message_type, 1), ACCEPT],
             Some(Field { offset, value }) => vec![
                 load_type,
-                SockFilter::new(IF_EQUAL, 0, 3, message_type),
-                SockFilter::new(LOAD_BYTE, 0, 0, offset),
-                SockFilter::new(IF_EQUAL, 0, 1, value.into()),
+                skip_unless_equal(message_type, 3),
+                load_u8(offset),
+                skip_unless_equal(value.into(), 1),
                 ACCEPT,
             ],
         }
@@ -63,16 +63,12 @@ impl Match {
 
 /// Accepts the notifications that fit one of `matches`.
 pub(in crate::host::net) fn accepting(matches: &[Match]) -> Vec<SockFilter> {
-    matches.iter().flat_map(|one| one.instructions()).chain([DROP]).collect()
+    matches.iter().flat_map(|kind| kind.instructions()).chain([DROP]).collect()
 }
 
 /// The same, except for those that a vipcast process has caused.
 pub(super) fn accepting_foreign(matches: &[Match]) -> Vec<SockFilter> {
-    let mut program = vec![
-        SockFilter::new(LOAD_WORD, 0, 0, SEQUENCE_NUMBER),
-        SockFilter::new(IF_EQUAL, 0, 1, SEQUENCE.to_be()),
-        DROP,
-    ];
+    let mut program = vec![load_u32(SEQUENCE_NUMBER), skip_unless_equal(SEQUENCE.to_be(), 1), DROP];
     program.extend(accepting(matches));
     program
 }

@@ -47,7 +47,9 @@ pub(crate) enum Subject {
 /// The notifications that one socket receives.
 #[derive(Debug)]
 pub(super) struct Subscription {
+    /// The netlink family.
     pub(super) protocol: isize,
+    /// The multicast groups to join.
     pub(super) groups: Vec<u32>,
     /// Applied in the kernel.
     pub(super) matches: Vec<Match>,
@@ -57,32 +59,65 @@ pub(super) struct Subscription {
 
 impl Subject {
     pub(super) fn subscriptions(self) -> Vec<Subscription> {
-        let routing =
-            |groups, matches, is_relevant| Subscription { protocol: NETLINK_ROUTE, groups, matches, is_relevant };
-
         match self {
-            Self::ReturnPath => {
-                let defaults = [RTM_NEWROUTE, RTM_DELROUTE].map(Match::default_route);
-                let matches = [&defaults[..], &[Match::any(RTM_DELRULE)]].concat();
-                vec![routing([ROUTES, RULES].concat(), matches, concerns_return_path)]
-            }
-            Self::Egress => {
-                let groups = [ROUTES, RULES, [RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR]].concat();
-                let mut matches = Vec::from([RTM_DELRULE, RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR].map(Match::any));
-                matches.push(Match::removed_route(PROTOCOL));
+            Self::ReturnPath => vec![Subscription::return_path()],
+            Self::Egress => vec![Subscription::egress_tunnel(), Subscription::egress_guard()],
+            Self::Vlans => vec![Subscription::vlans()],
+            Self::Routes { protocol } => vec![Subscription::routes(protocol)],
+        }
+    }
+}
 
-                let nftables = Subscription {
-                    protocol: NETLINK_NETFILTER,
-                    groups: vec![NFNLGRP_NFTABLES],
-                    matches: [NFT_DELTABLE, NFT_DELCHAIN, NFT_DELRULE, NFT_DELSET].map(Match::any).into(),
-                    is_relevant: concerns_guard,
-                };
-                vec![routing(groups, matches, concerns_tunnel), nftables]
-            }
-            Self::Vlans => vec![routing(vec![RTNLGRP_LINK], vec![Match::any(RTM_DELLINK)], concerns_vlan)],
-            Self::Routes { protocol } => {
-                vec![routing(ROUTES.into(), vec![Match::removed_route(protocol)], |_, _| true)]
-            }
+impl Subscription {
+    fn return_path() -> Self {
+        Self {
+            protocol: NETLINK_ROUTE,
+            groups: [ROUTES, RULES].concat(),
+            matches: vec![
+                Match::default_route(RTM_NEWROUTE),
+                Match::default_route(RTM_DELROUTE),
+                Match::any(RTM_DELRULE),
+            ],
+            is_relevant: concerns_return_path,
+        }
+    }
+
+    fn egress_tunnel() -> Self {
+        let mut matches = Vec::from([RTM_DELRULE, RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR].map(Match::any));
+        matches.push(Match::removed_route(PROTOCOL));
+        Self {
+            protocol: NETLINK_ROUTE,
+            groups: [ROUTES, RULES, [RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR]].concat(),
+            matches,
+            is_relevant: concerns_tunnel,
+        }
+    }
+
+    fn egress_guard() -> Self {
+        Self {
+            protocol: NETLINK_NETFILTER,
+            groups: vec![NFNLGRP_NFTABLES],
+            matches: [NFT_DELTABLE, NFT_DELCHAIN, NFT_DELRULE, NFT_DELSET].map(Match::any).into(),
+            is_relevant: concerns_guard,
+        }
+    }
+
+    fn vlans() -> Self {
+        Self {
+            protocol: NETLINK_ROUTE,
+            groups: vec![RTNLGRP_LINK],
+            matches: vec![Match::any(RTM_DELLINK)],
+            is_relevant: concerns_vlan,
+        }
+    }
+
+    fn routes(route_protocol: u8) -> Self {
+        Self {
+            protocol: NETLINK_ROUTE,
+            groups: ROUTES.into(),
+            matches: vec![Match::removed_route(route_protocol)],
+            // The socket filter passes only these routes.
+            is_relevant: |_, _| true,
         }
     }
 }

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteType, RouteVia};
 
-use super::{IpVersion, PROTOCOL};
+use super::IpVersion;
+use crate::host::net::mark::PROTOCOL;
+use crate::host::net::routing::DEFAULT_ROUTE_PREFIX_LENGTH;
 use crate::host::net::{Error, dump};
 
 /// One next hop of a default route.
@@ -14,7 +16,9 @@ pub(crate) struct DefaultRoute {
     /// Whether it is in the main table and applies to all source addresses.
     pub(crate) is_main: bool,
     pub(crate) metric: u32,
+    /// The index of the outgoing interface.
     pub(crate) index: u32,
+    /// `None` on a point-to-point link.
     pub(crate) gateway: Option<IpAddr>,
 }
 
@@ -26,17 +30,22 @@ pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
         filter.header.address_family = version.family();
         filter.header.kind = RouteType::Unicast;
 
-        let routes = dump::routes(filter, 0, move |route: RouteMessage| {
-            let RouteHeader { address_family, kind, protocol, .. } = route.header;
-            let is_wanted = address_family == version.family() && kind == RouteType::Unicast;
-            let is_ours = u8::from(protocol) == PROTOCOL;
-            (is_wanted && !is_ours).then(|| next_hops(version, &route))
-        });
+        let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| select(version, &route));
         all.extend(routes.await?.into_iter().flatten());
     }
     Ok(all)
 }
 
+/// The next hops of another program's unicast route. Kernels before 4.20 ignore the dump's filter, so this repeats it.
+fn select(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
+    let RouteHeader { address_family, kind, protocol, .. } = route.header;
+    if address_family != version.family() || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
+        return None;
+    }
+    Some(next_hops(version, route))
+}
+
+/// One entry for an ordinary route, and one per next hop for a multipath route.
 pub(super) fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<DefaultRoute> {
     let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.source_prefix_length == 0;
     let mut metric = 0;

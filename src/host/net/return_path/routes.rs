@@ -3,19 +3,22 @@
 use std::io::ErrorKind;
 use std::net::IpAddr;
 
-use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, Parseable as _};
+use rtnetlink::packet_core::Parseable as _;
 use rtnetlink::packet_route::RouteNetlinkMessage::{DelRoute, GetRoute, NewRoute};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType, RouteVia,
 };
 
 use super::defaults::{DefaultRoute, next_hops};
-use super::{Error, IpVersion, Network, PROTOCOL, Slot, SyncPass};
+use super::{IpVersion, Network, Slot, SyncPass};
+use crate::host::net::StepError;
+use crate::host::net::mark::PROTOCOL;
 
 /// The default route that a network's table should have.
 struct DesiredRoute<'a> {
     slot: Slot,
     network: &'a Network,
+    /// `None` on a point-to-point link.
     gateway: Option<IpAddr>,
 }
 
@@ -25,15 +28,10 @@ impl DesiredRoute<'_> {
     }
 }
 
-pub(super) fn synchronize(sync: &mut SyncPass<'_>, networks: &[(Slot, Network)]) -> Result<(), Error> {
+/// Makes the tables of `networks` hold exactly their default routes, and empties the tables of exited processes.
+pub(super) fn synchronize(sync: &mut SyncPass<'_>, networks: &[(Slot, Network)]) -> Result<(), StepError> {
     for version in IpVersion::ALL {
-        let mut missing = Vec::new();
-        for (slot, network) in networks {
-            if let Some(&gateway) = network.gateways.get(&version) {
-                missing.push(DesiredRoute { slot: *slot, network, gateway });
-            }
-        }
-
+        let mut missing = desired_routes(version, networks);
         for (slot, route) in list(sync, version)? {
             let hops = next_hops(version, &route);
             if let Some(hop) = hops.first()
@@ -45,31 +43,45 @@ pub(super) fn synchronize(sync: &mut SyncPass<'_>, networks: &[(Slot, Network)])
             }
         }
 
-        for DesiredRoute { slot, network, gateway } in missing {
-            let what = format!("add the {version} default route through {} to table {}", network.name, slot.table());
-            sync.change(
-                what,
-                NewRoute(default_route(version, slot, network.index, gateway)),
-                NLM_F_CREATE | NLM_F_EXCL,
-            );
+        for route in missing {
+            add(sync, version, &route);
         }
     }
     Ok(())
+}
+
+/// One route for each network that has a gateway of this IP version.
+fn desired_routes(version: IpVersion, networks: &[(Slot, Network)]) -> Vec<DesiredRoute<'_>> {
+    let mut routes = Vec::new();
+    for (slot, network) in networks {
+        if let Some(&gateway) = network.gateways.get(&version) {
+            routes.push(DesiredRoute { slot: *slot, network, gateway });
+        }
+    }
+    routes
+}
+
+fn add(sync: &mut SyncPass<'_>, version: IpVersion, route: &DesiredRoute<'_>) {
+    let DesiredRoute { slot, network, gateway } = *route;
+    let step = format!("add the {version} default route through {} to table {}", network.name, slot.table());
+    let result = sync.socket.create(NewRoute(default_route(version, slot, network.index, gateway)));
+    sync.record(step, result);
 }
 
 fn remove(sync: &mut SyncPass<'_>, version: IpVersion, slot: Slot) {
     let mut route = in_table(version, slot);
     // Match any scope.
     route.header.scope = RouteScope::NoWhere;
-    let what = format!("remove the {version} route from table {}", slot.table());
-    sync.remove_unless_foreign(slot, what, DelRoute(route));
+    let step = format!("remove the {version} route from table {}", slot.table());
+    sync.remove_unless_foreign(slot, step, DelRoute(route));
 }
 
 /// The routes of all vipcast processes.
-fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteMessage)>, Error> {
+fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<(Slot, RouteMessage)>, StepError> {
     match sync.socket.dump(GetRoute(base_route(version)), |payload| parse_own_route(version, payload)) {
+        // A routing table does not exist until it has a route.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        result => result.map_err(Error::routing(format!("list the {version} routes"))),
+        result => result.map_err(StepError::routing(format!("list the {version} routes"))),
     }
 }
 

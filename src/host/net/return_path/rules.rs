@@ -5,18 +5,21 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{DelRule, GetRule};
 use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
-use super::{Error, IpVersion, Network, PROTOCOL, Slot, SyncPass};
+use super::{IpVersion, Network, Slot, SyncPass};
+use crate::host::net::StepError;
 use crate::host::net::fwmark::{Fwmark, MarkMask};
+use crate::host::net::mark::PROTOCOL;
 
 /// Identifies one of vipcast's rules. The mark distinguishes it from a rule that a process with another mask has left.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Key {
+pub(super) struct RuleKey {
     pub(super) priority: u32,
     pub(super) interface: Option<String>,
     pub(super) mark: Option<Fwmark>,
 }
 
-impl Key {
+impl RuleKey {
+    /// Returns `None` for another program's rule.
     fn of(rule: &RuleMessage) -> Option<Self> {
         let mut priority = None;
         let mut interface = None;
@@ -46,15 +49,28 @@ impl Key {
         rule
     }
 
-    pub(super) fn rule(&self, version: IpVersion, action: RuleAction, more: Vec<RuleAttribute>) -> RuleMessage {
-        let mut rule = self.selector(version);
-        rule.header.action = action;
-        rule.attributes.extend(more);
-        rule
+    /// The complete rule, with its action and the attributes that the action needs.
+    pub(super) fn with_action(self, version: IpVersion, action: RuleAction, arguments: &[RuleAttribute]) -> Rule {
+        let mut message = self.selector(version);
+        message.header.action = action;
+        message.attributes.extend_from_slice(arguments);
+        Rule { key: self, message }
     }
 }
 
-pub(super) fn synchronize(sync: &mut SyncPass<'_>, mask: MarkMask, networks: &[(Slot, Network)]) -> Result<(), Error> {
+/// A rule that should exist.
+pub(super) struct Rule {
+    key: RuleKey,
+    /// The request that adds it.
+    pub(super) message: RuleMessage,
+}
+
+/// Adds the missing rules of `networks`, and removes all others except those of running processes.
+pub(super) fn synchronize(
+    sync: &mut SyncPass<'_>,
+    mask: MarkMask,
+    networks: &[(Slot, Network)],
+) -> Result<(), StepError> {
     for version in IpVersion::ALL {
         let routed = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
         let wanted: Vec<_> = routed.flat_map(|(slot, network)| rules(version, mask, *slot, &network.name)).collect();
@@ -65,49 +81,53 @@ pub(super) fn synchronize(sync: &mut SyncPass<'_>, mask: MarkMask, networks: &[(
         };
 
         for key in &present {
-            if wanted.iter().any(|(wanted, _)| wanted == key) {
+            if wanted.iter().any(|rule| rule.key == *key) {
                 continue;
             }
+            // A rule outside the slots is a record of the `valid_mark` module.
             let Some(slot) = Slot::of_priority(key.priority) else { continue };
-            let what = format!("remove the {version} rule {}", key.priority);
-            sync.remove_unless_foreign(slot, what, DelRule(key.selector(version)));
+            let step = format!("remove the {version} rule {}", key.priority);
+            sync.remove_unless_foreign(slot, step, DelRule(key.selector(version)));
         }
 
-        for (_, rule) in wanted.into_iter().filter(|(key, _)| !present.contains(key)) {
-            sync.add_rule(version, rule);
+        for rule in wanted.into_iter().filter(|rule| !present.contains(&rule.key)) {
+            sync.add_rule(version, rule.message);
         }
     }
     Ok(())
 }
 
 /// The rules of all vipcast processes.
-pub(super) fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<Key>, Error> {
+pub(super) fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<RuleKey>, StepError> {
     let mut filter = RuleMessage::default();
     filter.header.family = version.family();
-    let select = |payload: &[u8]| Key::of(&RuleMessage::parse(payload).ok()?);
-    sync.socket.dump(GetRule(filter), select).map_err(Error::routing(format!("list the {version} policy rules")))
+    let select = |payload: &[u8]| RuleKey::of(&RuleMessage::parse(payload).ok()?);
+    sync.socket.dump(GetRule(filter), select).map_err(StepError::routing(format!("list the {version} policy rules")))
 }
 
 /// The kernel looks a marked request up twice: to forward it, with the network's interface as `iif`, and in reverse for
 /// `rp_filter`, with the outgoing interface as `iif`. Only the reverse lookup and replies may use the network's table.
-fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [(Key, RuleMessage); 4] {
+fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [Rule; 4] {
     use RuleAttribute::{Goto, SuppressPrefixLen, Table};
+
     // Each slot has four consecutive priorities. The last is only the target of the `goto`.
     let first = slot.first_priority();
+    let last = first + 3;
+    let end = RuleKey { priority: last, interface: None, mark: None }.with_action(version, RuleAction::Nop, &[]);
+
+    // The lookup that forwards a request skips the next two rules.
     let number = slot.number();
-    let rule = |priority, interface: Option<&str>, mark, action, more| {
-        let key = Key { priority, interface: interface.map(str::to_owned), mark };
-        let rule = key.rule(version, action, more);
-        (key, rule)
-    };
-    let end = first + 3;
-    let main = Table(RouteHeader::RT_TABLE_MAIN.into());
-    [
-        rule(end, None, None, RuleAction::Nop, Vec::new()),
-        // The lookup that forwards a request skips the next two rules.
-        rule(first, Some(interface), Some(mask.network(number)), RuleAction::Goto, vec![Goto(end)]),
-        // On a hairpin both lookups have the same `iif`, but the backend has a more specific route than the default.
-        rule(first + 1, None, Some(mask.hairpin(number)), RuleAction::ToTable, vec![main, SuppressPrefixLen(0)]),
-        rule(first + 2, None, Some(mask.network_or_hairpin(number)), RuleAction::ToTable, vec![Table(slot.table())]),
-    ]
+    let key = RuleKey { priority: first, interface: Some(interface.to_owned()), mark: Some(mask.network(number)) };
+    let request = key.with_action(version, RuleAction::Goto, &[Goto(last)]);
+
+    // A hairpin is a request that leaves through the interface on which it arrived. Both lookups then have the same
+    // `iif`, but the backend has a more specific route than the default.
+    let key = RuleKey { priority: first + 1, interface: None, mark: Some(mask.hairpin(number)) };
+    let main_table = Table(RouteHeader::RT_TABLE_MAIN.into());
+    let hairpin = key.with_action(version, RuleAction::ToTable, &[main_table, SuppressPrefixLen(0)]);
+
+    let key = RuleKey { priority: first + 2, interface: None, mark: Some(mask.network_or_hairpin(number)) };
+    let reply = key.with_action(version, RuleAction::ToTable, &[Table(slot.table())]);
+
+    [end, request, hairpin, reply]
 }

@@ -9,68 +9,77 @@ use rtnetlink::packet_route::RouteNetlinkMessage::{self, DelRule, SetLink};
 use rtnetlink::packet_route::rule::RuleAction;
 
 use super::IpVersion::V4;
-use super::rules::{self, Key};
+use super::rules::{self, RuleKey};
 use super::slot::BASE_NUMBER;
-use super::{Error, Network, Slot, SyncPass};
+use super::{Network, Slot, SyncPass};
+use crate::host::net::StepError;
 use crate::host::net::interface::set_ipv4_option;
 
+/// The priority of those `nop` rules, just before the rules of the first slot.
 const RECORD_PRIORITY: u32 = BASE_NUMBER - 1;
 
 /// From linux/ip.h.
 const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
+const OFF: u32 = 0;
+const ON: u32 = 1;
 
+/// Turns the setting on for the IPv4 `networks`, and off on the recorded interfaces that no longer need it.
+///
 /// `changed` remembers the interfaces that had a record, in case another program removes the rule.
 pub(super) fn synchronize(
     sync: &mut SyncPass<'_>,
     networks: &[(Slot, Network)],
     changed: &mut BTreeSet<String>,
-) -> Result<(), Error> {
+) -> Result<(), StepError> {
     let keys = rules::list(sync, V4)?;
-    let (records, in_use): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
+    let (records, in_use): (Vec<RuleKey>, Vec<RuleKey>) =
+        keys.into_iter().partition(|key| key.priority == RECORD_PRIORITY);
     restore_unused(sync, &records, &in_use);
 
-    let known = std::mem::take(changed);
+    let previously_changed = std::mem::take(changed);
     for (_, Network { name, gateways, .. }) in networks {
         if !gateways.contains_key(&V4) {
             continue;
         }
 
         let is_off = is_turned_off(name)?;
-        let record = Key { priority: RECORD_PRIORITY, interface: Some(name.clone()), mark: None };
+        let record = RuleKey { priority: RECORD_PRIORITY, interface: Some(name.clone()), mark: None };
 
         // The record precedes the change, so that a crash in between cannot leave the setting on for good.
         let mut is_recorded = records.contains(&record);
-        if !is_recorded && (is_off || known.contains(name)) {
-            is_recorded = sync.add_rule(V4, record.rule(V4, RuleAction::Nop, Vec::new()));
+        if !is_recorded && (is_off || previously_changed.contains(name)) {
+            let rule = record.with_action(V4, RuleAction::Nop, &[]);
+            is_recorded = sync.add_rule(V4, rule.message);
         }
         if is_recorded {
             changed.insert(name.clone());
         }
         if is_recorded && is_off {
-            sync.change(format!("set src_valid_mark on {name}"), set(name, true), 0);
+            let result = sync.socket.execute(set_valid_mark(name, ON));
+            sync.record(format!("set src_valid_mark on {name}"), result);
         }
     }
     Ok(())
 }
 
 /// Turns the setting off again on the recorded interfaces that no rule uses.
-fn restore_unused(sync: &mut SyncPass<'_>, records: &[Key], in_use: &[Key]) {
+fn restore_unused(sync: &mut SyncPass<'_>, records: &[RuleKey], in_use: &[RuleKey]) {
     for record in records {
         if in_use.iter().any(|key| key.interface == record.interface) {
             continue;
         }
         let Some(name) = &record.interface else { continue };
-        sync.remove(format!("restore src_valid_mark on {name}"), set(name, false));
+        sync.remove(format!("restore src_valid_mark on {name}"), set_valid_mark(name, OFF));
         sync.remove(format!("remove the IPv4 rule {RECORD_PRIORITY}"), DelRule(record.selector(V4)));
     }
 }
 
-fn is_turned_off(name: &str) -> Result<bool, Error> {
+fn is_turned_off(name: &str) -> Result<bool, StepError> {
     let path = format!("/proc/sys/net/ipv4/conf/{name}/src_valid_mark");
-    let value = fs::read_to_string(&path).map_err(Error::routing(format!("read {path}")))?;
+    let value = fs::read_to_string(&path).map_err(StepError::routing(format!("read {path}")))?;
     Ok(value.trim() == "0")
 }
 
-fn set(interface: &str, is_on: bool) -> RouteNetlinkMessage {
-    SetLink(set_ipv4_option(interface, IPV4_DEVCONF_SRC_VMARK, is_on.into()))
+fn set_valid_mark(interface: &str, value: u32) -> RouteNetlinkMessage {
+    SetLink(set_ipv4_option(interface, IPV4_DEVCONF_SRC_VMARK, value))
 }

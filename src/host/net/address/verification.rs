@@ -1,0 +1,107 @@
+//! Confirms that newly added addresses work, before they are announced.
+//!
+//! A network manager may remove an address at once, and the kernel completes an IPv6 address asynchronously.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use rtnetlink::packet_route::route::RouteType;
+
+use super::{Addresses, Binding, MAX_IN_FLIGHT};
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::host::net::error::Error;
+use crate::host::net::listed::{AddressList, entry_on};
+use crate::host::net::mark::PROTOCOL;
+use crate::host::net::routing::route_lookup;
+
+/// How long to wait for the local route of a new address.
+pub(super) const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the notification of a new IPv6 address before all addresses are listed instead.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// How often the local route is looked up meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Addresses {
+    /// Verifies that the new addresses, whose outcome is `Ok(true)`, are listed and have local routes. A failure
+    /// replaces the outcome.
+    pub(super) async fn verify(&self, bindings: &[Binding], outcomes: &mut [Result<bool, Error>]) -> Result<(), Error> {
+        let added = bindings.iter().zip(&*outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
+        let added = added.map(|(binding, _)| binding.address).collect();
+        let after = self.list_after_binding(&added).await?;
+
+        // One deadline for all, because policy routing can make every check time out.
+        let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
+        let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
+        let verify = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
+            if let Err(error) = self.verify_one(binding.address, &after, end).await {
+                *outcome = Err(error);
+            }
+        };
+        stream::iter(new).for_each_concurrent(MAX_IN_FLIGHT, verify).await;
+        Ok(())
+    }
+
+    /// Lists the addresses from the cache, or from the kernel if their notifications have not all arrived.
+    async fn list_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+        // The kernel reports an IPv6 address asynchronously, just before it adds the local route.
+        let end = clock::now() + NOTIFICATION_TIMEOUT;
+        // IPv6 addresses sort last.
+        if let Some(&last) = added.last()
+            && last.is_ipv6()
+        {
+            self.wait_local_route(last, end).await;
+        }
+        let listed = self.listed(added).await?;
+        if added.iter().all(|address| self.is_in_place(*address, &listed)) {
+            return Ok(listed);
+        }
+        self.list_uncached(added).await
+    }
+
+    /// Whether the address is listed where this process has bound it.
+    fn is_in_place(&self, address: IpAddr, listed: &AddressList) -> bool {
+        self.placement(address).is_some_and(|placement| entry_on(listed.get(&address), placement.index).is_some())
+    }
+
+    async fn verify_one(&self, address: IpAddr, listed: &AddressList, end: Instant) -> Result<(), Error> {
+        if !self.is_in_place(address, listed) {
+            return Err(Error::NotThere(address));
+        }
+        // Policy routing can hide the local route from this lookup although clients reach the address.
+        if !self.wait_local_route(address, end).await {
+            tracing::warn!(
+                vip = %address,
+                event = "address_not_local",
+                "the VIP is bound but not routed locally; check policy routing with ip route get ADDRESS"
+            );
+        }
+        Ok(())
+    }
+
+    /// Waits until the address has a local route, or until `end`. The kernel adds the IPv6 local route asynchronously,
+    /// a few milliseconds after it lists the address.
+    pub(super) async fn wait_local_route(&self, address: IpAddr, end: Instant) -> bool {
+        loop {
+            // An error means that there is no route.
+            if self.has_local_route(address).await.unwrap_or(false) {
+                return true;
+            }
+            if clock::now() >= end {
+                return false;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the kernel's route to `address` ends on this host. An IPv6 route of vipcast's does not count.
+    async fn has_local_route(&self, address: IpAddr) -> Result<bool, Error> {
+        let mut answers = self.handle.route().get(route_lookup(address)).execute();
+        let route = answers.try_next().await.map_err(self.rejected("look up the route to", address))?;
+        Ok(route
+            .is_some_and(|route| route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL))
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the interface or gateway that leads to a destination, from the host's routes and subnets.
+//!
+//! An *uplink* is the interface of a default route.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures::TryStreamExt;
+use ipnetwork::IpNetwork;
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType};
+
+use super::ip_version::IpVersion;
+use super::mark::{address_of, host_prefix_length};
+use super::{Error, dump};
+
+pub(super) const DEFAULT_ROUTE_PREFIX_LENGTH: u8 = 0;
+
+/// Reserved destinations that normally match only a default route. They are looked up; nothing is sent to them.
+const UNROUTED_V4: [Ipv4Addr; 2] = [Ipv4Addr::new(240, 0, 0, 1), Ipv4Addr::new(203, 0, 113, 1)];
+const UNROUTED_V6: [Ipv6Addr; 2] =
+    [Ipv6Addr::new(0x4000, 0, 0, 0, 0, 0, 0, 1), Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)];
+/// One destination per family whose next hop is the default gateway.
+pub(crate) const BEYOND_THE_GATEWAY: [IpAddr; 2] = [IpAddr::V4(UNROUTED_V4[0]), IpAddr::V6(UNROUTED_V6[0])];
+
+/// The interfaces of the default routes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Uplinks {
+    pub(super) v4: Option<u32>,
+    pub(super) v6: Option<u32>,
+}
+
+impl Uplinks {
+    /// Uses route lookups, not a dump, so that a large routing table does not slow down a failover.
+    pub(super) async fn find(handle: &Handle) -> Self {
+        Self {
+            v4: uplink(handle, UNROUTED_V4.map(IpAddr::V4)).await,
+            v6: uplink(handle, UNROUTED_V6.map(IpAddr::V6)).await,
+        }
+    }
+}
+
+/// The interface of the default route. The second destination is tried if a more specific route covers the first.
+async fn uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
+    for destination in destinations {
+        let mut request = route_lookup(destination);
+        request.header.flags = RouteFlags::FibMatch;
+        // An error means that there is no route.
+        if let Ok(Some(route)) = handle.route().get(request).execute().try_next().await
+            && route.header.destination_prefix_length == DEFAULT_ROUTE_PREFIX_LENGTH
+        {
+            return route.attributes.iter().find_map(link_of);
+        }
+    }
+    None
+}
+
+/// The request behind `ip route get`.
+pub(super) fn route_lookup(address: IpAddr) -> RouteMessage {
+    let mut request = RouteMessage::default();
+    request.header.address_family = IpVersion::of(address).family();
+    request.header.destination_prefix_length = host_prefix_length(address);
+    request.attributes.push(RouteAttribute::Destination(match address {
+        IpAddr::V4(v4) => RouteAddress::Inet(v4),
+        IpAddr::V6(v6) => RouteAddress::Inet6(v6),
+    }));
+    request
+}
+
+/// The output interface of a route; for a multipath route, the first.
+fn link_of(attribute: &RouteAttribute) -> Option<u32> {
+    match attribute {
+        RouteAttribute::Oif(index) => Some(*index),
+        RouteAttribute::MultiPath(hops) => hops.first().map(|hop| hop.interface_index),
+        _ => None,
+    }
+}
+
+/// The unicast default routes of one family in one table, or in all with `RT_TABLE_UNSPEC`.
+async fn default_routes(family: AddressFamily, table: u8) -> Result<Vec<RouteMessage>, Error> {
+    let mut filter = RouteMessage::default();
+    filter.header.address_family = family;
+    filter.header.table = table;
+    filter.header.kind = RouteType::Unicast;
+    dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, Some).await
+}
+
+/// The routers of this host's default routes.
+///
+/// # Errors
+/// When the kernel does not list its routes.
+pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
+    let mut gateways = BTreeSet::new();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let routes = default_routes(family, RouteHeader::RT_TABLE_UNSPEC).await?;
+        let attributes = routes.iter().flat_map(|route| &route.attributes);
+        gateways.extend(attributes.filter_map(|attribute| match attribute {
+            RouteAttribute::Gateway(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
+            RouteAttribute::Gateway(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
+            _ => None,
+        }));
+    }
+    Ok(gateways)
+}
+
+/// The interfaces whose subnet contains the first VIP, longest prefix first.
+pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
+    let Some(first) = vips.first() else { return Ok(Vec::new()) };
+    let mut all = dump::addresses(IpVersion::of(*first).family()).await?;
+    all.sort_by_key(|message| Reverse(message.header.prefix_len));
+
+    let mut near = Vec::new();
+    for message in &all {
+        // Ignore bound VIPs, which may be on the wrong interface.
+        let Some(own) = address_of(message).filter(|own| !vips.contains(own)) else { continue };
+        let subnet = IpNetwork::new(own, message.header.prefix_len);
+        if subnet.is_ok_and(|subnet| subnet.contains(*first)) {
+            near.push(message.header.index);
+        }
+    }
+    Ok(near)
+}
+
+/// The interface in the VIPs' subnet, or else the default route's.
+pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
+    let near = links_near(vips).await?;
+    match default_route_link().await? {
+        Some(default) if near.is_empty() || near.contains(&default) => Ok(Some(default)),
+        Some(_) | None => Ok(near.first().copied()),
+    }
+}
+
+/// The interface of the first default route of the main table, IPv4 before IPv6.
+async fn default_route_link() -> Result<Option<u32>, Error> {
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        for route in default_routes(family, RouteHeader::RT_TABLE_MAIN).await? {
+            let is_main = route.header.table == RouteHeader::RT_TABLE_MAIN && route.header.kind == RouteType::Unicast;
+            if is_main && let Some(link) = route.attributes.iter().find_map(link_of) {
+                return Ok(Some(link));
+            }
+        }
+    }
+    Ok(None)
+}
