@@ -39,6 +39,8 @@ pub(crate) mod socket;
 #[cfg(feature = "daemon")]
 mod speaker;
 #[cfg(feature = "daemon")]
+mod validation;
+#[cfg(feature = "daemon")]
 pub(crate) mod watchdog;
 
 pub use changes::Changes;

@@ -6,6 +6,9 @@
 //!
 //! Each step visits only the routes that it changes, and a renewal visits none. Each route that the peer may hold has a
 //! deadline. The caller must check [`AdjOut::expiry`] before every write.
+//!
+//! A *stream offset* counts the bytes queued on the connection. An update is *delivered* once the peer's TCP has
+//! acknowledged its offset. Only then is a withdrawn route known to be gone.
 
 mod deadline_counts;
 mod desired;

@@ -1,5 +1,9 @@
 //! Merges the peers that API objects declare with those of the flags. A declaration that cannot be used affects no
 //! other.
+//!
+//! A *declared* peer comes from an object such as MetalLB's BGPPeer, and has a name by which routes select it. Peers
+//! with the same address and port share one session. The flags, or else the declaration that was accepted first, decide
+//! its settings; the other declarations are *overruled*, and only add their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -27,6 +31,7 @@ enum Rejection {
 /// What a session has in addition to its [`PeerSettings`]. The default is that of a peer that only flags configure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionOptions {
+    /// The declarations that share the session.
     pub(super) names: PeerNames,
     /// `None` if the flags configure the session.
     pub(super) own: Option<OwnParameters>,
@@ -68,7 +73,7 @@ impl SessionOptions {
     }
 }
 
-/// All sessions of the speaker.
+/// The sessions that result from the flags and the declared peers.
 #[derive(Clone, Debug)]
 pub(super) struct Sessions {
     /// The configuration of the flags, with the declared peers added.
@@ -81,6 +86,7 @@ pub(super) struct Sessions {
     overruled: BTreeSet<PeerName>,
     /// The declared peers that have no session, with the reason.
     pub(super) rejected: BTreeMap<PeerKey, String>,
+    /// Why a declaration is rejected or not fully honoured, by name.
     pub(super) problems: PeerProblems,
 }
 

@@ -57,6 +57,7 @@ fn hint(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::PermissionDenied { ": unnumbered peers need the capability NET_RAW" } else { "" }
 }
 
+/// Where the task sends the result of a lookup.
 type Reply = oneshot::Sender<Result<Ipv6Addr, Error>>;
 
 /// A lookup in progress.
@@ -70,7 +71,7 @@ impl Search {
     /// Waits for the result. Cancel-safe, but must not be called again after it completes.
     pub(super) async fn outcome(&mut self) -> Result<Ipv6Addr, Error> {
         match (&mut self.answer).await {
-            Ok(found) => found,
+            Ok(result) => result,
             Err(_) => Err(Error::Ended(self.interface.clone())),
         }
     }
@@ -158,6 +159,7 @@ impl DiscoveryTask {
         }
     }
 
+    /// Starts a lookup. A requester that was still waiting sees its lookup as cancelled.
     fn begin(&mut self, answer: Reply) {
         match self.open() {
             Ok(()) => {
@@ -188,7 +190,7 @@ impl DiscoveryTask {
             return Err(Error::NoAddress(self.interface.clone()));
         }
 
-        if self.socket.as_ref().is_none_or(|open| open.index != index) {
+        if self.socket.as_ref().is_none_or(|icmp| icmp.index != index) {
             prepare(&socket, &name, index).map_err(failed)?;
             #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
             let socket = AsyncFd::new(socket).map_err(failed)?;
@@ -238,6 +240,7 @@ impl DiscoveryTask {
         self.next_advertisement = self.next_advertisement.min(soon.max(now));
     }
 
+    /// Sends the advertisement and the probes that are due, and reports a finished lookup.
     fn run_timers(&mut self, now: Instant) {
         if now >= self.next_advertisement {
             self.next_advertisement = now + ADVERTISE_INTERVAL;
@@ -254,28 +257,28 @@ impl DiscoveryTask {
             self.send(&ndp::echo_request(ECHO_ID, SEQ_NODES), ndp::ALL_NODES);
         }
 
-        if let Some(found) = self.lookup.outcome(now)
+        if let Some(result) = self.lookup.outcome(now)
             && let Some(answer) = self.answer.take()
         {
             let interface = self.interface.clone();
             // The requester may have been cancelled.
-            let _ = answer.send(found.map_err(|error| Error::Lookup(interface, error)));
+            let _ = answer.send(result.map_err(|error| Error::Lookup(interface, error)));
         }
     }
 
     /// Sends a packet, ignoring errors: a link fault shows up as a missing reply, and the next round retries.
     fn send(&self, bytes: &[u8], to: Ipv6Addr) {
-        let Some(open) = &self.socket else { return };
-        let to = SocketAddrV6::new(to, 0, 0, open.index);
-        let _ = open.socket.get_ref().send_to(bytes, &to.into());
+        let Some(icmp) = &self.socket else { return };
+        let to = SocketAddrV6::new(to, 0, 0, icmp.index);
+        let _ = icmp.socket.get_ref().send_to(bytes, &to.into());
     }
 }
 
 impl IcmpSocket {
     /// Waits until the socket is readable and returns a batch of datagrams. Never completes without a socket.
-    async fn receive(open: Option<&Self>) -> io::Result<Vec<Datagram>> {
-        let Some(open) = open else { return std::future::pending().await };
-        let mut ready = open.socket.readable().await?;
+    async fn receive(icmp: Option<&Self>) -> io::Result<Vec<Datagram>> {
+        let Some(icmp) = icmp else { return std::future::pending().await };
+        let mut ready = icmp.socket.readable().await?;
         let mut datagrams = Vec::new();
         while datagrams.len() < MAX_READ_BATCH {
             match ready.try_io(|socket| datagram::receive(socket.get_ref(), false)) {

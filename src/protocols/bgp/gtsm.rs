@@ -16,11 +16,16 @@ pub const fn lowest_ttl(hops: u8) -> u8 {
 /// Parses this network namespace's TCPMinTTLDrop counter from `/proc/net/netstat`. Returns `None` if it is missing.
 #[must_use]
 pub fn dropped(netstat: &str) -> Option<u64> {
+    let (_, value) = tcp_ext_counters(netstat)?.find(|(name, _)| *name == "TCPMinTTLDrop")?;
+    value.parse().ok()
+}
+
+/// The name and value of each TcpExt counter. `/proc/net/netstat` has one line of names, and then one of values.
+pub(super) fn tcp_ext_counters(netstat: &str) -> Option<impl Iterator<Item = (&str, &str)>> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
     let names = lines.next()?;
     let values = lines.next()?;
-    let mut counters = names.split_whitespace().zip(values.split_whitespace());
-    counters.find(|(name, _)| *name == "TCPMinTTLDrop")?.1.parse().ok()
+    Some(names.split_whitespace().zip(values.split_whitespace()))
 }
 
 /// Diagnostic data for a connection attempt that got no response.

@@ -4,39 +4,31 @@
 //! with a wrong key drops them silently. Connections from unexpected sources receive Cease, Connection Rejected
 //! (RFC 4486 §4), and never reach a state machine.
 
+mod accept;
+mod bindings;
+mod open;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use rustix::net::{RecvFlags, SendFlags, Shutdown};
-use secrecy::{ExposeSecret, SecretString};
-use socket2::{Domain, Protocol, Socket, Type};
+use secrecy::SecretString;
+use socket2::Socket;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use self::accept::{PeerQueue, PeerQueues, accept_loop};
+use self::bindings::{Bindings, bindings, md5_addresses, overlap};
+use self::open::{listen, set_key};
 use super::error::Error;
-use super::next_hops::is_link_local;
-use super::settings::{Connect, LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
-use super::socket;
-use crate::base::clock::{now, sleep_until};
+use super::settings::{PeerKey, PeerSettings, SpeakerConfig};
 use crate::base::publish;
 use crate::base::vip::PeerHost;
-use crate::host::net::primary_name;
 use crate::host::sockopt;
-use crate::wire::bgp::{Notification, Outgoing, Session, encode, error};
 
-/// The maximum number of queued connections per peer. Only the newest is used, because a peer that reconnects has
-/// abandoned the earlier ones.
-const MAX_PENDING: usize = 2;
-
-/// The kernel's accept backlog.
-const BACKLOG: i32 = 32;
-
-/// The delay after a failed accept, for example when file descriptors run out.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+pub(super) use self::accept::refuse;
 
 /// The listening sockets, keyed by requested address.
 type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
@@ -51,61 +43,6 @@ pub(super) struct Listener {
     addresses: publish::Sender<Vec<SocketAddr>>,
     /// The error message if permission to bind the port was denied.
     denied: Option<String>,
-}
-
-/// The queues of the peers that accept incoming connections.
-type PeerQueues = BTreeMap<PeerKey, PeerQueue>;
-
-/// The queue of one peer's incoming connections.
-#[derive(Clone, Debug)]
-struct PeerQueue {
-    peer: PeerKey,
-    source: LocalEnd,
-    queue: mpsc::Sender<TcpStream>,
-}
-
-impl PeerQueue {
-    /// Whether a connection matches this peer's address and configured local endpoint.
-    fn is_for(&self, remote: SocketAddr, local: SocketAddr) -> bool {
-        let is_from_peer = match &self.peer.host {
-            PeerHost::Address(address) => *address == remote.ip(),
-            PeerHost::Interface(name) => is_link_local(remote.ip()) && is_scoped_to(remote, name),
-        };
-
-        if !is_from_peer {
-            return false;
-        }
-
-        match &self.source {
-            LocalEnd::Any => true,
-            LocalEnd::Address(address) => *address == local.ip(),
-            LocalEnd::Interface(name) if is_link_local(remote.ip()) => is_scoped_to(remote, name),
-            LocalEnd::Interface(name) => interface_has_address(name, local.ip()),
-        }
-    }
-}
-
-fn interface_has_address(name: &str, address: IpAddr) -> bool {
-    let Ok(addresses) = sockopt::local_addresses() else { return false };
-    addresses.iter().any(|own| own.address == address && own.interface == primary_name(name))
-}
-
-/// Whether the link-local address `remote` is on the interface `name`.
-fn is_scoped_to(remote: SocketAddr, name: &str) -> bool {
-    match remote {
-        SocketAddr::V4(_) => false,
-        SocketAddr::V6(v6) => socket::interface_index(name).is_ok_and(|index| index == v6.scope_id()),
-    }
-}
-
-impl PeerSettings {
-    /// Whether incoming connections from this peer are accepted.
-    pub(super) const fn accepts_incoming(&self) -> bool {
-        match self.connect {
-            Connect::Active => false,
-            Connect::Passive | Connect::Both => true,
-        }
-    }
 }
 
 impl Listener {
@@ -169,12 +106,12 @@ impl Listener {
 
     /// Registers a peer and returns its queue of incoming connections.
     pub(super) fn register(&self, peer: &PeerSettings) -> mpsc::Receiver<TcpStream> {
-        let (queue, waiting) = mpsc::channel(MAX_PENDING);
+        let (queue, receiver) = PeerQueue::new(peer);
         self.queues.update_if(|queues| {
-            queues.insert(peer.key(), PeerQueue { peer: peer.key(), source: peer.source.clone(), queue });
+            queues.insert(peer.key(), queue);
             true
         });
-        waiting
+        receiver
     }
 
     /// Unregisters a peer, so that its connections are rejected.
@@ -193,7 +130,7 @@ impl Listener {
             }
             let listener = TcpListener::from_std(socket.try_clone()?.into())?;
             let mut task = JoinSet::new();
-            task.spawn(accept(listener, self.queues.subscribe()));
+            task.spawn(accept_loop(listener, self.queues.subscribe()));
             self.accepting.insert(*at, task);
         }
         Ok(())
@@ -228,13 +165,7 @@ impl Listener {
             Ok(()) => self.close(&removed).await,
             Err(_) => {
                 self.close(&new).await;
-                if let Err(error) = self.set_keys(&previous, &md5_addresses(after)) {
-                    tracing::error!(
-                        reason = %error,
-                        event = "bgp_listener_keys_failed",
-                        "failed to restore the previous TCP-MD5 keys on the BGP listener"
-                    );
-                }
+                self.restore_keys(&previous, after);
                 self.reopen(&overlapping, &previous);
             }
         }
@@ -276,6 +207,17 @@ impl Listener {
         Ok(())
     }
 
+    /// Undoes the key changes of a `failed` configuration.
+    fn restore_keys(&self, previous: &Bindings<'_>, failed: &SpeakerConfig) {
+        if let Err(error) = self.set_keys(previous, &md5_addresses(failed)) {
+            tracing::error!(
+                reason = %error,
+                event = "bgp_listener_keys_failed",
+                "failed to restore the previous TCP-MD5 keys on the BGP listener"
+            );
+        }
+    }
+
     async fn close(&mut self, bindings: &[SocketAddr]) {
         for at in bindings {
             if let Some(mut task) = self.accepting.remove(at) {
@@ -314,43 +256,6 @@ fn lock(sockets: &Sockets) -> MutexGuard<'_, BTreeMap<SocketAddr, Socket>> {
     sockets.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The listen addresses and the peers that each serves.
-type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
-
-/// Validates the peers that accept incoming connections, and assigns each to all listen addresses of its IP version.
-fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
-    let peers: Vec<_> = config.peers.iter().filter(|peer| peer.accepts_incoming()).collect();
-    for (number, peer) in peers.iter().enumerate() {
-        let duplicate = peers.iter().take(number).find(|other| other.host == peer.host);
-        if let Some(duplicate) = duplicate {
-            return Err(Error::SameHost(duplicate.key(), peer.key()));
-        }
-        // Validate before modifying any socket.
-        key_of(peer)?;
-    }
-
-    let mut bindings = Bindings::new();
-    for is_v4 in [true, false] {
-        let family: Vec<_> = peers.iter().copied().filter(|peer| has_ip_version(peer, is_v4)).collect();
-        for address in listen_ips(&family, is_v4) {
-            bindings.insert(SocketAddr::new(address, config.listen_port), family.clone());
-        }
-    }
-    Ok(bindings)
-}
-
-/// The peer addresses that have a TCP-MD5 key on the listener.
-fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
-    let keyed = config.peers.iter().filter(|peer| peer.accepts_incoming() && peer.password.is_some());
-    keyed.filter_map(|peer| if let PeerHost::Address(address) = peer.host { Some(address) } else { None }).collect()
-}
-
-/// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.
-fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
-    let is_same_port = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
-    is_same_port && (one.ip().is_unspecified() || other.ip().is_unspecified())
-}
-
 /// The TCP-MD5 keys that the listening sockets have.
 #[derive(Clone, Debug)]
 pub(super) struct ListenerKeys(Sockets);
@@ -369,148 +274,4 @@ impl ListenerKeys {
         }
         Ok(())
     }
-}
-
-/// Whether the peer connects over the given IP version. Unnumbered peers use IPv6.
-const fn has_ip_version(peer: &PeerSettings, is_v4: bool) -> bool {
-    match peer.host {
-        PeerHost::Address(address) => address.is_ipv4() == is_v4,
-        PeerHost::Interface(_) => !is_v4,
-    }
-}
-
-/// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
-fn listen_ips(peers: &[&PeerSettings], is_v4: bool) -> BTreeSet<IpAddr> {
-    let wildcard = if is_v4 { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let mut sources = BTreeSet::new();
-    for peer in peers {
-        match peer.source {
-            LocalEnd::Address(address) => sources.insert(address),
-            LocalEnd::Any | LocalEnd::Interface(_) => return BTreeSet::from([wildcard]),
-        };
-    }
-    sources
-}
-
-/// A socket that listens at this address, with the keys of these peers.
-fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
-    let failed = |step: &'static str| move |source| Error::Listen { at, step, source };
-    let domain = Domain::for_address(at);
-    let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
-        .map_err(failed("open the listening socket"))?;
-    set_options(&socket, at).map_err(failed("set options on the listening socket"))?;
-    for peer in peers {
-        set_key(&socket, peer)?;
-    }
-
-    socket.bind(&at.into()).map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => Error::PortInUse(at),
-        io::ErrorKind::PermissionDenied => Error::PortDenied(at),
-        _ => failed("bind the listening socket")(source),
-    })?;
-    socket.listen(BACKLOG).map_err(|source| match source.kind() {
-        // SO_REUSEADDR lets two sockets bind the address, so the conflict may only appear here.
-        io::ErrorKind::AddrInUse => Error::PortInUse(at),
-        _ => failed("listen")(source),
-    })?;
-    Ok(socket)
-}
-
-fn set_options(socket: &Socket, at: SocketAddr) -> io::Result<()> {
-    socket.set_reuse_address(true)?;
-    // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
-    if at.is_ipv4() {
-        socket.set_ttl_v4(u8::MAX.into())?;
-        socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
-        // The address may be assigned later, for example by DHCP; that must not prevent startup.
-        socket.set_freebind_v4(true)
-    } else {
-        socket.set_only_v6(true)?;
-        socket.set_unicast_hops_v6(u8::MAX.into())?;
-        socket.set_tclass_v6(socket::TRAFFIC_CLASS)?;
-        socket.set_freebind_v6(true)
-    }
-}
-
-/// The address and the password of a peer that has one.
-fn key_of(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
-    let Some(password) = &peer.password else { return Ok(None) };
-    let key = peer.key();
-    let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
-    let length = password.expose_secret().len();
-    if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
-        return Err(Error::PasswordLength(key, length));
-    }
-    Ok(Some((address, password)))
-}
-
-fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
-    let Some((address, password)) = key_of(peer)? else { return Ok(()) };
-    sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
-}
-
-async fn accept(listener: TcpListener, queues: publish::Receiver<PeerQueues>) {
-    let mut rejected = 0_u64;
-    let mut failing = false;
-    loop {
-        match listener.accept().await {
-            Ok((stream, remote)) => {
-                failing = false;
-                let result = dispatch(stream, remote, &queues.get());
-                if let Err(why) = result {
-                    rejected += 1;
-                    tracing::debug!(
-                        address = %remote,
-                        reason = why,
-                        total = rejected,
-                        event = "bgp_connection_rejected",
-                        "rejected an incoming BGP connection"
-                    );
-                }
-            }
-            Err(error) if is_connection_error(&error) => {}
-            Err(error) => {
-                // Keep the socket: descriptor or memory exhaustion is transient, but a released port may be lost.
-                if !failing {
-                    failing = true;
-                    tracing::warn!(
-                        reason = %error,
-                        event = "bgp_accept_failed",
-                        "failed to accept a BGP connection; retrying"
-                    );
-                }
-                sleep_until(now() + ACCEPT_BACKOFF).await;
-            }
-        }
-    }
-}
-
-/// Whether an accept(2) error affects only one connection.
-fn is_connection_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionReset, HostUnreachable, Interrupted, NetworkDown};
-    matches!(error.kind(), ConnectionAborted | ConnectionReset | HostUnreachable | Interrupted | NetworkDown)
-}
-
-/// Queues a connection for its peer, or rejects it with a Cease and returns the reason.
-fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Result<(), &'static str> {
-    let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
-    let (stream, why) = match queues.values().find(|queue| queue.is_for(remote, local)) {
-        None => (stream, "no passive peer is configured for this source and destination address"),
-        Some(queue) => match queue.queue.try_send(stream) {
-            Ok(()) => return Ok(()),
-            Err(error) => (error.into_inner(), "too many pending connections from this peer"),
-        },
-    };
-    refuse(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED));
-    Err(why)
-}
-
-/// Rejects a new connection with a NOTIFICATION, without blocking.
-pub(super) fn refuse(stream: &TcpStream, why: &Notification) {
-    let bytes = encode(&Outgoing::Notification(why.clone()), &Session::default());
-    // The empty send buffer has room for the message. Delivery is best effort.
-    let _ = rustix::net::send(stream, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
-    let _ = rustix::net::shutdown(stream, Shutdown::Write);
-    // Closing a socket with unread data sends a RST, which could discard the NOTIFICATION.
-    let _ = rustix::net::recv(stream, &mut [0_u8; 4096], RecvFlags::DONTWAIT);
 }

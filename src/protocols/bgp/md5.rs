@@ -26,6 +26,7 @@
 
 use std::fmt;
 
+use super::gtsm::tcp_ext_counters;
 use super::settings::PeerKey;
 
 /// The TcpExt counters of received segments that failed the TCP-MD5 check, for the whole network namespace.
@@ -43,11 +44,8 @@ impl Counters {
     /// Parses `/proc/net/netstat`. Missing counters are 0. Returns `None` if the TcpExt lines are missing or invalid.
     #[must_use]
     pub fn parse(netstat: &str) -> Option<Self> {
-        let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("TcpExt: "));
-        let names = lines.next()?;
-        let values = lines.next()?;
         let mut counters = Self::default();
-        for (name, value) in names.split_whitespace().zip(values.split_whitespace()) {
+        for (name, value) in tcp_ext_counters(netstat)? {
             let counter = match name {
                 "TCPMD5Failure" => &mut counters.failure,
                 "TCPMD5NotFound" => &mut counters.not_found,

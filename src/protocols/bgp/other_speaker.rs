@@ -15,7 +15,7 @@ use crate::host::net::tcp_sockets::{ClosedSockets, Selector, TcpSocket, TcpState
 pub(crate) const REMEDY: &str =
     "give vipcast a second address of the node with --sourceIP, or peer with the other speaker at 127.0.0.1";
 
-/// The ends of a session. The local port is not meaningful.
+/// The local and remote address of a session. The local port is not meaningful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
     pub(super) local: SocketAddr,

@@ -7,20 +7,33 @@
 //!
 //! Invariants: lease expiry is checked before every write, and a connection with an expired route is reset. No step
 //! blocks on the peer. Input is read last, one chunk per iteration, so that a flood cannot starve other work.
+//!
+//! The methods of [`Peer`] are grouped by job:
+//!
+//! - Opening a connection: `attempt` for outgoing ones, `admission` for incoming ones, and then `established`.
+//! - Using it: `input` and `output`.
+//! - Ending it: `closing` for one connection, and `stop` for the whole session.
+//! - Optional features: `bfd`, `password` for TCP-MD5 rotation, `restart` for Graceful Restart, and `conflict` for
+//!   other speakers on this node.
+//! - Reporting: `transition` and `status`.
 
 mod admission;
 mod attempt;
 mod bfd;
+mod closing;
 mod conflict;
 mod connection;
 mod desired;
+mod established;
 mod hold_off;
 mod input;
 mod link;
 mod output;
+mod password;
 mod probe;
 mod repeated_failure;
 mod restart;
+mod route_log;
 mod status;
 mod stop;
 mod traffic;
@@ -30,8 +43,34 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnetwork::IpNetwork;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+
+use self::admission::next_incoming;
+use self::attempt::Attempt;
+use self::bfd::Bfd;
+use self::conflict::Conflict;
+use self::link::Link;
+use self::password::PasswordProbe;
+use self::repeated_failure::RepeatedFailure;
+use self::restart::Restart;
+use self::stop::Stopping;
+use super::RouteSet;
+use super::declared::SessionOptions;
+use super::discovery::Discovery;
+use super::fsm::{self, Action, BySide, Input, Peering, Side};
+use super::keys::Keys;
+use super::listener::ListenerKeys;
+use super::next_hops::HostAddresses;
+use super::settings::{Passwords, PeerSettings};
+use super::socket::Target;
+use super::watchdog::Watchdog;
+use crate::base::clock::{self, Timer};
+use crate::base::publish;
+use crate::base::time::Instant;
+use crate::protocols::bfd::Service;
+use crate::wire::bgp::Outgoing;
 
 pub(super) use desired::{DesiredPeer, ExitReason};
 pub(crate) use restart::{GracefulRestart, Loading};
@@ -41,36 +80,6 @@ pub(super) use status::{StatusWriter, Statuses};
 pub(super) use stop::{Routes, StopRequest};
 pub use traffic::Direction;
 pub(crate) use traffic::Traffic;
-
-use super::RouteSet;
-use super::adj_out::{AdjOut, Profile};
-use super::declared::SessionOptions;
-use super::discovery::Discovery;
-use super::fsm::{self, Action, BySide, Close, Input, Negotiated, Peering, SessionState, Side};
-use super::keys::Keys;
-use super::listener::ListenerKeys;
-use super::next_hops::{HostAddresses, NextHops, OwnAddresses};
-use super::settings::{LocalEnd, Passwords, PeerSettings};
-use super::socket::{self, Target};
-use super::speaker::user_timeout;
-use super::watchdog::Watchdog;
-use crate::base::clock::{self, Timer};
-use crate::base::publish;
-use crate::base::time::Instant;
-use crate::host::net::primary_name;
-use crate::protocols::bfd::Service;
-use crate::wire::bgp::Outgoing;
-use admission::next_incoming;
-use attempt::{Attempt, PasswordProbe};
-use bfd::Bfd;
-use conflict::Conflict;
-use link::Link;
-use repeated_failure::RepeatedFailure;
-use restart::Restart;
-use stop::Stopping;
-
-/// The timeout for delivering a NOTIFICATION after an error.
-const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The channels and shared services of a peer task.
 #[derive(Debug)]
@@ -84,6 +93,7 @@ pub(super) struct PeerContext {
     pub(super) desired: publish::Receiver<DesiredPeer>,
     /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
     pub(super) draining: publish::Receiver<bool>,
+    /// Publishes this peer's status.
     pub(super) report: StatusWriter,
     pub(super) watchdog: Watchdog,
     /// The BFD service, if any peer uses BFD.
@@ -96,20 +106,24 @@ pub(super) struct PeerContext {
     pub(super) graceful_restart: Option<GracefulRestart>,
 }
 
+/// The state of one peer's task.
 #[derive(Debug)]
 pub(super) struct Peer {
     fsm: Peering,
+    /// Where and how to connect.
     target: Target,
     settings: PeerSettings,
     options: SessionOptions,
     local_as: u32,
     ibgp: bool,
     context: PeerContext,
+    /// The connection of each direction. Both can be open until a collision is resolved.
     links: BySide<Link>,
     /// The FSM requested an outgoing connection while the previous one was still closing.
     dial_pending: bool,
     /// Router discovery, for an unnumbered peer.
     discovery: Option<Discovery>,
+    /// The TCP-MD5 passwords.
     keys: Keys,
     traffic: Traffic,
     /// The connection attempt in progress.
@@ -126,6 +140,7 @@ pub(super) struct Peer {
     routes_changed: bool,
     /// Whether the route channel is still open.
     routes_open: bool,
+    /// The shutdown in progress.
     stopping: Option<Stopping>,
     /// Whether the speaker-wide stop request has been received.
     is_stop_requested: bool,
@@ -244,7 +259,7 @@ impl Peer {
             answer = PasswordProbe::answer(&mut self.password_probe) => {
                 return self.on_probe_result(clock::now(), answer);
             }
-            attempts = self.conflict.attempts() => return self.on_attempts(clock::now(), attempts),
+            result = self.conflict.watch_result() => return self.on_watch_result(clock::now(), result),
             stream = next_incoming(&mut self.context.incoming), if can_admit => {
                 return self.admit(clock::now(), stream);
             }
@@ -273,6 +288,13 @@ impl Peer {
         [self.fsm.next_deadline(), links, stopping, bfd, self.conflict.next_deadline()].into_iter().flatten().min()
     }
 
+    /// Returns a predicate that matches VIPs, which must not be used as the source address.
+    fn is_vip(&self) -> impl Fn(IpAddr) -> bool + Send + Sync + 'static {
+        let routes = self.context.routes.clone();
+        let avoided = self.settings.avoid_source.clone();
+        move |address| avoided.contains(&address) || routes.get().routes.contains_key(&IpNetwork::from(address))
+    }
+
     fn run_actions(&mut self, now: Instant) {
         while let Some((side, action)) = self.fsm.poll_action() {
             match action {
@@ -287,30 +309,6 @@ impl Peer {
                 Action::Close(how) => self.close(now, side, how),
                 Action::Changed { from, to, reason } => self.on_state_change(now, side, from, to, &reason),
             }
-        }
-    }
-
-    /// Starts an outgoing attempt once the previous connection has closed. An unnumbered peer is discovered first.
-    fn dial(&mut self, now: Instant) {
-        if !matches!(self.links.outgoing, Link::None) {
-            self.dial_pending = true;
-            return;
-        }
-        match &self.discovery {
-            Some(discovery) => self.links.outgoing = Link::Discovering(discovery.find()),
-            None => self.connect(now),
-        }
-    }
-
-    /// Opens the TCP connection, unless another speaker on this node or BFD strict mode rules it out.
-    fn connect(&mut self, now: Instant) {
-        if let Some(why) = self.outgoing_conflict(now).or_else(|| self.blocked_by_bfd()) {
-            return self.fsm.handle(now, Side::Outgoing, Input::Down(why));
-        }
-        self.begin_attempt(now);
-        match self.target.connect_in(self.options.vrf.as_deref(), &self.is_vip()) {
-            Ok(stream) => self.links.outgoing = Link::Dialing(stream),
-            Err(error) => self.fsm.handle(now, Side::Outgoing, Input::Down(error.to_string())),
         }
     }
 
@@ -336,130 +334,4 @@ impl Peer {
             tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
         }
     }
-
-    /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
-    fn on_established(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
-        let Some(hops) = self.next_hops(side, negotiated) else { return };
-        let loopback_next_hop = self.allows_loopback_next_hop(side);
-        let Link::Live(live) = &mut self.links[side] else { return };
-        let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
-
-        let adj_out = live.adj_out.insert(AdjOut::new(Profile {
-            peer: self.settings.host.clone(),
-            local_as: self.local_as,
-            ibgp: self.ibgp,
-            families: negotiated.families.clone(),
-            next_hop_v4: hops.v4,
-            next_hop_v6: hops.v6,
-            attributes: self.settings.attributes.clone(),
-            loopback_next_hop,
-        }));
-        adj_out.set_names(self.options.names.clone());
-        if let Some(restart) = &mut self.restart {
-            restart.established();
-        }
-
-        if let Some(bfd) = &mut self.bfd {
-            bfd.established(now);
-        }
-        self.routes_changed = true;
-    }
-
-    /// Whether the next hop may be a loopback address. A session with a loopback address at either end leads to a
-    /// routing daemon on this host, which replaces the next hop when it advertises the route.
-    fn allows_loopback_next_hop(&self, side: Side) -> bool {
-        let is_from_loopback = self.links[side].local().is_some_and(|local| local.ip().is_loopback());
-        self.settings.loopback_next_hop || is_from_loopback || self.target.peer.ip().is_loopback()
-    }
-
-    /// Selects a session's next hops from the current local addresses.
-    fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
-        let is_vip = self.is_vip();
-        let settings = &self.settings;
-        let allows_loopback = self.allows_loopback_next_hop(side);
-        let is_eligible = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
-        let interface = match &settings.source {
-            LocalEnd::Interface(name) => Some(primary_name(name)),
-            LocalEnd::Any | LocalEnd::Address(_) => None,
-        };
-        let local = self.links[side].local()?.ip();
-        let peer = self.target.peer.ip();
-        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
-        Some(NextHops::choose(&own, settings, negotiated))
-    }
-
-    /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
-    fn update_next_hops(&mut self) {
-        for side in Side::ALL {
-            let SessionState::Established { negotiated, .. } = self.fsm.side(side) else { continue };
-            let Some(hops) = self.next_hops(side, negotiated) else { continue };
-            if let Some(adj) = self.links[side].adj_out_mut() {
-                self.routes_changed |= adj.set_next_hops(hops);
-            }
-        }
-    }
-
-    fn close(&mut self, now: Instant, side: Side, how: Close) {
-        if side == Side::Outgoing && self.dial_pending {
-            // Cancel the deferred attempt. The existing connection is already closing.
-            self.dial_pending = false;
-            return;
-        }
-        let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
-        match (how, &mut self.links[side]) {
-            (Close::Deliver, Link::Live(live)) => live.closing = Some(deadline),
-            (Close::Deliver | Close::Drop, _) => self.drop_link(side),
-        }
-    }
-
-    /// Closes the connection, with a RST if the kernel would otherwise keep sending unacknowledged data.
-    fn drop_link(&mut self, side: Side) {
-        match &self.links[side] {
-            Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
-            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
-        }
-    }
-
-    /// Aborts the connection with a RST.
-    fn reset_link(&mut self, side: Side) {
-        if let Link::Live(live) = &self.links[side] {
-            live.connection.reset();
-        }
-        self.forget_link(side);
-    }
-
-    fn forget_link(&mut self, side: Side) {
-        self.links[side] = Link::None;
-        output::report_routes(&self.context.report, &self.links);
-        self.report_local();
-    }
-
-    /// Handles a socket error during the operation `doing`.
-    fn on_socket_error(&mut self, now: Instant, side: Side, doing: &str, error: &io::Error) {
-        match error.kind() {
-            io::ErrorKind::TimedOut => {
-                self.on_connection_lost(now, side, "timed out waiting for a TCP acknowledgement")
-            }
-            _ => self.on_connection_lost(now, side, &format!("{doing}: {error}")),
-        }
-    }
-
-    /// Handles a connection that was lost or must be dropped.
-    fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
-        if let Link::Live(live) = &self.links[side]
-            && live.closing.is_some()
-        {
-            tracing::debug!(
-                peer = %self.settings.key(),
-                reason = why,
-                event = "bgp_close_interrupted",
-                "connection lost while closing"
-            );
-            return self.closed(now, side);
-        }
-        self.fsm.handle(now, side, Input::Down(why.to_owned()));
-    }
 }
-
-#[cfg(test)]
-mod tests;

@@ -13,6 +13,7 @@ use super::BGP_PORT;
 use super::error::Error;
 use super::other_speaker::{self, Ends, OtherSpeaker};
 use super::settings::{PeerSettings, SpeakerConfig};
+use super::socket::{STEP_CONNECT, STEP_FIND_ROUTE};
 use crate::wire::bgp::{Inbox, MAX_LEN, Message, Session, decode};
 
 /// The result of a connection attempt.
@@ -54,20 +55,20 @@ pub(crate) async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Du
     }
 
     let stream = match target.connect(&|address| peer.avoid_source.contains(&address)) {
-        Err(Error::Socket { step: "find a route" | "connect", source, .. }) => {
+        Err(Error::Socket { step: STEP_FIND_ROUTE | STEP_CONNECT, source, .. }) => {
             return Ok(Reach::Failed(source.to_string()));
         }
         stream => stream?,
     };
 
-    Ok(match timeout(limit, stream.writable()).await {
-        Err(_) => Reach::TimedOut,
-        Ok(Err(error)) => failed(&error),
-        Ok(Ok(())) => match stream.take_error() {
-            Ok(None) => classify_connection(stream).await.unwrap_or_else(|error| failed(&error)),
-            Ok(Some(error)) | Err(error) => failed(&error),
-        },
-    })
+    let Ok(writable) = timeout(limit, stream.writable()).await else { return Ok(Reach::TimedOut) };
+
+    // A failed connection attempt also makes the socket writable.
+    let result = match writable.and_then(|()| stream.take_error()) {
+        Ok(None) => classify_connection(stream).await,
+        Ok(Some(error)) | Err(error) => Err(error),
+    };
+    Ok(result.unwrap_or_else(|error| classify_error(&error)))
 }
 
 /// Finds another process that is connected to the peer from the session's source address. [`reach`] can end that
@@ -111,7 +112,7 @@ async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
     }
 }
 
-fn failed(error: &io::Error) -> Reach {
+fn classify_error(error: &io::Error) -> Reach {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => Reach::Refused,
         io::ErrorKind::TimedOut => Reach::TimedOut,

@@ -3,6 +3,8 @@
 //! All options are set before the SYN is sent, and any failure aborts the attempt, so that a session never runs without
 //! its configured key, TTL or source address.
 
+mod source;
+
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
@@ -13,6 +15,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;
 
 use super::error::Error;
+use super::fsm::SEND_HOLD_WITHOUT_HOLD;
 use super::settings::{LocalEnd, PeerKey};
 use crate::host::net::primary_name;
 use crate::host::sockopt::{self, LocalAddress};
@@ -24,6 +27,10 @@ pub(super) const TRAFFIC_CLASS: u32 = 0xc0;
 /// [`set_user_timeout`], which Linux applies instead of the probe count.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(10)).with_interval(Duration::from_secs(5));
+
+// The steps of `Error::Socket` that fail because of the network, and not of the configuration.
+pub(super) const STEP_FIND_ROUTE: &str = "find a route";
+pub(super) const STEP_CONNECT: &str = "connect";
 
 /// Where and how to connect.
 #[derive(Clone, Debug)]
@@ -49,18 +56,10 @@ impl Target {
         self.connect_in(None, is_vip)
     }
 
-    /// Like [`Self::connect`], in this VRF. A source interface takes precedence, because it belongs to a VRF itself.
+    /// Like [`Self::connect`], in this VRF.
     pub(super) fn connect_in(&self, vrf: Option<&str>, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
         let socket = self.socket()?;
-        if let LocalEnd::Interface(name) = &self.source
-            && Some(name.as_str()) != vrf
-        {
-            socket
-                .bind_device(Some(primary_name(name).as_bytes()))
-                .map_err(|e| self.failed("bind to the source interface", e))?;
-        } else if let Some(vrf) = vrf {
-            socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.failed("bind to the VRF device", e))?;
-        }
+        self.bind_device(&socket, vrf)?;
 
         if let Some(source) = self.source_address(is_vip)? {
             socket
@@ -71,9 +70,23 @@ impl Target {
         match socket.connect(&self.remote()?) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
-            Err(e) => return Err(self.failed("connect", e)),
+            Err(e) => return Err(self.failed(STEP_CONNECT, e)),
         }
         TcpStream::from_std(socket.into()).map_err(|e| self.failed("register the socket", e))
+    }
+
+    /// Binds the socket to the source interface or the VRF. The interface takes precedence, because it belongs to a VRF
+    /// itself.
+    fn bind_device(&self, socket: &Socket, vrf: Option<&str>) -> Result<(), Error> {
+        if let LocalEnd::Interface(name) = &self.source
+            && Some(name.as_str()) != vrf
+        {
+            let result = socket.bind_device(Some(primary_name(name).as_bytes()));
+            return result.map_err(|e| self.failed("bind to the source interface", e));
+        }
+
+        let Some(vrf) = vrf else { return Ok(()) };
+        socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.failed("bind to the VRF device", e))
     }
 
     /// The local and remote addresses that a new connection would use. The ports are not meaningful.
@@ -83,7 +96,7 @@ impl Target {
     pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
         let local = match self.source_address(is_vip)? {
             Some(address) => address,
-            None => self.route_from(None).map_err(|e| self.failed("find a route", e))?,
+            None => self.route_from(None).map_err(|e| self.failed(STEP_FIND_ROUTE, e))?,
         };
         let remote = self.remote()?.as_socket().unwrap_or(self.peer);
         let local = match (local, remote) {
@@ -171,61 +184,6 @@ impl Target {
         Ok(SocketAddrV6::new(*v6.ip(), v6.port(), 0, scope).into())
     }
 
-    /// The address to bind to, or `None` if the kernel's choice is not a VIP.
-    fn source_address(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<Option<IpAddr>, Error> {
-        let peer = self.peer.ip();
-        if let LocalEnd::Address(address) = self.source {
-            return if is_vip(address) {
-                Err(Error::SourceIsVip(self.peer.into(), address))
-            } else {
-                Ok(Some(address))
-            };
-        }
-
-        let vip = match self.route_from(None) {
-            Ok(address) if is_vip(address) => address,
-            Ok(_) => return Ok(None),
-            Err(e) => return Err(self.failed("find a route", e)),
-        };
-
-        // The kernel would choose a VIP, which moves on failover. Find another address with a route to the peer.
-        let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
-        let mut candidates: Vec<_> =
-            addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
-        // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
-        candidates.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
-        match candidates.iter().find(|local| self.route_from(Some(local.address)).is_ok()) {
-            Some(local) => Ok(Some(local.address)),
-            None => Err(Error::NoSource(self.peer.into(), vip)),
-        }
-    }
-
-    fn is_usable_source(&self, local: &LocalAddress, is_vip: &dyn Fn(IpAddr) -> bool) -> bool {
-        let is_routable = match local.address {
-            IpAddr::V4(v4) => !v4.is_loopback(),
-            IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local(),
-        };
-        let on_interface = match &self.source {
-            LocalEnd::Interface(name) => primary_name(name) == local.interface,
-            LocalEnd::Any | LocalEnd::Address(_) => true,
-        };
-        is_routable && on_interface && local.address.is_ipv4() == self.peer.is_ipv4() && !is_vip(local.address)
-    }
-
-    /// The kernel's source address for the peer, bound to `source` if given. Connecting a UDP socket sends nothing.
-    fn route_from(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
-        let udp = Socket::new(Domain::for_address(self.peer), Type::DGRAM.cloexec(), Some(Protocol::UDP))?;
-        if let LocalEnd::Interface(name) = &self.source {
-            udp.bind_device(Some(primary_name(name).as_bytes()))?;
-        }
-        if let Some(source) = source {
-            udp.bind(&SocketAddr::new(source, 0).into())?;
-        }
-        udp.connect(&self.remote().map_err(io::Error::other)?)?;
-        let local = udp.local_addr()?.as_socket().ok_or_else(|| io::Error::other("not an IP socket"))?;
-        Ok(local.ip())
-    }
-
     fn failed(&self, step: &'static str, source: io::Error) -> Error {
         Error::Socket { peer: self.peer.into(), step, source }
     }
@@ -247,6 +205,12 @@ fn is_on_link(local: &LocalAddress, peer: IpAddr) -> bool {
 pub(super) fn interface_index(name: &str) -> io::Result<u32> {
     let udp = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
     Ok(rustix::net::netdevice::name_to_index(&udp, &primary_name(name))?)
+}
+
+/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): just short of the hold time, after which the
+/// peer would end the session anyway. `None`: no hold time, or none is negotiated yet.
+pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
+    hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
 }
 
 /// Sets TCP_USER_TIMEOUT, the time that data may stay unacknowledged. Call this only once connected: Linux also applies

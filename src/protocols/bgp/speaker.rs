@@ -2,34 +2,24 @@
 
 mod supervisor;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use secrecy::SecretString;
 use tokio::sync::{mpsc, oneshot};
 
+use self::supervisor::Supervisor;
+use super::RouteSet;
 use super::changes::Changes;
 use super::error::Error;
-use super::fsm;
-use super::gtsm;
 use super::listener::Listener;
 use super::next_hops::HostAddresses;
 use super::peer::{GracefulRestart, PeerStatus, Routes, StopRequest};
-use super::settings::{Hops, LocalEnd, Passwords, PeerKey, PeerSettings, SpeakerConfig};
-use super::socket::Target;
-use super::{RouteSet, fsm::SEND_HOLD_WITHOUT_HOLD};
+use super::settings::{Passwords, PeerKey, SpeakerConfig};
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::time::Instant;
-use crate::base::vip::PeerHost;
-use supervisor::Supervisor;
-
-/// Default TTLs: an eBGP peer is one hop away (RFC 4271 §5.1.3), while an iBGP peer may be at any distance.
-const TTL_EBGP: u8 = 1;
-const TTL_IBGP: u8 = 64;
-/// The multihop TTL, as in kube-vip.
-pub(super) const TTL_MULTIHOP: u8 = 50;
 
 /// The capacity of the reconfiguration queue. One slot suffices, as callers await the result; others wait their turn.
 const COMMAND_QUEUE: usize = 1;
@@ -134,8 +124,8 @@ impl SpeakerHandle {
     }
 
     /// Shuts down all sessions: delivers withdrawals, sends Cease 6/2 with `text` (RFC 9003) and closes. Connections
-    /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's [`PeerSettings::graceful_shutdown`]
-    /// period runs first and extends its deadline.
+    /// still open at `deadline` are dropped, and [`Speaker::run`] returns. A peer's graceful shutdown period runs first
+    /// and extends its deadline.
     pub(crate) fn stop(&self, text: impl Into<String>, deadline: Instant) {
         self.stop.send(Some(StopRequest { text: text.into(), deadline, routes: Routes::Withdraw }));
     }
@@ -214,7 +204,7 @@ impl Speaker {
                 Some(command) = commands.recv(), if !is_stopping => match command {
                     Command::Configure { config, reply } => {
                         // The requester may have been cancelled.
-                        let _ = reply.send(supervisor.change(config).await);
+                        let _ = reply.send(supervisor.configure(config).await);
                     }
                     Command::Declare(peers) => supervisor.declare(peers).await,
                 },
@@ -222,98 +212,6 @@ impl Speaker {
         }
         Ok(())
     }
-}
-
-impl SpeakerConfig {
-    /// Fills in derived settings and validates the configuration locally.
-    pub(super) fn check(&mut self) -> Result<(), Error> {
-        // RFC 4271 §4.2: the Hold Time is two octets, and either zero or at least three seconds.
-        let seconds = self.hold_time.as_secs();
-        if matches!(seconds, 1 | 2) || seconds > u16::MAX.into() || self.hold_time.subsec_nanos() != 0 {
-            return Err(Error::HoldTime(seconds));
-        }
-
-        for peer in &mut self.peers {
-            // An unnumbered peer's interface is also the source interface.
-            if let PeerHost::Interface(name) = &peer.host {
-                peer.source = LocalEnd::Interface(name.clone());
-            }
-        }
-
-        let mut keys = BTreeSet::new();
-        for peer in &self.peers {
-            peer.check(self)?;
-            self.check_bfd(peer)?;
-            if !keys.insert(peer.key()) {
-                return Err(Error::Duplicate(peer.key()));
-            }
-        }
-        Ok(())
-    }
-
-    /// BFD identifies a peer by its address alone (RFC 5881 §3), so only the first peer at an address may use it.
-    pub(super) fn check_bfd(&self, peer: &PeerSettings) -> Result<(), Error> {
-        if peer.bfd.is_some()
-            && let Some(first) = self.peers.iter().find(|other| other.bfd.is_some() && other.host == peer.host)
-            && first.key() != peer.key()
-        {
-            return Err(Error::SameHostBfd(first.key(), peer.key()));
-        }
-        Ok(())
-    }
-}
-
-impl PeerSettings {
-    fn check(&self, config: &SpeakerConfig) -> Result<(), Error> {
-        if let LocalEnd::Address(address) = self.source
-            && self.avoid_source.contains(&address)
-        {
-            return Err(Error::SourceIsVip(self.key(), address));
-        }
-        self.target(config).probe()
-    }
-
-    pub(super) fn target(&self, config: &SpeakerConfig) -> Target {
-        let address = match self.host {
-            PeerHost::Address(address) => address,
-            // A placeholder until discovery, with the right family and scope for validation.
-            PeerHost::Interface(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)),
-        };
-
-        let ttl = match self.hops {
-            Hops::Default if self.asn == Some(config.local_as) => TTL_IBGP,
-            Hops::Default => TTL_EBGP,
-            Hops::Multihop => TTL_MULTIHOP,
-            Hops::Security(_) => u8::MAX,
-        };
-
-        let peer = SocketAddr::new(address, self.port);
-        let lowest_ttl = match self.hops {
-            Hops::Security(hops) => Some(gtsm::lowest_ttl(hops)),
-            Hops::Default | Hops::Multihop => None,
-        };
-        Target { peer, password: self.password.clone(), ttl, lowest_ttl, source: self.source.clone() }
-    }
-
-    fn machine(&self, config: &SpeakerConfig, seed: u64) -> fsm::Config {
-        fsm::Config {
-            local_as: config.local_as,
-            router_id: config.router_id,
-            peer_as: self.asn,
-            hold_time: u16::try_from(config.hold_time.as_secs()).unwrap_or(u16::MAX),
-            keepalive: config.keepalive,
-            families: self.families.clone(),
-            require_families: self.require_families,
-            extended_next_hop: self.extended_next_hop,
-            seed,
-        }
-    }
-}
-
-/// How long the kernel waits for an acknowledgement (TCP_USER_TIMEOUT): just short of the hold time, after which the
-/// peer would end the session anyway. `None`: no hold time, or none is negotiated yet.
-pub(super) fn user_timeout(hold_time: Option<Duration>) -> Duration {
-    hold_time.unwrap_or(SEND_HOLD_WITHOUT_HOLD) * 9 / 10
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ impl Fsm {
             SessionState::OpenSent { hold } => fsm.open_sent(now, hold, input),
             SessionState::OpenConfirm { negotiated, timers } => fsm.open_confirm(now, negotiated, timers, input),
             SessionState::Established { negotiated, timers, since } => {
-                fsm.established(now, Up { negotiated, timers, since }, input)
+                fsm.established(now, EstablishedState { negotiated, timers, since }, input)
             }
         });
     }
@@ -63,6 +63,7 @@ impl Fsm {
         });
     }
 
+    /// Runs a transition that consumes the current state. Idle is only a placeholder meanwhile.
     fn step(&mut self, transition: impl FnOnce(&mut Self, SessionState) -> SessionState) {
         let state = mem::replace(&mut self.state, SessionState::Idle { retry_at: None });
         self.state = transition(self, state);
@@ -181,49 +182,49 @@ impl Fsm {
         }
     }
 
-    fn established(&mut self, now: Instant, mut up: Up, input: Input) -> SessionState {
+    fn established(&mut self, now: Instant, mut session: EstablishedState, input: Input) -> SessionState {
         const FROM: StateName = StateName::Established;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
             Input::Reset(reset) => {
-                self.reset_backoff_if_stable(now, up.since);
+                self.reset_backoff_if_stable(now, session.since);
                 self.reset(now, FROM, reset)
             }
             // §8.2.2, event 23, with CollisionDetectEstablishedState.
             Input::Yield => self.close_collision(now, FROM),
             Input::Down(why) => {
-                self.reset_backoff_if_stable(now, up.since);
+                self.reset_backoff_if_stable(now, session.since);
                 self.on_connection_lost(now, FROM, why)
             }
             Input::Malformed(notification) => {
-                self.reset_backoff_if_stable(now, up.since);
+                self.reset_backoff_if_stable(now, session.since);
                 self.close_with_error(now, FROM, notification)
             }
-            Input::Received(Message::Keepalive | Message::Update(_)) => up.restart_hold_timer(now),
+            Input::Received(Message::Keepalive | Message::Update(_)) => session.restart_hold_timer(now),
             Input::Received(Message::RouteRefresh(family)) => {
                 // RFC 2918 §4: ignore a request for a family that was not negotiated.
-                if let Some(family) = family.filter(|family| up.negotiated.families.contains(family)) {
+                if let Some(family) = family.filter(|family| session.negotiated.families.contains(family)) {
                     self.act(Action::Resend(family));
                 }
-                up.restart_hold_timer(now)
+                session.restart_hold_timer(now)
             }
             Input::Received(Message::Notification(notification)) => {
-                self.reset_backoff_if_stable(now, up.since);
+                self.reset_backoff_if_stable(now, session.since);
                 self.on_notification(now, FROM, notification)
             }
             Input::Received(message @ Message::Open(_)) => {
-                self.reset_backoff_if_stable(now, up.since);
+                self.reset_backoff_if_stable(now, session.since);
                 self.close_with_error(now, FROM, unexpected(error::UNEXPECTED_IN_ESTABLISHED, &message))
             }
             Input::Blocked => {
-                up.timers.send = up.timers.send.or(Some(now + up.negotiated.send_hold()));
-                up.into()
+                session.timers.send = session.timers.send.or(Some(now + session.negotiated.send_hold()));
+                session.into()
             }
             Input::Unblocked => {
-                up.timers.send = None;
-                up.into()
+                session.timers.send = None;
+                session.into()
             }
-            Input::Start | Input::Connected => up.into(),
+            Input::Start | Input::Connected => session.into(),
         }
     }
 
@@ -354,6 +355,7 @@ impl Fsm {
         self.enter(from, state, reason)
     }
 
+    /// Enters Idle after a failure, and schedules the next attempt.
     fn retry(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
         let is_unreachable =
@@ -389,13 +391,13 @@ impl Fsm {
 }
 
 /// The fields of [`SessionState::Established`].
-struct Up {
+struct EstablishedState {
     negotiated: Negotiated,
     timers: Timers,
     since: Instant,
 }
 
-impl Up {
+impl EstablishedState {
     /// Restarts the HoldTimer.
     fn restart_hold_timer(mut self, now: Instant) -> SessionState {
         self.timers.hold = self.negotiated.hold_time.map(|hold| now + hold);
@@ -403,12 +405,13 @@ impl Up {
     }
 }
 
-impl From<Up> for SessionState {
-    fn from(Up { negotiated, timers, since }: Up) -> Self {
+impl From<EstablishedState> for SessionState {
+    fn from(EstablishedState { negotiated, timers, since }: EstablishedState) -> Self {
         Self::Established { negotiated, timers, since }
     }
 }
 
+/// The result of processing the timers of a negotiated session.
 enum Tick {
     Running(Timers),
     HoldExpired,

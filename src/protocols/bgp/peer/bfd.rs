@@ -1,30 +1,27 @@
 //! The interaction of BFD with a BGP session (RFC 5882).
+//!
+//! The BFD session runs on the BFD thread, over a *path*: the addresses of the BGP connection. When the path fails, BGP
+//! is reset without waiting for its hold time. In *strict mode*, BGP does not connect until BFD is Up.
 
-use std::net::{IpAddr, SocketAddr};
+mod hop_mode;
+mod log;
+
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use self::hop_mode::{hop_mode, is_neighbour};
 use super::Peer;
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::host::net::primary_name;
-use crate::protocols::bfd::session::Snapshot;
-use crate::protocols::bfd::{HopMode, Path, Service, SessionHandle, SessionStatus};
+use crate::protocols::bfd::{Path, Service, SessionHandle, SessionStatus};
 use crate::protocols::bgp::fsm::{Input, Reset, STABLE_AFTER, SessionState, Side};
-use crate::protocols::bgp::next_hops::is_link_local;
-use crate::protocols::bgp::settings::{Connect, Hops, LocalEnd, PeerSettings};
-use crate::protocols::bgp::socket::is_directly_connected;
-use crate::protocols::bgp::speaker::TTL_MULTIHOP;
+use crate::protocols::bgp::settings::{Connect, LocalEnd, PeerSettings};
 use crate::wire::bfd;
 
 /// The timeout for delivering the Cease after a path failure. It arrives within a round trip or not at all, and the
 /// routes stay outstanding until it does or the connection is reset.
 const CEASE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// The default iBGP TTL, and therefore the maximum hop count.
-const IBGP_HOPS: u8 = 64;
-
-/// The initial TTL assumed for the peer's packets.
-const DEFAULT_TTL: u8 = 64;
 
 /// How often the BFD path is refreshed while strict mode blocks a passive peer. Active peers do so on each attempt.
 const PATH_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -221,7 +218,7 @@ impl Peer {
         }
 
         let is_stable = bfd.is_stable;
-        self.log_bfd(&before, &status, has_failed);
+        self.log_bfd(&before, &status);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
         self.context.report.update(|peer_status| peer_status.bfd = Some(status));
 
@@ -240,62 +237,6 @@ impl Peer {
         }
     }
 
-    fn log_bfd(&self, before: &SessionStatus, status: &SessionStatus, has_failed: bool) {
-        let peer = self.settings.key();
-        let description = self.settings.description();
-        let Snapshot { state, interval, detection_time, .. } = status.view;
-
-        // During shutdown, a router that removes BFD with the BGP session signals Down. That is not a failure.
-        if has_failed && self.stopping.is_none() {
-            let reason = status.last_failure.map(|cause| cause.to_string());
-            tracing::warn!(%peer, description, %state, reason, event = "bfd_down", "BFD session down");
-        } else if state != before.view.state {
-            let reason = status.last_cause.map(|cause| cause.to_string());
-            tracing::info!(
-                %peer,
-                description,
-                from = %before.view.state,
-                to = %state,
-                reason,
-                event = "bfd_state",
-                "BFD state changed"
-            );
-        }
-
-        let timers_changed = interval != before.view.interval || detection_time != before.view.detection_time;
-        if state == bfd::State::Up && timers_changed {
-            let milliseconds = |d: Option<Duration>| d.map(|d| d.as_secs_f64() * 1000.0);
-            let interval = milliseconds(interval);
-            let detection = milliseconds(detection_time);
-            tracing::info!(
-                %peer,
-                description,
-                interval,
-                detection,
-                event = "bfd_timers",
-                "BFD timers negotiated (milliseconds)"
-            );
-        }
-
-        if let Some(error) = &status.error
-            && status.error != before.error
-        {
-            tracing::warn!(%peer, description, reason = error, event = "bfd_socket_failed", "BFD socket error");
-        }
-
-        if let Some(why) = &status.ignored
-            && status.ignored != before.ignored
-        {
-            tracing::warn!(
-                %peer,
-                description,
-                reason = why,
-                event = "bfd_packet_ignored",
-                "discarding invalid BFD packets from the peer's address"
-            );
-        }
-    }
-
     /// Requests AdminDown. Returns true once it has been signaled, or if BFD is not running.
     ///
     /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
@@ -307,33 +248,9 @@ impl Peer {
     }
 }
 
-/// Selects single hop BFD for a single hop BGP session (RFC 5881 §1), otherwise multihop with a minimum TTL derived
-/// from the hop count. RFC 5883 specifies no initial TTL and BIRD uses 64, so 255 is assumed only with GTSM.
-fn hop_mode(hops: Hops, ibgp: bool, is_on_link: impl Fn() -> bool) -> HopMode {
-    match hops {
-        Hops::Multihop => multihop(DEFAULT_TTL, TTL_MULTIHOP),
-        Hops::Security(0 | 1) => HopMode::Single,
-        Hops::Security(hops) => multihop(u8::MAX, hops),
-        Hops::Default if ibgp && !is_on_link() => multihop(DEFAULT_TTL, IBGP_HOPS),
-        Hops::Default => HopMode::Single,
-    }
-}
-
-/// The mode for a peer that sends with `initial_ttl` and is at most `hops` hops away.
-fn multihop(initial_ttl: u8, hops: u8) -> HopMode {
-    let routers = hops.saturating_sub(1);
-    let min_ttl = initial_ttl.saturating_sub(routers).max(1);
-    HopMode::Multihop(min_ttl)
-}
-
-/// Whether the address is on a directly connected network.
-fn is_neighbour(address: IpAddr) -> bool {
-    is_link_local(address) || is_directly_connected(address).unwrap_or(false)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{IpAddr, Ipv4Addr};
 
     use super::*;
     use crate::base::publish;
@@ -454,16 +371,5 @@ mod tests {
             peer.set_bfd_path(at(5000), local_end, remote);
             assert_eq!((local(&peer), peer.bfd.as_ref().unwrap().next_deadline()), (Some(local_end.ip()), None));
         }
-    }
-
-    #[test]
-    fn bfd_is_multihop_if_bgp_is() {
-        let mode = |hops, ibgp, on_link| hop_mode(hops, ibgp, || on_link);
-        assert_eq!(mode(Hops::Default, false, false), HopMode::Single);
-        assert_eq!(mode(Hops::Default, true, true), HopMode::Single);
-        assert_eq!(mode(Hops::Default, true, false), HopMode::Multihop(1));
-        assert_eq!(mode(Hops::Security(1), false, true), HopMode::Single);
-        assert_eq!(mode(Hops::Security(2), false, true), HopMode::Multihop(254));
-        assert_eq!(mode(Hops::Multihop, false, true), HopMode::Multihop(15));
     }
 }

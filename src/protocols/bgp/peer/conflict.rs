@@ -1,4 +1,13 @@
 //! Keeps the session down while another speaker on this node needs the same pair of addresses.
+//!
+//! A router accepts one session per neighbor address, so connecting could end the session of a CNI plugin such as
+//! Calico. There are three signs of such a speaker:
+//!
+//! - A *search* of the node's TCP sockets before each attempt finds its connection.
+//! - A *watch* during the first minutes of a session sees the router reject its attempts.
+//! - The router keeps answering with Cease, Connection Collision Resolution.
+//!
+//! The session is *blocked* while the speaker is present, and during a [`HoldOff`] in which it may return.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +46,7 @@ pub(super) struct Conflict {
     stale_for: Duration,
     blocked: Option<Blocked>,
     /// Watches for another speaker's attempts while the session is new. Holds at most one task.
-    watch: JoinSet<io::Result<Attempts>>,
+    watch: JoinSet<io::Result<WatchResult>>,
     has_logged_failure: bool,
 }
 
@@ -51,9 +60,10 @@ struct Blocked {
 
 /// Whether another speaker tried to connect during [`YIELD_PERIOD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Attempts {
+pub(super) enum WatchResult {
+    /// It did, and the router rejected it.
     Rejected(Ends),
-    None,
+    NoAttempt,
 }
 
 impl Conflict {
@@ -86,7 +96,7 @@ impl Conflict {
     }
 
     /// Waits for the result of the watch. Never completes if none is running. Cancel-safe.
-    pub(super) async fn attempts(&mut self) -> io::Result<Attempts> {
+    pub(super) async fn watch_result(&mut self) -> io::Result<WatchResult> {
         match self.watch.join_next().await {
             Some(result) => result?,
             None => std::future::pending().await,
@@ -95,12 +105,12 @@ impl Conflict {
 }
 
 /// Watches for another speaker's rejected connection attempt until [`YIELD_PERIOD`] ends.
-async fn watch_attempts(ends: Ends) -> io::Result<Attempts> {
+async fn watch_attempts(ends: Ends) -> io::Result<WatchResult> {
     let start = clock::now();
     sleep_until(start + YIELD_DELAY).await;
     tokio::select! {
-        result = other_speaker::rejected_attempt(ends) => result.map(|()| Attempts::Rejected(ends)),
-        () = sleep_until(start + YIELD_PERIOD) => Ok(Attempts::None),
+        result = other_speaker::rejected_attempt(ends) => result.map(|()| WatchResult::Rejected(ends)),
+        () = sleep_until(start + YIELD_PERIOD) => Ok(WatchResult::NoAttempt),
     }
 }
 
@@ -232,16 +242,16 @@ impl Peer {
     }
 
     /// Handles the result of the watch: closes the session if the router has rejected another speaker because of it.
-    pub(super) fn on_attempts(&mut self, now: Instant, attempts: io::Result<Attempts>) {
-        match attempts {
-            Ok(Attempts::Rejected(_)) if self.stopping.is_some() => {}
-            Ok(Attempts::Rejected(ends)) => {
+    pub(super) fn on_watch_result(&mut self, now: Instant, result: io::Result<WatchResult>) {
+        match result {
+            Ok(WatchResult::Rejected(_)) if self.stopping.is_some() => {}
+            Ok(WatchResult::Rejected(ends)) => {
                 self.conflict.hold_off.start(now);
                 self.fsm.handle_both(now, &Input::Reset(Reset::ConfigChange));
                 self.run_actions(now);
                 self.check_conflict(now, ends);
             }
-            Ok(Attempts::None) => self.conflict.hold_off = HoldOff::default(),
+            Ok(WatchResult::NoAttempt) => self.conflict.hold_off = HoldOff::default(),
             Err(error) => self.log_search_failure(&error),
         }
     }

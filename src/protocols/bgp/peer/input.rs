@@ -1,4 +1,4 @@
-//! Handles established connections and received messages.
+//! Handles the events of a link: a discovered router, a completed connection, and received messages.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -10,8 +10,7 @@ use super::{Direction, Peer, StatusMessage};
 use crate::base::clock;
 use crate::base::time::Instant;
 use crate::protocols::bgp::fsm::{Input, SessionState, Side};
-use crate::protocols::bgp::socket;
-use crate::protocols::bgp::speaker::user_timeout;
+use crate::protocols::bgp::socket::{self, user_timeout};
 use crate::protocols::bgp::watchdog::Guard;
 use crate::wire::bgp::{Message, Outcome};
 
@@ -40,6 +39,7 @@ impl Peer {
         self.connect(now);
     }
 
+    /// Makes an unnumbered peer's router the target of connections, and publishes its address.
     pub(super) fn set_discovered_address(&mut self, address: Ipv6Addr) {
         if self.target.peer.ip() != IpAddr::V6(address) {
             let peer = self.settings.key();
@@ -163,6 +163,7 @@ impl Peer {
                 self.context.report.update(|status| status.last_received = Some(record));
                 self.traffic.notified(Direction::Received, notification);
             }
+            // The other inputs carry nothing to record.
             _ => {}
         }
     }

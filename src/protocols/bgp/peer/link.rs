@@ -16,6 +16,8 @@ use crate::protocols::bgp::watchdog::Guard;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The connection of one direction, from the attempt until its socket is closed. It outlasts the state machine's
+/// session while a NOTIFICATION is delivered.
 #[derive(Debug, Default)]
 pub(super) enum Link {
     #[default]
@@ -31,6 +33,7 @@ pub(super) enum Link {
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) connection: Connection,
+    /// Its registration with the watchdog.
     pub(super) guard: Guard,
     pub(super) local: SocketAddr,
     /// Present from Established until the connection closes, because the peer holds the routes until then.
@@ -44,16 +47,18 @@ pub(super) struct Live {
     armed: Option<Instant>,
 }
 
-/// The schedule for polling TCP acknowledgements.
+/// The schedule for polling TCP acknowledgements, which do not make the socket ready.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
+    /// When the next poll is due.
     poll_at: Option<Instant>,
+    /// The interval after that poll.
     wait: Duration,
 }
 
 impl Delivery {
     /// Restarts polling after an update is queued.
-    pub(super) fn expect(&mut self) {
+    pub(super) fn restart(&mut self) {
         *self = Self { poll_at: None, wait: MIN_POLL_INTERVAL };
     }
 }
@@ -61,7 +66,9 @@ impl Delivery {
 /// An I/O event on a link.
 #[derive(Debug)]
 pub(super) enum Event {
+    /// Router discovery has ended.
     Found(Result<Ipv6Addr, discovery::Error>),
+    /// The outgoing connection attempt has ended.
     Dialed(io::Result<()>),
     Readable,
     Writable,
@@ -74,7 +81,7 @@ impl Link {
         match self {
             Self::None => std::future::pending().await,
             Self::Discovering(search) => Event::Found(search.outcome().await),
-            Self::Dialing(stream) => Event::Dialed(outcome(stream).await),
+            Self::Dialing(stream) => Event::Dialed(connect_result(stream).await),
             Self::Live(live) => match live.connection.ready().await {
                 Ok(ready) if ready.is_readable() || ready.is_error() => Event::Readable,
                 Ok(_) => Event::Writable,
@@ -188,7 +195,7 @@ impl Live {
 }
 
 /// Waits for the result of a non-blocking connect.
-pub(super) async fn outcome(stream: &TcpStream) -> io::Result<()> {
+pub(super) async fn connect_result(stream: &TcpStream) -> io::Result<()> {
     stream.writable().await?;
     match stream.take_error()? {
         Some(error) => Err(error),

@@ -1,24 +1,19 @@
-//! Sends routes from the Adj-RIB-Out, and withdraws those whose lease has expired.
-
-use ipnetwork::IpNetwork;
+//! Sends routes from the Adj-RIB-Out, and resets a connection whose routes have outlived their lease.
 
 use super::Peer;
 use super::link::Link;
 use super::restart::Restart;
+use super::route_log::{UpdateLog, log_newly_unsendable};
 use super::status::StatusWriter;
 use super::stop::Stopping;
 use crate::base::clock;
-use crate::base::keyed::{Change, Map};
 use crate::base::time::Instant;
 use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::adj_out::{AdjOut, PendingUpdate, Unsendable};
+use crate::protocols::bgp::adj_out::AdjOut;
 use crate::protocols::bgp::fsm::{BySide, Input, Side};
-use crate::protocols::bgp::settings::PeerSettings;
-use crate::wire::bgp::{MessageType, Packer, Route, Update};
+use crate::wire::bgp::{MessageType, Packer, Update};
 
-/// The maximum number of routes logged individually per iteration. The rest are logged as a count.
-const MAX_LOGGED_ROUTES: usize = 50;
-
+// The reasons for a reset, as they appear in the log and the status.
 const EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
 const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
 
@@ -32,8 +27,7 @@ impl Peer {
         let Some(adj) = &mut live.adj_out else { return };
 
         let mut messages = Packer::new(&session);
-        let mut count = 0_usize;
-        let mut unlogged = 0_usize;
+        let mut log = UpdateLog::new(&self.settings);
         while live.connection.has_room(messages.len()) {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_withdrawals_without_offset() && adj.is_withdrawn() {
@@ -49,18 +43,11 @@ impl Peer {
                 continue;
             }
 
-            count += 1;
-            if count <= MAX_LOGGED_ROUTES {
-                log_update(&self.settings, &next);
-            } else if next.is_change() {
-                unlogged += 1;
-            }
+            log.record(&next);
             messages.push(next.update);
         }
 
-        if unlogged > 0 {
-            log_truncation(&self.settings, unlogged);
-        }
+        let count = log.finish();
 
         self.traffic.sent(MessageType::Update, messages.messages());
         live.connection.queue_packed(messages);
@@ -69,7 +56,7 @@ impl Peer {
             return;
         }
 
-        live.delivery.expect();
+        live.delivery.restart();
         // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
         if adj.is_drained() {
             report_routes(&self.context.report, &self.links);
@@ -127,6 +114,7 @@ impl Peer {
                 return self.reset_if_expired(now, side);
             }
             match live.connection.write() {
+                // The state machine runs the send hold timer while writes make no progress.
                 Ok(true) => self.fsm.handle(now, side, Input::Unblocked),
                 Ok(false) => return self.fsm.handle(now, side, Input::Blocked),
                 Err(error) => return self.on_socket_error(now, side, "write", &error),
@@ -144,68 +132,14 @@ impl Peer {
         let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
         self.reset_link(side);
         // If the connection was closing, the FSM may already have started the next attempt.
-        if is_closing { self.closed(now, side) } else { self.on_connection_lost(now, side, why) }
+        if is_closing { self.finish_close(now, side) } else { self.on_connection_lost(now, side, why) }
     }
 
+    /// Publishes the routes if the peer has acknowledged further updates.
     pub(super) fn check_delivery(&mut self, side: Side) {
         let Link::Live(live) = &mut self.links[side] else { return };
         if live.check_delivery(clock::now()) {
             report_routes(&self.context.report, &self.links);
-        }
-    }
-
-    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
-    pub(super) fn check_closing(&mut self, side: Side) {
-        let now = clock::now();
-        let Link::Live(live) = &mut self.links[side] else { return };
-        let Some(deadline) = live.closing else { return };
-        if live.connection.is_flushed() && !live.is_shut {
-            live.is_shut = true;
-            if live.connection.shutdown().is_err() {
-                return self.closed(now, side);
-            }
-        }
-        if now >= deadline {
-            self.closed(now, side);
-        }
-    }
-
-    /// Releases a connection whose close has ended, and starts the outgoing attempt that waited for it.
-    pub(super) fn closed(&mut self, now: Instant, side: Side) {
-        self.drop_link(side);
-        if side == Side::Outgoing && self.dial_pending {
-            self.dial_pending = false;
-            self.dial(now);
-        }
-    }
-}
-
-/// Logs an update. Re-advertisements use debug level, because a peer can request any number of route refreshes.
-fn log_update(settings: &PeerSettings, next: &PendingUpdate) {
-    let peer = settings.key();
-    let description = settings.description();
-    match &next.update {
-        Update::Announce(Route { prefix, .. }) if next.is_repeated => {
-            tracing::debug!(%peer, description, %prefix, event = "route_readvertised", "route re-advertised");
-        }
-        Update::Announce(Route { prefix, next_hop, med, communities, .. }) => {
-            let communities = (!communities.is_empty()).then(|| tracing::field::display(communities));
-            tracing::info!(
-                %peer,
-                description,
-                %prefix,
-                %next_hop,
-                med,
-                communities,
-                event = "route_advertised",
-                "route advertised"
-            );
-        }
-        Update::Withdraw(prefix) => {
-            tracing::info!(%peer, description, %prefix, event = "route_withdrawn", "route withdrawn")
-        }
-        Update::EndOfRib(family) => {
-            tracing::debug!(%peer, description, ?family, event = "end_of_rib", "initial route advertisement complete")
         }
     }
 }
@@ -229,37 +163,4 @@ pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
         status.announced = announced;
         status.unsendable = unsendable;
     });
-}
-
-/// Warns about the routes that have become unsendable since `before`.
-fn log_newly_unsendable(settings: &PeerSettings, adj: &AdjOut, before: &Map<IpNetwork, Unsendable>) {
-    for change in adj.unsendable().changes_since(before) {
-        let Change { key: prefix, old: None, new: Some(why) } = change else { continue };
-        // A restriction to other peers is intended.
-        if *why == Unsendable::OtherPeers {
-            continue;
-        }
-        let peer = settings.key();
-        let description = settings.description();
-        tracing::warn!(
-            %peer,
-            description,
-            %prefix,
-            reason = %why,
-            event = "route_not_advertised",
-            "route not advertised"
-        );
-    }
-}
-
-fn log_truncation(settings: &PeerSettings, count: usize) {
-    let peer = settings.key();
-    let description = settings.description();
-    tracing::info!(
-        %peer,
-        description,
-        count,
-        event = "route_log_truncated",
-        "further route changes are not logged individually"
-    );
 }

@@ -1,4 +1,6 @@
 //! A TCP probe: connects, sends no data and closes with a reset.
+//!
+//! It shows whether the peer accepts a SYN with a given TCP-MD5 key, or with none, without disturbing the session.
 
 use std::io;
 use std::net::IpAddr;
@@ -6,7 +8,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::link::outcome;
+use super::link::connect_result;
 use crate::base::clock::{now, sleep_until};
 use crate::host::sockopt;
 use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
@@ -60,7 +62,7 @@ impl Probe {
 
 async fn connect(target: Target, vrf: Option<String>, is_vip: impl Fn(IpAddr) -> bool + Send + Sync) -> ProbeResult {
     let Ok(stream) = target.connect_in(vrf.as_deref(), &is_vip) else { return ProbeResult::Silence };
-    match outcome(&stream).await {
+    match connect_result(&stream).await {
         Ok(()) => {
             // After a FIN, the connection would remain in the peer's accept queue and look like a real attempt.
             let _ = sockopt::reset(&stream);

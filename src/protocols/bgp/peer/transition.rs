@@ -11,6 +11,17 @@ const OUT_OF_REACH: &str = "the peer is not directly connected, and multihop is 
 /// The hint for a peer that is farther away than ttl-security allows.
 const NOT_ONE_HOP: &str = "the peer is not directly connected, so it is more than 1 hop away";
 
+/// A state transition of one connection, as it is logged and published.
+struct Transition {
+    side: Side,
+    from: StateName,
+    to: StateName,
+    /// The reason, with any diagnosis.
+    text: String,
+    /// Whether an attempt or a session has ended unintentionally.
+    is_failure: bool,
+}
+
 impl Peer {
     /// Publishes the local address of the connection that is closest to Established.
     pub(super) fn report_local(&self) {
@@ -33,16 +44,25 @@ impl Peer {
         }
 
         self.track_password(side, from, to, reason);
+        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
+        // Losing collision resolution is not a failure.
+        let has_other_connection = self.fsm.state().name() >= StateName::OpenConfirm;
+        let is_failure = to == StateName::Idle && !is_intended && !has_other_connection;
+
+        let transition = Transition { side, from, to, text, is_failure };
+        self.log_transition(&transition);
+        self.report_state(now, transition);
+    }
+
+    fn log_transition(&mut self, transition: &Transition) {
+        let Transition { side, from, to, ref text, is_failure } = *transition;
+        let failure = if is_failure { Some(text.as_str()) } else { None };
+        let should_log = self.repeated_failure.should_log(to, failure);
+
         let peer = self.settings.key();
         let description = self.settings.description();
         // Log the direction only if both are possible.
-        let connection = (self.settings.connect == Connect::Both).then(|| side.to_string());
-        let is_intended = matches!(reason, Reason::Stopped | Reason::ConfigChanged) || self.stopping.is_some();
-
-        // Losing collision resolution is not a failure.
-        let failed = to == StateName::Idle && !is_intended && self.fsm.state().name() < StateName::OpenConfirm;
-        let failure = failed.then_some(text.as_str());
-        let should_log = self.repeated_failure.should_log(to, failure);
+        let connection = if self.settings.connect == Connect::Both { Some(side.to_string()) } else { None };
         // A failure that repeats on every attempt drops to debug level. `tracing` needs one call site per level.
         if !should_log {
             tracing::debug!(
@@ -55,7 +75,7 @@ impl Peer {
                 event = "session_state",
                 "session state changed"
             );
-        } else if failed {
+        } else if is_failure {
             tracing::warn!(
                 %peer,
                 description,
@@ -78,11 +98,11 @@ impl Peer {
                 "session state changed"
             );
         }
-        self.report_state(now, from, to, text, failed);
     }
 
     /// Publishes the peer's state, which is that of the connection closest to Established and so may differ from `to`.
-    fn report_state(&self, now: Instant, from: StateName, to: StateName, text: String, failed: bool) {
+    fn report_state(&self, now: Instant, transition: Transition) {
+        let Transition { from, to, text, is_failure, .. } = transition;
         let negotiated = match self.fsm.state() {
             SessionState::OpenConfirm { negotiated, .. } | SessionState::Established { negotiated, .. } => {
                 Some(negotiated.clone())
@@ -108,7 +128,7 @@ impl Peer {
             if from == StateName::Established && state != StateName::Established {
                 status.last_down = Some(StatusMessage { at: now, text: text.clone() });
             }
-            if failed {
+            if is_failure {
                 status.last_error = Some(text);
             }
         });

@@ -1,9 +1,10 @@
-//! Starts, updates and stops peer tasks to match the configuration.
+//! Runs one task per peer, and owns what the tasks share: the listener, the watchdog and the BFD thread.
 //!
-//! ```text
-//! change ─► validate, prepare new peers ─► update the listener ─► spawn new tasks ─► update existing tasks
-//! task exit ─► forget the peer if it was removed, otherwise start a replacement task
-//! ```
+//! A change that needs a new session ends the peer's task. When a task exits, the supervisor starts a replacement with
+//! the current settings, or forgets the peer if it was removed.
+
+mod peer_task;
+mod reconfigure;
 
 use std::collections::BTreeMap;
 
@@ -11,18 +12,18 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::{Id, JoinError, JoinSet};
 
+use self::peer_task::PeerTask;
 use crate::base::clock::now;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::protocols::bfd;
 use crate::protocols::bgp::RouteSet;
-use crate::protocols::bgp::changes::{Changes, Effect, effect};
 use crate::protocols::bgp::declared::{SessionOptions, Sessions};
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::next_hops::HostAddresses;
 use crate::protocols::bgp::peer::{
-    DesiredPeer, ExitReason, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
+    DesiredPeer, GracefulRestart, Peer, PeerContext, PeerStatus, StatusWriter, Statuses, StopRequest,
 };
 use crate::protocols::bgp::settings::{Passwords, PeerKey, PeerSettings, SpeakerConfig};
 use crate::protocols::bgp::watchdog::Watchdog;
@@ -44,7 +45,9 @@ pub(super) struct Supervisor {
     bfd: Option<bfd::Service>,
     listener: Listener,
     pub(super) statuses: Statuses,
+    /// The passwords that are newer than the configuration.
     pub(super) passwords: publish::Sender<Passwords>,
+    /// For the flags' peers. `None` if they do not use Graceful Restart.
     pub(super) graceful_restart: Option<GracefulRestart>,
     /// For the declared peers that ask for Graceful Restart. `None` if they may not have it.
     pub(super) declared_restart: Option<GracefulRestart>,
@@ -52,22 +55,8 @@ pub(super) struct Supervisor {
     draining: publish::Receiver<bool>,
     routes: publish::Receiver<RouteSet>,
     addresses: publish::Receiver<HostAddresses>,
-    members: BTreeMap<PeerKey, PeerTask>,
+    peers: BTreeMap<PeerKey, PeerTask>,
     tasks: JoinSet<()>,
-}
-
-/// A running or prepared peer task.
-#[derive(Debug)]
-struct PeerTask {
-    desired: publish::Sender<DesiredPeer>,
-    /// The speaker configuration that the task started with, against which changes are compared.
-    initial_config: SpeakerConfig,
-    /// The peer settings that the task started with.
-    initial_settings: PeerSettings,
-    initial_options: SessionOptions,
-    task: Option<Id>,
-    /// The queue of incoming connections for the replacement task.
-    incoming: Option<mpsc::Receiver<TcpStream>>,
 }
 
 /// A finished peer task.
@@ -103,7 +92,7 @@ impl Supervisor {
             // Placeholders until `begin` supplies the real channels.
             routes: publish::channel(RouteSet::default()).1,
             addresses: publish::channel(HostAddresses::new()).1,
-            members: BTreeMap::new(),
+            peers: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
 
@@ -138,8 +127,8 @@ impl Supervisor {
         }
 
         self.listener.accept().map_err(Error::Accept)?;
-        for (member, peer) in prepared {
-            self.spawn(member, peer);
+        for (task, peer) in prepared {
+            self.spawn(task, peer);
         }
         Ok(())
     }
@@ -185,18 +174,18 @@ impl Supervisor {
             graceful_restart: self.restart_for(&options),
         };
 
-        let machine = settings.machine(&config, rand::random());
+        let machine = settings.fsm_config(&config, rand::random());
         let peer = Peer::new(machine, settings.target(&config), settings.clone(), context)
             .map_err(|error| Error::Timer(key, error))?;
-        let member = PeerTask {
+        let task = PeerTask {
             desired,
             initial_config: config,
             initial_settings: settings.clone(),
             initial_options: options,
-            task: None,
+            id: None,
             incoming: None,
         };
-        Ok((member, peer))
+        Ok((task, peer))
     }
 
     /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
@@ -208,8 +197,8 @@ impl Supervisor {
         }
     }
 
-    fn spawn(&mut self, mut member: PeerTask, peer: Peer) {
-        let settings = member.initial_settings.clone();
+    fn spawn(&mut self, mut task: PeerTask, peer: Peer) {
+        let settings = task.initial_settings.clone();
         let denied = if settings.accepts_incoming() { self.listener.denied() } else { None };
         if let Some(why) = denied {
             tracing::error!(
@@ -228,9 +217,9 @@ impl Supervisor {
             }
         });
 
-        let task = self.tasks.spawn(peer.run());
-        member.task = Some(task.id());
-        self.members.insert(settings.key(), member);
+        let handle = self.tasks.spawn(peer.run());
+        task.id = Some(handle.id());
+        self.peers.insert(settings.key(), task);
     }
 
     /// Whether no task runs.
@@ -249,16 +238,16 @@ impl Supervisor {
 
     /// Handles a task exit by forgetting the peer or starting a replacement task.
     pub(super) fn handle_exit(&mut self, exit: TaskExit, is_stopping: bool) {
-        let Some((key, _)) = self.members.iter().find(|(_, member)| member.task == Some(exit.id)) else { return };
+        let Some((key, _)) = self.peers.iter().find(|(_, task)| task.id == Some(exit.id)) else { return };
         let key = key.clone();
-        let Some(member) = self.members.remove(&key) else { return };
+        let Some(task) = self.peers.remove(&key) else { return };
         let config = self.config.get();
         match (config.peers.iter().find(|peer| peer.key() == key), exit.result) {
             (None, _) => self.forget(&key),
             (Some(_), Ok(())) if is_stopping => {}
             (Some(settings), Ok(())) => {
-                match self.prepare(&self.sessions, &self.with_password(settings), member.incoming) {
-                    Ok((member, peer)) => self.spawn(member, peer),
+                match self.prepare(&self.sessions, &self.with_password(settings), task.incoming) {
+                    Ok((task, peer)) => self.spawn(task, peer),
                     Err(error) => self.fail(&key, &error.to_string()),
                 }
             }
@@ -286,168 +275,6 @@ impl Supervisor {
             if let Some(status) = statuses.get_mut(key) {
                 status.last_error = Some(format!("peer task failed: {error}"));
             }
-        });
-    }
-
-    /// Applies a new configuration of the flags, and returns how their peers change. Nothing changes on error.
-    pub(super) async fn change(&mut self, mut flags: SpeakerConfig) -> Result<Changes, Error> {
-        flags.check()?;
-        let changes = Changes::between(&self.flags, &flags);
-        self.apply(flags).await?;
-        Ok(changes)
-    }
-
-    /// Replaces the declared peers.
-    pub(super) async fn declare(&mut self, peers: Vec<DeclaredPeer>) {
-        self.declared = peers;
-        // A password file may be newer than the flags.
-        let flags = with_passwords(self.flags.clone(), &self.passwords.get());
-        if let Err(error) = self.apply(flags).await {
-            let problem = format!("failed to {error}");
-            self.report(self.declared.iter().map(|peer| (peer.name.clone(), problem.clone())).collect());
-        }
-    }
-
-    /// Makes the tasks match valid flags and the declared peers. Nothing changes on error.
-    async fn apply(&mut self, flags: SpeakerConfig) -> Result<(), Error> {
-        let before = self.config.get();
-        let mut sessions = self.sessions.merged(flags.clone(), &self.declared, self.declared_restart.is_some());
-        let after = sessions.config.clone();
-
-        // New peers take the BFD service from `self`, so install it first and roll it back on error.
-        let service = self.bfd_service_for(&after)?;
-        let previous_bfd = std::mem::replace(&mut self.bfd, service);
-        if let Err(error) = self.start_new_peers(&before, &mut sessions).await {
-            self.bfd = previous_bfd;
-            return Err(error);
-        }
-
-        for (key, member) in &mut self.members {
-            match after.peers.iter().find(|peer| peer.key() == *key) {
-                Some(settings) => member.change(&sessions, settings, &self.listener),
-                None => member.remove(&self.listener),
-            }
-        }
-
-        self.publish_passwords(&before, &after);
-        self.flags = flags;
-        self.sessions = sessions;
-        self.statuses.update(|statuses| self.reconcile_statuses(statuses));
-        self.report(self.sessions.problems.clone());
-        self.config.send(after);
-        Ok(())
-    }
-
-    /// Gives each peer with a task, a configuration or a rejected declaration a status, and no other.
-    fn reconcile_statuses(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
-        let Sessions { config, rejected, .. } = &self.sessions;
-        let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
-        statuses.retain(|key, _| self.members.contains_key(key) || is_configured(key) || rejected.contains_key(key));
-
-        for (key, reason) in rejected.iter().filter(|(key, _)| !self.members.contains_key(*key)) {
-            let status = statuses.entry(key.clone()).or_insert_with(|| PeerStatus::unknown(now(), false));
-            status.last_error = Some(reason.clone());
-        }
-        for (key, status) in statuses {
-            let options = self.sessions.options_of(key);
-            status.local_as = options.own.map(|own| own.local_as);
-            status.names = options.names;
-        }
-    }
-
-    /// Publishes the problems of the declared peers, and logs the new ones.
-    fn report(&self, problems: PeerProblems) {
-        let known = self.problems.get();
-        for (name, reason) in problems.iter().filter(|(name, reason)| known.get(*name) != Some(*reason)) {
-            tracing::warn!(peer = %name, reason, event = "peer_not_honoured", "a BGPPeer is not applied as declared");
-        }
-        self.problems.set(problems);
-    }
-
-    /// Performs the fallible steps of a change, then spawns the new peers.
-    async fn start_new_peers(&mut self, before: &SpeakerConfig, after: &mut Sessions) -> Result<(), Error> {
-        let mut added = after.config.peers.clone();
-        added.retain(|peer| !self.members.contains_key(&peer.key()));
-        let result = self.start_added(before, after, &added).await;
-        if result.is_err() {
-            // Preparing a peer registers its connection queue.
-            for peer in added {
-                self.listener.unregister(&peer.key());
-            }
-        }
-        result
-    }
-
-    async fn start_added(
-        &mut self,
-        before: &SpeakerConfig,
-        after: &mut Sessions,
-        added: &[PeerSettings],
-    ) -> Result<(), Error> {
-        let mut prepared = Vec::new();
-        for settings in added {
-            match self.prepare(after, settings, None) {
-                Ok(peer) => prepared.push(peer),
-                // A declared peer affects only itself. The next change tries it again.
-                Err(error) if after.options_of(&settings.key()).own.is_some() => {
-                    after.reject(&settings.key(), &format!("failed to {error}"));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-
-        // After an error the listener restores the keys of `before`, which must be the current ones.
-        let before = with_passwords(before.clone(), &self.passwords.get());
-        self.listener.reconfigure(&before, &after.config).await?;
-
-        for (member, peer) in prepared {
-            self.spawn(member, peer);
-        }
-        Ok(())
-    }
-
-    /// Publishes the new passwords. Each peer handles its own rotation.
-    fn publish_passwords(&self, before: &SpeakerConfig, after: &SpeakerConfig) {
-        let mut rotated = Passwords::new();
-        for peer in &after.peers {
-            // A first password resets the session, so only an existing one is rotated.
-            let had_password = before.peers.iter().any(|old| old.key() == peer.key() && old.password.is_some());
-            if had_password && let Some(password) = &peer.password {
-                rotated.insert(peer.key(), password.clone());
-            }
-        }
-        // Peers without an entry use the password from their settings, if any.
-        self.passwords.send(rotated);
-    }
-}
-
-impl PeerTask {
-    /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
-    fn change(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
-        let options = sessions.options_of(&settings.key());
-        let config = options.speaker(&sessions.config);
-        let effect = effect(&self.initial_config, &self.initial_settings, &config, settings);
-        let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
-        // A task that was asked to exit has lost its connection queue, so it cannot resume.
-        let must_exit = needs_reset || (self.desired.get().end.is_some() && settings.accepts_incoming());
-        if must_exit && settings.accepts_incoming() {
-            self.incoming = Some(listener.register(settings));
-        } else if must_exit {
-            listener.unregister(&settings.key());
-            self.incoming = None;
-        }
-        let end = must_exit.then_some(ExitReason::Changed);
-        self.desired.send(DesiredPeer { settings: settings.clone(), options, end });
-    }
-
-    fn remove(&mut self, listener: &Listener) {
-        let key = self.initial_settings.key();
-        listener.unregister(&key);
-        self.incoming = None;
-        self.desired.update_if(|desired| {
-            let has_changed = desired.end != Some(ExitReason::Removed);
-            desired.end = Some(ExitReason::Removed);
-            has_changed
         });
     }
 }

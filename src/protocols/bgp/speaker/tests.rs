@@ -10,10 +10,11 @@ use secrecy::SecretString;
 use super::*;
 use crate::base::clock;
 use crate::base::time::Until;
-use crate::base::vip::Announcement;
+use crate::base::vip::{Announcement, PeerHost};
 use crate::host::sockopt;
 use crate::protocols::bfd::BfdSettings;
 use crate::protocols::bgp::fsm::StateName;
+use crate::protocols::bgp::settings::{LocalEnd, PeerSettings};
 use crate::wire::bgp::{Capability, Family, Notification, Open, Outgoing, Session, encode};
 
 mod changes;

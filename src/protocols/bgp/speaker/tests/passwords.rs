@@ -1,6 +1,7 @@
 //! Password changes on either or both ends.
 
 use super::*;
+use crate::protocols::bgp::fsm::CONNECT_TIMEOUT;
 use crate::protocols::bgp::md5::Counters;
 
 fn set_key(listener: &TcpListener, password: &str) {
@@ -64,7 +65,7 @@ fn a_password_change_restarts_the_connection_attempt() {
     let start = clock::now();
     running.handle.change_password(&peer.key(), "new".into());
     let script = Script::with_route(&listener);
-    assert!(clock::now() - start < fsm::CONNECT_TIMEOUT, "the attempt was waited for");
+    assert!(clock::now() - start < CONNECT_TIMEOUT, "the attempt was waited for");
     assert_eq!(running.wait(&peer, PeerStatus::established).last_error, None);
     drop(script);
     running.stop("");

@@ -1,0 +1,101 @@
+//! Derives the listen addresses and their TCP-MD5 keys from the configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use secrecy::{ExposeSecret, SecretString};
+
+use crate::base::vip::PeerHost;
+use crate::host::net::return_path::IpVersion;
+use crate::host::sockopt;
+use crate::protocols::bgp::error::Error;
+use crate::protocols::bgp::settings::{Connect, LocalEnd, PeerSettings, SpeakerConfig};
+
+/// The listen addresses and the peers that each serves.
+pub(super) type Bindings<'a> = BTreeMap<SocketAddr, Vec<&'a PeerSettings>>;
+
+impl PeerSettings {
+    /// Whether incoming connections from this peer are accepted.
+    pub(in crate::protocols::bgp) const fn accepts_incoming(&self) -> bool {
+        match self.connect {
+            Connect::Active => false,
+            Connect::Passive | Connect::Both => true,
+        }
+    }
+}
+
+/// Validates the peers that accept incoming connections, and assigns each to all listen addresses of its IP version.
+pub(super) fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
+    let peers: Vec<_> = config.peers.iter().filter(|peer| peer.accepts_incoming()).collect();
+    for (number, peer) in peers.iter().enumerate() {
+        // An incoming connection is matched to its peer by address, because its source port is arbitrary.
+        let duplicate = peers.iter().take(number).find(|other| other.host == peer.host);
+        if let Some(duplicate) = duplicate {
+            return Err(Error::SameHost(duplicate.key(), peer.key()));
+        }
+        // Validate before modifying any socket.
+        key_of(peer)?;
+    }
+
+    let mut bindings = Bindings::new();
+    for version in IpVersion::ALL {
+        let family: Vec<_> = peers.iter().copied().filter(|peer| ip_version(peer) == version).collect();
+        for address in listen_ips(&family, version) {
+            bindings.insert(SocketAddr::new(address, config.listen_port), family.clone());
+        }
+    }
+    Ok(bindings)
+}
+
+/// The IP version over which the peer connects. Unnumbered peers use IPv6.
+const fn ip_version(peer: &PeerSettings) -> IpVersion {
+    match peer.host {
+        PeerHost::Address(address) => IpVersion::of(address),
+        PeerHost::Interface(_) => IpVersion::V6,
+    }
+}
+
+/// The listen addresses for these peers: their source addresses if all have one, otherwise the wildcard address.
+fn listen_ips(peers: &[&PeerSettings], version: IpVersion) -> BTreeSet<IpAddr> {
+    let wildcard = match version {
+        IpVersion::V4 => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpVersion::V6 => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
+    let mut sources = BTreeSet::new();
+    for peer in peers {
+        match peer.source {
+            LocalEnd::Address(address) => sources.insert(address),
+            LocalEnd::Any | LocalEnd::Interface(_) => return BTreeSet::from([wildcard]),
+        };
+    }
+    sources
+}
+
+/// The address and the password of a peer that has one.
+pub(super) fn key_of(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
+    let Some(password) = &peer.password else { return Ok(None) };
+    let key = peer.key();
+    let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
+    let length = password.expose_secret().len();
+    if !(1..=sockopt::MAX_KEY_LENGTH).contains(&length) {
+        return Err(Error::PasswordLength(key, length));
+    }
+    Ok(Some((address, password)))
+}
+
+/// The peer addresses that have a TCP-MD5 key on the listener.
+pub(super) fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
+    let keyed = config.peers.iter().filter(|peer| peer.accepts_incoming() && peer.password.is_some());
+    keyed
+        .filter_map(|peer| match peer.host {
+            PeerHost::Address(address) => Some(address),
+            PeerHost::Interface(_) => None,
+        })
+        .collect()
+}
+
+/// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.
+pub(super) fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
+    let is_same_port = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
+    is_same_port && (one.ip().is_unspecified() || other.ip().is_unspecified())
+}

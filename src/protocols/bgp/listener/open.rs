@@ -1,0 +1,60 @@
+//! Opens one listening socket, with its options and TCP-MD5 keys.
+
+use std::io;
+use std::net::SocketAddr;
+
+use socket2::{Domain, Protocol, Socket, Type};
+
+use super::bindings::key_of;
+use crate::host::sockopt;
+use crate::protocols::bgp::error::Error;
+use crate::protocols::bgp::settings::PeerSettings;
+use crate::protocols::bgp::socket;
+
+/// The kernel's accept backlog.
+const BACKLOG: i32 = 32;
+
+/// A socket that listens at this address, with the keys of these peers.
+pub(super) fn listen(at: SocketAddr, peers: &[&PeerSettings]) -> Result<Socket, Error> {
+    let failed = |step: &'static str| move |source| Error::Listen { at, step, source };
+    let domain = Domain::for_address(at);
+    let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
+        .map_err(failed("open the listening socket"))?;
+    set_options(&socket, at).map_err(failed("set options on the listening socket"))?;
+    for peer in peers {
+        set_key(&socket, peer)?;
+    }
+
+    socket.bind(&at.into()).map_err(|source| match source.kind() {
+        io::ErrorKind::AddrInUse => Error::PortInUse(at),
+        io::ErrorKind::PermissionDenied => Error::PortDenied(at),
+        _ => failed("bind the listening socket")(source),
+    })?;
+    socket.listen(BACKLOG).map_err(|source| match source.kind() {
+        // SO_REUSEADDR lets two sockets bind the address, so the conflict may only appear here.
+        io::ErrorKind::AddrInUse => Error::PortInUse(at),
+        _ => failed("listen")(source),
+    })?;
+    Ok(socket)
+}
+
+fn set_options(socket: &Socket, at: SocketAddr) -> io::Result<()> {
+    socket.set_reuse_address(true)?;
+    // RFC 5082 §3: segments sent before the peer is identified use TTL 255, which every peer accepts.
+    if at.is_ipv4() {
+        socket.set_ttl_v4(u8::MAX.into())?;
+        socket.set_tos_v4(socket::TRAFFIC_CLASS)?;
+        // The address may be assigned later, for example by DHCP; that must not prevent startup.
+        socket.set_freebind_v4(true)
+    } else {
+        socket.set_only_v6(true)?;
+        socket.set_unicast_hops_v6(u8::MAX.into())?;
+        socket.set_tclass_v6(socket::TRAFFIC_CLASS)?;
+        socket.set_freebind_v6(true)
+    }
+}
+
+pub(super) fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
+    let Some((address, password)) = key_of(peer)? else { return Ok(()) };
+    sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
+}

@@ -1,0 +1,106 @@
+//! Closes a peer's connections.
+//!
+//! A graceful close delivers the pending NOTIFICATION and waits for the peer's EOF, while the state machine has already
+//! moved on. A connection that ends with unacknowledged data is reset, so that the kernel sends nothing later.
+
+use std::io;
+use std::time::Duration;
+
+use super::link::Link;
+use super::{Peer, output};
+use crate::base::clock;
+use crate::base::time::Instant;
+use crate::protocols::bgp::fsm::{Close, Input, Side};
+
+/// The timeout for delivering a NOTIFICATION after an error.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Peer {
+    /// Executes [`Action::Close`](crate::protocols::bgp::fsm::Action::Close).
+    pub(super) fn close(&mut self, now: Instant, side: Side, how: Close) {
+        if side == Side::Outgoing && self.dial_pending {
+            // Cancel the deferred attempt. The existing connection is already closing.
+            self.dial_pending = false;
+            return;
+        }
+        let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
+        match (how, &mut self.links[side]) {
+            (Close::Deliver, Link::Live(live)) => live.closing = Some(deadline),
+            (Close::Deliver | Close::Drop, _) => self.drop_link(side),
+        }
+    }
+
+    /// Advances a graceful close: shuts down the write half once flushed, then waits for EOF or the deadline.
+    pub(super) fn check_closing(&mut self, side: Side) {
+        let now = clock::now();
+        let Link::Live(live) = &mut self.links[side] else { return };
+        let Some(deadline) = live.closing else { return };
+        if live.connection.is_flushed() && !live.is_shut {
+            live.is_shut = true;
+            if live.connection.shutdown().is_err() {
+                return self.finish_close(now, side);
+            }
+        }
+        if now >= deadline {
+            self.finish_close(now, side);
+        }
+    }
+
+    /// Releases a connection whose close has ended, and starts the outgoing attempt that waited for it.
+    pub(super) fn finish_close(&mut self, now: Instant, side: Side) {
+        self.drop_link(side);
+        if side == Side::Outgoing && self.dial_pending {
+            self.dial_pending = false;
+            self.dial(now);
+        }
+    }
+
+    /// Closes the connection, with a RST if the kernel would otherwise keep sending unacknowledged data.
+    pub(super) fn drop_link(&mut self, side: Side) {
+        match &self.links[side] {
+            Link::Live(live) if !live.connection.is_delivered() => self.reset_link(side),
+            Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => self.forget_link(side),
+        }
+    }
+
+    /// Aborts the connection with a RST.
+    pub(super) fn reset_link(&mut self, side: Side) {
+        if let Link::Live(live) = &self.links[side] {
+            live.connection.reset();
+        }
+        self.forget_link(side);
+    }
+
+    /// Drops the link, and publishes that the peer no longer holds its routes.
+    fn forget_link(&mut self, side: Side) {
+        self.links[side] = Link::None;
+        output::report_routes(&self.context.report, &self.links);
+        self.report_local();
+    }
+
+    /// Handles the failure of a read or write, which `operation` names.
+    pub(super) fn on_socket_error(&mut self, now: Instant, side: Side, operation: &str, error: &io::Error) {
+        match error.kind() {
+            io::ErrorKind::TimedOut => {
+                self.on_connection_lost(now, side, "timed out waiting for a TCP acknowledgement")
+            }
+            _ => self.on_connection_lost(now, side, &format!("{operation}: {error}")),
+        }
+    }
+
+    /// Handles a connection that was lost or must be dropped.
+    pub(super) fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
+        if let Link::Live(live) = &self.links[side]
+            && live.closing.is_some()
+        {
+            tracing::debug!(
+                peer = %self.settings.key(),
+                reason = why,
+                event = "bgp_close_interrupted",
+                "connection lost while closing"
+            );
+            return self.finish_close(now, side);
+        }
+        self.fsm.handle(now, side, Input::Down(why.to_owned()));
+    }
+}

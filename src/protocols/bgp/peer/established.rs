@@ -1,0 +1,78 @@
+//! Sets up the Adj-RIB-Out of an established session, and keeps its next hops current.
+
+use std::net::IpAddr;
+
+use super::Peer;
+use super::link::Link;
+use crate::base::time::Instant;
+use crate::host::net::primary_name;
+use crate::protocols::bgp::adj_out::{AdjOut, Profile};
+use crate::protocols::bgp::fsm::{Negotiated, SessionState, Side};
+use crate::protocols::bgp::next_hops::{NextHops, OwnAddresses};
+use crate::protocols::bgp::settings::LocalEnd;
+use crate::protocols::bgp::socket::{self, user_timeout};
+
+impl Peer {
+    /// Creates the Adj-RIB-Out of a newly established session from the negotiated parameters.
+    pub(super) fn on_established(&mut self, now: Instant, side: Side, negotiated: &Negotiated) {
+        let Some(hops) = self.next_hops(side, negotiated) else { return };
+        let loopback_next_hop = self.allows_loopback_next_hop(side);
+        let Link::Live(live) = &mut self.links[side] else { return };
+        // If this fails, the timeout from the connection's setup stays in force.
+        let _ = socket::set_user_timeout(live.connection.stream(), user_timeout(negotiated.hold_time));
+
+        let adj_out = live.adj_out.insert(AdjOut::new(Profile {
+            peer: self.settings.host.clone(),
+            local_as: self.local_as,
+            ibgp: self.ibgp,
+            families: negotiated.families.clone(),
+            next_hop_v4: hops.v4,
+            next_hop_v6: hops.v6,
+            attributes: self.settings.attributes.clone(),
+            loopback_next_hop,
+        }));
+        adj_out.set_names(self.options.names.clone());
+        if let Some(restart) = &mut self.restart {
+            restart.established();
+        }
+
+        if let Some(bfd) = &mut self.bfd {
+            bfd.established(now);
+        }
+        self.routes_changed = true;
+    }
+
+    /// Whether the next hop may be a loopback address. A session with a loopback address at either end leads to a
+    /// routing daemon on this host, which replaces the next hop when it advertises the route.
+    fn allows_loopback_next_hop(&self, side: Side) -> bool {
+        let is_from_loopback = self.links[side].local().is_some_and(|local| local.ip().is_loopback());
+        self.settings.loopback_next_hop || is_from_loopback || self.target.peer.ip().is_loopback()
+    }
+
+    /// Selects a session's next hops from the current local addresses.
+    fn next_hops(&self, side: Side, negotiated: &Negotiated) -> Option<NextHops> {
+        let is_vip = self.is_vip();
+        let settings = &self.settings;
+        let allows_loopback = self.allows_loopback_next_hop(side);
+        let is_eligible = |hop: IpAddr| !is_vip(hop) && (allows_loopback || !hop.is_loopback());
+        let interface = match &settings.source {
+            LocalEnd::Interface(name) => Some(primary_name(name)),
+            LocalEnd::Any | LocalEnd::Address(_) => None,
+        };
+        let local = self.links[side].local()?.ip();
+        let peer = self.target.peer.ip();
+        let own = OwnAddresses::collect(local, peer, interface.as_deref(), &self.context.addresses.get(), is_eligible);
+        Some(NextHops::choose(&own, settings, negotiated))
+    }
+
+    /// Handles a change of local addresses or VIPs. Routes whose next hop changed are re-advertised without a reset.
+    pub(super) fn update_next_hops(&mut self) {
+        for side in Side::ALL {
+            let SessionState::Established { negotiated, .. } = self.fsm.side(side) else { continue };
+            let Some(hops) = self.next_hops(side, negotiated) else { continue };
+            if let Some(adj) = self.links[side].adj_out_mut() {
+                self.routes_changed |= adj.set_next_hops(hops);
+            }
+        }
+    }
+}

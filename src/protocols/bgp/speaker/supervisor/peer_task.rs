@@ -1,0 +1,59 @@
+//! The supervisor's handle to one peer's task, through which it updates or ends the task.
+
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::Id;
+
+use crate::base::publish;
+use crate::protocols::bgp::changes::{Effect, effect};
+use crate::protocols::bgp::declared::{SessionOptions, Sessions};
+use crate::protocols::bgp::listener::Listener;
+use crate::protocols::bgp::peer::{DesiredPeer, ExitReason};
+use crate::protocols::bgp::settings::{PeerSettings, SpeakerConfig};
+
+/// A running or prepared peer task.
+#[derive(Debug)]
+pub(super) struct PeerTask {
+    pub(super) desired: publish::Sender<DesiredPeer>,
+    /// The speaker configuration that the task started with, against which changes are compared.
+    pub(super) initial_config: SpeakerConfig,
+    /// The peer settings that the task started with.
+    pub(super) initial_settings: PeerSettings,
+    pub(super) initial_options: SessionOptions,
+    /// `None` until the task is spawned.
+    pub(super) id: Option<Id>,
+    /// The queue of incoming connections for the replacement task.
+    pub(super) incoming: Option<mpsc::Receiver<TcpStream>>,
+}
+
+impl PeerTask {
+    /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
+    pub(super) fn change(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
+        let options = sessions.options_of(&settings.key());
+        let config = options.speaker(&sessions.config);
+        let effect = effect(&self.initial_config, &self.initial_settings, &config, settings);
+        let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
+        // A task that was asked to exit has lost its connection queue, so it cannot resume.
+        let must_exit = needs_reset || (self.desired.get().end.is_some() && settings.accepts_incoming());
+        if must_exit && settings.accepts_incoming() {
+            self.incoming = Some(listener.register(settings));
+        } else if must_exit {
+            listener.unregister(&settings.key());
+            self.incoming = None;
+        }
+        let end = must_exit.then_some(ExitReason::Changed);
+        self.desired.send(DesiredPeer { settings: settings.clone(), options, end });
+    }
+
+    /// Asks the task to withdraw its routes and exit, because its peer is no longer configured.
+    pub(super) fn remove(&mut self, listener: &Listener) {
+        let key = self.initial_settings.key();
+        listener.unregister(&key);
+        self.incoming = None;
+        self.desired.update_if(|desired| {
+            let has_changed = desired.end != Some(ExitReason::Removed);
+            desired.end = Some(ExitReason::Removed);
+            has_changed
+        });
+    }
+}
