@@ -77,6 +77,7 @@ pub struct DhcpClient {
     is_v6: bool,
     machine: Machine,
     next_attempt_in: Duration,
+    /// The VIP's name: see [`Self::with_dns_name`].
     dns_name: Option<String>,
 }
 
@@ -187,8 +188,8 @@ impl DhcpClient {
 
             if let Some(address) = machine.address_to_probe() {
                 // If the VIP's name resolves to the address, the host that uses it is the VIP's owner.
-                let is_suspect =
-                    transport.is_in_use(address).await? && !resolves_to(dns_name.as_deref(), address).await;
+                let is_in_use = transport.is_in_use(address).await?;
+                let is_suspect = is_in_use && !resolves_to(dns_name.as_deref(), address).await;
                 let probe = if is_suspect { classify(address) } else { Probe::Available };
                 machine.handle_probe(probe, now());
                 continue;

@@ -10,6 +10,9 @@
 //! A refusal leads back to Selecting. Verifying, Settling, Confirming and Checking are not in the RFCs: they are needed
 //! because several nodes run this machine with one client identity. Also unlike in the RFCs, an expired address stays
 //! in use while no server responds, so that a DHCP outage does not take the control plane down.
+//!
+//! An *exchange* is one message with its retransmissions. An *attempt* is the sequence of exchanges up to the next
+//! [`Action::Report`].
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -50,6 +53,7 @@ pub(super) enum Action {
     Report(Result<IpAddr, Failure>),
 }
 
+/// Why an attempt ended without a confirmed lease.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// No server responded. The current address stays in use.
@@ -79,6 +83,14 @@ struct Offer {
     address: IpAddr,
 }
 
+/// Orders offers from best to worst.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RankedOffer {
+    preference: Reverse<u8>,
+    offer: Offer,
+}
+
+/// An acknowledged address, with the times at which it is renewed (T1), rebound (T2) and expires.
 #[derive(Clone, Debug)]
 struct Lease {
     server: Server,
@@ -91,9 +103,10 @@ struct Lease {
 #[derive(Clone, Debug)]
 enum ClientState {
     Init,
+    /// Asks whether the known address is still leased to this client (INIT-REBOOT).
     Rebooting(IpAddr),
     /// Holds the best offer so far: by preference, then by server identifier, so that all nodes choose the same one.
-    Selecting(Option<(Reverse<u8>, Offer)>),
+    Selecting(Option<RankedOffer>),
     /// Waits for the caller's probe. It precedes the request so that Verifying sees the server's earlier state.
     Probing(Offer),
     /// The offered address is in use. If the server has already leased it to this client, the user is the VIP's owner.
@@ -152,6 +165,7 @@ pub(super) struct Machine {
     known: Option<IpAddr>,
     /// The server's message, if it has refused an address during this attempt.
     revoked: Option<String>,
+    /// How often this attempt has started over.
     restarts: u8,
     jitter: Jitter,
     actions: VecDeque<Action>,
@@ -227,61 +241,75 @@ impl Machine {
             return;
         }
 
-        match (self.state.clone(), self.exchange.refusal.take()) {
-            (ClientState::Init, _) => {
+        let refusal = self.exchange.refusal.take();
+        match self.state.clone() {
+            ClientState::Init => {
                 let first = self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting);
                 self.begin(first, now);
             }
-            (ClientState::Selecting(Some((_, offer))), _) => self.probe_or_request(offer, now),
-            (ClientState::Probing(_), _) => {}
-            (ClientState::Settling(lease), _) => self.begin(ClientState::Confirming(lease), now),
-            (ClientState::Bound(lease), _) if now < lease.t1 => self.begin(ClientState::Checking(lease), now),
-            (ClientState::Bound(lease), _) if now < lease.t2 => self.begin(ClientState::Renewing(lease), now),
-            (ClientState::Bound(lease), _) => self.begin(ClientState::Rebinding(lease), now),
+            ClientState::Selecting(Some(best)) => self.probe_or_request(best.offer, now),
+            ClientState::Probing(_) => {}
+            ClientState::Settling(lease) => self.begin(ClientState::Confirming(lease), now),
+            ClientState::Bound(lease) if now < lease.t1 => self.begin(ClientState::Checking(lease), now),
+            ClientState::Bound(lease) if now < lease.t2 => self.begin(ClientState::Renewing(lease), now),
+            ClientState::Bound(lease) => self.begin(ClientState::Rebinding(lease), now),
+            // The remaining states have an exchange that got no positive reply.
+            state => match refusal {
+                Some(text) => self.handle_refusal(state, text, now),
+                None => self.handle_no_reply(state, now),
+            },
+        }
+    }
 
-            // Refused.
-            (ClientState::Selecting(None), Some(text)) => self.fail(Failure::Refused(text), now),
-            (ClientState::Verifying(offer, _), Some(_)) => {
+    /// Acts on a refusal, after the other servers have had time to respond.
+    fn handle_refusal(&mut self, state: ClientState, text: String, now: Instant) {
+        match state {
+            ClientState::Selecting(_) => self.fail(Failure::Refused(text), now),
+            ClientState::Verifying(offer, _) => {
                 // Only DHCPv4 asks about this very address, so only its refusal shows that the user is another host.
                 self.begin(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
             }
             // A refused request starts over only if this attempt has not done so yet.
-            (ClientState::Requesting { .. }, Some(text)) if self.restarts > 0 => self.fail(Failure::Refused(text), now),
-            (_, Some(text)) => {
+            ClientState::Requesting { .. } if self.restarts > 0 => self.fail(Failure::Refused(text), now),
+            // In any other exchange, the server has refused an address, so discover another one.
+            _ => {
                 self.revoked = Some(text);
                 self.restart(None, now);
             }
+        }
+    }
 
-            // No response so far.
-            (ClientState::Checking(lease), None) => self.finish_check(lease),
-            (ClientState::Renewing(lease), None) if now >= lease.t2 => self.begin(ClientState::Rebinding(lease), now),
-            (_, None) if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
+    /// Retransmits, unless the exchange has run out of time or transmissions.
+    fn handle_no_reply(&mut self, state: ClientState, now: Instant) {
+        match state {
+            // A check is not repeated: the renewal at T1 follows anyway.
+            ClientState::Checking(lease) => self.finish_check(lease),
+            ClientState::Renewing(lease) if now >= lease.t2 => self.begin(ClientState::Rebinding(lease), now),
+            _ if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
 
-            // No response to any transmission.
-            (ClientState::Rebooting(_), None) => self.begin(ClientState::Selecting(None), now),
-            (ClientState::Verifying(offer, Query::Reboot), None) => {
+            // No transmission got a reply.
+            ClientState::Rebooting(_) => self.begin(ClientState::Selecting(None), now),
+            ClientState::Verifying(offer, Query::Reboot) => {
                 self.begin(ClientState::Verifying(offer, Query::Discover), now)
             }
-            (ClientState::Verifying(offer, Query::RebootAgain), None) => {
+            ClientState::Verifying(offer, Query::RebootAgain) => {
                 self.begin(ClientState::Requesting { offer, conflict: true }, now)
             }
-            (ClientState::Declining(offer), None) => self.fail(Failure::Declined(offer.address), now),
-            (ClientState::Confirming(lease), None) => self.bind(lease, now),
-            (ClientState::Rebinding(lease), None) if now >= lease.expiry => {
-                self.begin(ClientState::Selecting(None), now)
-            }
-            (ClientState::Renewing(lease), None) => self.pause_renewal(lease.t2, lease, now),
-            (ClientState::Rebinding(lease), None) => self.pause_renewal(lease.expiry, lease, now),
-            (
-                ClientState::Selecting(None)
-                | ClientState::Verifying(_, Query::Discover)
-                | ClientState::Requesting { .. }
-                | ClientState::Releasing(_),
-                None,
-            ) => {
+            ClientState::Declining(offer) => self.fail(Failure::Declined(offer.address), now),
+            ClientState::Confirming(lease) => self.bind(lease, now),
+            ClientState::Rebinding(lease) if now >= lease.expiry => self.begin(ClientState::Selecting(None), now),
+            ClientState::Renewing(lease) => self.pause_renewal(lease.t2, lease, now),
+            ClientState::Rebinding(lease) => self.pause_renewal(lease.expiry, lease, now),
+            ClientState::Selecting(_)
+            | ClientState::Verifying(_, Query::Discover)
+            | ClientState::Requesting { .. }
+            | ClientState::Releasing(_) => {
                 let failure = self.revoked.take().map_or(Failure::Timeout, Failure::Refused);
                 self.fail(failure, now);
             }
+
+            // These states have no exchange.
+            ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => {}
         }
     }
 
@@ -340,7 +368,7 @@ impl Machine {
     fn handle_offer(&mut self, offer: Offer, preference: u8, now: Instant) {
         match self.state.clone() {
             ClientState::Selecting(best) => {
-                let candidate = (Reverse(preference), offer);
+                let candidate = RankedOffer { preference: Reverse(preference), offer };
                 let best = match best {
                     Some(best) => best.min(candidate),
                     None => candidate,
@@ -355,6 +383,7 @@ impl Machine {
             ClientState::Verifying(first, Query::Discover) => {
                 self.begin(ClientState::Requesting { conflict: first != offer, offer: first }, now);
             }
+            // No other exchange asks for an offer.
             _ => {}
         }
     }
@@ -371,6 +400,7 @@ impl Machine {
             }
             // A check must not postpone the renewal.
             ClientState::Checking(current) => self.finish_check(Lease { t1: current.t1.min(lease.t1), ..lease }),
+            // The server has confirmed or extended a lease that this node already had.
             _ => self.bind(lease, now),
         }
     }
