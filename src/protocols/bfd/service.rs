@@ -1,4 +1,7 @@
 //! Handles to the BFD thread and to its sessions.
+//!
+//! The handles write the desired sessions into a shared table and wake the thread through an eventfd. The thread
+//! publishes each session's [`SessionStatus`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -81,6 +84,7 @@ pub(super) struct DesiredSession {
 #[derive(Debug)]
 pub(super) struct Shared {
     desired: Mutex<Table>,
+    /// The eventfd that interrupts the thread's sleep.
     pub(super) wakeup: OwnedFd,
 }
 
@@ -88,7 +92,7 @@ pub(super) struct Shared {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) sessions: BTreeMap<u64, DesiredSession>,
-    next: u64,
+    last_number: u64,
     /// The service and all handles have been dropped.
     pub(super) is_closed: bool,
 }
@@ -115,12 +119,13 @@ impl Shared {
 /// A handle to the BFD thread. The thread exits once all clones and session handles are dropped and all sessions have
 /// shut down.
 #[derive(Clone, Debug)]
-pub(crate) struct Service(Arc<Owner>);
+pub(crate) struct Service(Arc<CloseOnDrop>);
 
+/// Lets the thread exit when the last [`Service`] is dropped. The thread holds [`Shared`] too, so that cannot do it.
 #[derive(Debug)]
-struct Owner(Arc<Shared>);
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for Owner {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.update(|table| table.is_closed = true);
     }
@@ -155,23 +160,23 @@ impl Service {
             ),
             Err(_) => return Err(io::Error::other("the BFD thread exited unexpectedly")),
         }
-        Ok(Self(Arc::new(Owner(shared))))
+        Ok(Self(Arc::new(CloseOnDrop(shared))))
     }
 
     /// Creates a session, which starts once its path is set.
     pub(crate) fn session(&self, settings: BfdSettings, now: Instant) -> SessionHandle {
         let (status, receiver) = publish::channel(SessionStatus::new(now));
         let number = self.shared().update(|table| {
-            table.next += 1;
+            table.last_number += 1;
             let desired = DesiredSession { settings, path: None, is_stopping: false, status };
-            table.sessions.insert(table.next, desired);
-            table.next
+            table.sessions.insert(table.last_number, desired);
+            table.last_number
         });
         SessionHandle { service: self.clone(), number, status: receiver }
     }
 
     fn shared(&self) -> &Shared {
-        let Owner(shared) = &*self.0;
+        let CloseOnDrop(shared) = &*self.0;
         shared
     }
 }
@@ -180,6 +185,7 @@ impl Service {
 #[derive(Debug)]
 pub(crate) struct SessionHandle {
     service: Service,
+    /// Its key in the table.
     number: u64,
     status: publish::Receiver<SessionStatus>,
 }

@@ -275,7 +275,7 @@ impl RunningSession {
             None => self.status.get().error.clone(),
         };
 
-        // Check under the read lock first, so that the real-time thread does not wait for readers on every packet.
+        // Most packets change nothing, and must not wake the readers of the status.
         let is_same_view = self.status.get().view == view;
         let is_same_error = self.status.get().error == error;
         if is_same_view && is_same_error && changes.is_empty() {
