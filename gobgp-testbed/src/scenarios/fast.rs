@@ -2,6 +2,8 @@
 //! fabric, and events that must move nothing.
 
 mod client;
+mod degraded;
+mod fabric_upgrade;
 mod fixture;
 mod holdover;
 mod no_failover;
@@ -12,6 +14,7 @@ mod steady;
 mod takeover;
 mod upgrade;
 
+use self::fabric_upgrade::Fence;
 use super::{Run, Scenario};
 
 pub(super) const FAST: &[Scenario] = &[
@@ -46,7 +49,7 @@ pub(super) const FAST: &[Scenario] = &[
         name: "72-fast-degraded",
         description: "the leader hands over when one of two routers drops its session; its successor does so without a \
              dwell time when its API server dies",
-        run: Run::Cluster(takeover::degraded),
+        run: Run::Cluster(degraded::run),
     },
     Scenario {
         name: "72-fast-steady",
@@ -107,12 +110,12 @@ pub(super) const FAST: &[Scenario] = &[
         name: "75-fabric-upgrade",
         description: "three racks with the AS-path fence: a rolling upgrade from 79f0222 and the rollback lose no ping \
              to the VIP or to Services",
-        run: Run::Cluster(upgrade::fenced_fabric),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Fence::Enabled)),
     },
     Scenario {
         name: "75-fabric-upgrade-defaults",
         description: "as above, with the README's flags: each step loses at most two pings while the routers converge",
-        run: Run::Cluster(upgrade::default_fabric),
+        run: Run::Cluster(|cluster| fabric_upgrade::run(cluster, Fence::Default)),
     },
     Scenario {
         name: "76-steady-router",

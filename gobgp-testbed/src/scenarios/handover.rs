@@ -4,13 +4,14 @@ mod baseline;
 mod causes;
 mod document;
 mod faults;
-mod moves;
+mod fixture;
 mod series;
 mod traffic;
 
 pub use series::handovers;
 
 use super::{Run, Scenario};
+use crate::parts::router::Kind;
 
 /// The scenarios of this module.
 pub(super) const HANDOVERS: &[Scenario] = &[
@@ -23,9 +24,13 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         name: "42-sigterm-bird",
         description: "three graceful leader shutdowns lose no ping or new connection; established connections are \
              reset (BIRD)",
-        run: Run::Cluster(moves::sigterm_bird),
+        run: Run::Cluster(|cluster| causes::sigterm(cluster, Kind::Bird)),
     },
-    Scenario { name: "42-sigterm-frr", description: "as above, with FRR", run: Run::Cluster(moves::sigterm_frr) },
+    Scenario {
+        name: "42-sigterm-frr",
+        description: "as above, with FRR",
+        run: Run::Cluster(|cluster| causes::sigterm(cluster, Kind::Frr)),
+    },
     Scenario {
         name: "42-drain",
         description: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD \

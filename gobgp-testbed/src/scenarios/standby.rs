@@ -1,5 +1,8 @@
-//! Scenario 46: outage and failover with hot standby and BFD at 50 ms × 3.
+//! Scenario 46: with `--bgpStandby`, every node advertises the VIP, and the followers' routes are the least preferred. A
+//! router with BFD then switches to a standby without waiting for the election. This file has the shared set-up.
 
+mod fabric;
+mod faults;
 mod planned;
 
 use std::collections::BTreeMap;
@@ -11,26 +14,23 @@ use anyhow::{Context, Result, ensure};
 use super::bfd::{FAST, direct_peer};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::fabric::Fabric;
-use crate::lab::{Cut, Net, VIP, node_address};
-use crate::outcome::timing;
-use crate::parts::probe::Probe;
+use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
 use crate::site::PREFIX;
-use crate::{clock, wait};
+use crate::wait;
 
 pub(super) const STANDBY: &[Scenario] = &[
     Scenario {
         name: "46-standby-bird",
         description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no \
              failback",
-        run: Run::Cluster(|cluster| standby(cluster, Kind::Bird)),
+        run: Run::Cluster(|cluster| faults::run(cluster, Kind::Bird)),
     },
     Scenario {
         name: "46-standby-frr",
         description: "as above, with FRR",
-        run: Run::Cluster(|cluster| standby(cluster, Kind::Frr)),
+        run: Run::Cluster(|cluster| faults::run(cluster, Kind::Frr)),
     },
     Scenario {
         name: "46-standby-handover",
@@ -44,7 +44,9 @@ pub(super) const STANDBY: &[Scenario] = &[
         name: "46-standby-fabric",
         description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD \
              and FRR)",
-        run: Run::Cluster(|cluster| [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric(cluster, kind))),
+        run: Run::Cluster(|cluster| {
+            [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric::run(cluster, kind))
+        }),
     },
 ];
 
@@ -55,28 +57,13 @@ const KEEPALIVE: u16 = 2;
 /// Interval between the client's pings.
 const PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Far above the target of 0.2 s, to allow for a loaded machine, but far below the lease and the hold time.
-const PROMPT_BOUND: Duration = Duration::from_secs(2);
+const OUTAGE_BOUND: Duration = Duration::from_secs(2);
 /// How long to watch for misrouted traffic after a move or a recovery.
 const OBSERVATION: Duration = Duration::from_secs(1);
 /// The node's AS, plus five fence steps of three prepends each.
 const STANDBY_PATH_LENGTH: usize = 16;
 
-/// A fault injected on the leader.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LeaderFault {
-    Killed,
-    CutOff,
-    UplinkDead,
-}
-
-fn standby(cluster: &mut Cluster, kind: Kind) -> Result<()> {
-    let mut fixture = Fixture::build(cluster, kind)?;
-    for fault in [LeaderFault::Killed, LeaderFault::CutOff, LeaderFault::UplinkDead] {
-        fixture.run(fault)?;
-    }
-    Ok(())
-}
-
+/// Three nodes with standby routes and BFD behind one router.
 struct Fixture<'a> {
     cluster: &'a mut Cluster,
     router: Rc<Router>,
@@ -100,6 +87,12 @@ impl<'a> Fixture<'a> {
         Ok(fixture)
     }
 
+    fn vipcast(&self, node: u8) -> Result<&Process> {
+        let vipcast = self.vipcasts.get(&node).with_context(|| format!("n{node} runs no vipcast"))?;
+        Ok(vipcast)
+    }
+
+    /// Starts or restarts a node, and waits for its BFD session. The first node becomes the leader.
     fn start(&mut self, node: u8) -> Result<()> {
         let kind = self.router.kind();
         let peer = direct_peer(kind.address(), kind.asn(), FAST);
@@ -109,37 +102,6 @@ impl<'a> Fixture<'a> {
             self.cluster.wait_holder(&format!("n{node}"), TIMEOUT)?;
         }
         self.router.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up()).map(drop)
-    }
-
-    fn run(&mut self, fault: LeaderFault) -> Result<()> {
-        let holder = self.wait_settled()?;
-        let probe = Probe::start(&self.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
-        probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
-
-        let before = self.transitions(holder)?;
-        let from = clock::now();
-        self.inject(fault, holder)?;
-        let next = wait_other_holder(self.cluster, holder, || self.expect_single_next_hop())?;
-        let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
-        std::thread::sleep(OBSERVATION);
-        let outage = probe.longest_gap(from, clock::now())?;
-        println!(
-            "    figure: n{holder} {fault:?}, {}: outage {:.0} ms; n{next} holds the lease",
-            self.router.kind(),
-            outage.as_secs_f64() * 1000.0
-        );
-        timing!(outage < PROMPT_BOUND, "{fault:?}: the outage lasted {outage:?}");
-
-        let returned = clock::now();
-        self.heal(fault, holder)?;
-        ensure!(self.wait_settled()? == next, "the lease moved when n{holder} came back");
-        std::thread::sleep(OBSERVATION);
-        let replies = probe.replies_by_node(moved.max(returned))?;
-        let responders: Vec<_> = replies.keys().copied().collect();
-        ensure!(responders == [Some(next)], "{fault:?}: after n{holder} came back, answers came from {replies:?}");
-        let moves = self.transitions(next)? - before;
-        ensure!(moves == 1, "{fault:?}: the lease moved {moves} times");
-        Ok(())
     }
 
     /// Waits until the leader's path is the best and both standbys have least-preferred paths. Returns the leader.
@@ -160,6 +122,7 @@ impl<'a> Fixture<'a> {
         })
     }
 
+    /// How often the Lease has changed hands, according to this node's API server.
     fn transitions(&self, node: u8) -> Result<u64> {
         Ok(self.cluster.api(node)?.lease()?.context("there is no Lease")?.transitions())
     }
@@ -174,61 +137,6 @@ impl<'a> Fixture<'a> {
         }
         Ok(())
     }
-
-    fn inject(&self, fault: LeaderFault, node: u8) -> Result<()> {
-        let host = self.cluster.site.node(node)?;
-        let cut = |net| self.cluster.site.lab.cut(host, net, Cut::Both);
-        match fault {
-            LeaderFault::Killed => self.vipcasts.get(&node).context("the node runs no vipcast")?.kill(),
-            LeaderFault::CutOff => [Net::Data, Net::Management].into_iter().try_for_each(cut)?,
-            LeaderFault::UplinkDead => cut(Net::Data)?,
-        }
-        Ok(())
-    }
-
-    fn heal(&mut self, fault: LeaderFault, node: u8) -> Result<()> {
-        match fault {
-            LeaderFault::Killed => self.start(node),
-            LeaderFault::CutOff | LeaderFault::UplinkDead => self.cluster.site.lab.heal_all(),
-        }
-    }
-}
-
-/// Runs the leader in one rack and the standbys in the other, with the AS-path fence enabled.
-fn fabric(cluster: &mut Cluster, kind: Kind) -> Result<()> {
-    cluster.reset()?;
-    let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
-    for node in 1..=3 {
-        let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpHoldTimer", HOLD);
-        cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", 3))?;
-        if node == 1 {
-            cluster.wait_holder("n1", TIMEOUT)?;
-        }
-        let leaf = fabric.leaf_of(node);
-        leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
-        wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, node == 1))?;
-    }
-
-    // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
-    let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
-    ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
-
-    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
-    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-
-    let from = clock::now();
-    let node = cluster.site.node(1)?.clone();
-    for net in [Net::Data, Net::Management] {
-        cluster.site.lab.cut(&node, net, Cut::Both)?;
-    }
-
-    let next = wait_other_holder(cluster, 1, || Ok(()))?;
-    probe.wait_reply(next, clock::now(), TIMEOUT)?;
-    std::thread::sleep(OBSERVATION);
-    let outage = probe.longest_gap(from, clock::now())?;
-    println!("    figure: {kind} fabric: outage {:.0} ms", outage.as_secs_f64() * 1000.0);
-    timing!(outage < PROMPT_BOUND, "the outage lasted {outage:?}");
-    fabric.expect_all_toward(next).map(drop)
 }
 
 /// Waits until a node other than `holder`, which may be unreachable, has the lease. Checks `invariant` on every poll.

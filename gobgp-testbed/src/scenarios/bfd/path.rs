@@ -1,25 +1,23 @@
 //! BFD under path failures, router restarts and packets beyond the hop limit.
 
+use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::TIMEOUT;
-use super::super::expect::{Watch, print_timing};
-use super::{FAST, NODE, Pair, resources, send_down};
+use super::{FAST, NODE, Pair, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
 use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::Kind;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Watch, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 /// How many times the router is restarted.
 const BOUNCES: usize = 20;
-/// The UDP port of single-hop BFD (RFC 5881 §4).
-const BFD_PORT: u16 = 3784;
-/// The only TTL that single-hop BFD accepts (RFC 5881 §5).
-const SINGLE_HOP_TTL: u32 = 255;
 /// Part of the logged reason if vipcast detects the failure: the detection time of [`FAST`].
 const LOCAL_TIMEOUT: &str = "150 ms";
 /// Part of the logged reason if the router detects the failure: its diagnostic.
@@ -27,7 +25,7 @@ const REMOTE_TIMEOUT: &str = "Control Detection Time Expired";
 
 /// A partition without carrier loss is detected by one end, vipcast sends Cease 6/10, and the session recovers when
 /// the partition heals.
-pub(in super::super) fn cut(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn cut(site: &mut Site) -> Result<()> {
     let pairs = Pair::start(site, &[Kind::Frr, Kind::Bird], FAST)?;
     partition_and_heal(site, &pairs, Cut::Both, LOCAL_TIMEOUT)?;
     // If only inbound traffic is dropped, the Cease is still sent and can be captured.
@@ -80,7 +78,7 @@ pub(crate) fn log_time(line: &str) -> Result<Duration> {
 }
 
 /// The router is killed and restarted repeatedly. Each failure is detected once, and no resources leak.
-pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn bounces(site: &mut Site) -> Result<()> {
     let pairs = Pair::start(site, &[Kind::Bird], FAST)?;
     let pair = pairs.first().context("no session")?;
     let log = pair.vipcast.log();
@@ -117,8 +115,22 @@ pub(in super::super) fn bounces(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// The threads and file descriptors of a process.
+#[derive(Debug)]
+struct Resources {
+    threads: usize,
+    descriptors: usize,
+}
+
+fn resources(vipcast: &Process) -> Result<Resources> {
+    let pid = vipcast.pid();
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))?.count();
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.count();
+    Ok(Resources { threads, descriptors })
+}
+
 /// A spoofed Down packet from beyond the middle router is ignored and logged, even if sent with TTL 255.
-pub(in super::super) fn spoofed(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn spoofed(site: &mut Site) -> Result<()> {
     let pairs = Pair::start(site, &[Kind::Bird], FAST)?;
     let pair = pairs.first().context("no session")?;
     let (_middle, far) = site.lab.far_host()?;
@@ -127,7 +139,7 @@ pub(in super::super) fn spoofed(site: &mut Site) -> Result<()> {
 
     let watch = Watch::new(&pair.vipcast, pair.peer);
     let mark = pair.vipcast.log().mark();
-    send_down(&far, pair.peer, (pair.node, BFD_PORT), SINGLE_HOP_TTL)?;
+    send_down(&far, pair.peer, (pair.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
     pair.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
         pair.vipcast.never_logged_since(mark, &event("bfd_state"))?;
@@ -135,7 +147,7 @@ pub(in super::super) fn spoofed(site: &mut Site) -> Result<()> {
     })?;
 
     // The same packet from the router's host ends the session, which proves that only its TTL was wrong.
-    send_down(pair.router.host(), pair.peer, (pair.node, BFD_PORT), SINGLE_HOP_TTL)?;
+    send_down(pair.router.host(), pair.peer, (pair.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
     pair.wait_log(mark, event("bfd_down").field_has("reason", "Down"))?;
     pair.wait_up()?;
     Ok(())

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::TIMEOUT;
-use super::super::expect::Watch;
-use super::{FAST, NODE, Pair, direct_peer, send_down};
+use super::{FAST, MULTIHOP_PORT, NODE, Pair, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down};
 use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
@@ -16,20 +14,19 @@ use crate::parts::bfd::Bfd;
 use crate::parts::capture::{Capture, Datagram};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::Watch;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
 const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
-/// RFC 5881 and RFC 5883.
-const SINGLE_HOP: u16 = 3784;
-const MULTIHOP: u16 = 4784;
 /// How long packets are counted.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The tolerance for a packet's timing on a busy machine. A late packet also shortens the next gap.
 const TOLERANCE: Duration = Duration::from_millis(10);
 
 /// Packets are sent at 75 to 100% of the negotiated interval (RFC 5880 §6.8.7).
-pub(in super::super) fn pace(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn pace(site: &mut Site) -> Result<()> {
     let timers = Bfd { tx: 100, rx: 100, multiplier: 10 };
     let pairs = Pair::start(site, &KINDS, timers)?;
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
@@ -46,28 +43,27 @@ pub(in super::super) fn pace(site: &mut Site) -> Result<()> {
 fn expect_paced(packets: &[Datagram], from: IpAddr, to: IpAddr, interval: Duration) -> Result<()> {
     let sent: Vec<&Datagram> = packets.iter().filter(|packet| packet.from == from && packet.to == to).collect();
     let unexpected: Vec<&&Datagram> =
-        sent.iter().filter(|packet| packet.port != SINGLE_HOP || packet.ttl != 255).collect();
-    ensure!(unexpected.is_empty(), "not to port {SINGLE_HOP} with TTL 255: {unexpected:?}");
+        sent.iter().filter(|packet| packet.port != SINGLE_HOP_PORT || packet.ttl != SINGLE_HOP_TTL).collect();
+    ensure!(unexpected.is_empty(), "not to port {SINGLE_HOP_PORT} with TTL {SINGLE_HOP_TTL}: {unexpected:?}");
 
-    let pairs = sent.iter().zip(sent.iter().skip(1));
-    let mut gaps: Vec<Duration> = pairs.map(|(one, next)| next.at.saturating_sub(one.at)).collect();
+    let mut gaps: Vec<Duration> =
+        sent.array_windows().map(|[earlier, later]| later.at.saturating_sub(earlier.at)).collect();
     gaps.sort();
     let (shortest, longest) = gaps.first().zip(gaps.last()).context("no packets")?;
     println!("    {} packets to {to}: {shortest:?} to {longest:?} apart, of {interval:?}", sent.len());
 
     let allowed = (interval * 3 / 4).saturating_sub(TOLERANCE)..=interval + TOLERANCE;
-    let good = gaps.iter().filter(|gap| allowed.contains(*gap)).count();
-    timing!(good * 10 >= gaps.len() * 9, "only {good} of {} within {allowed:?}: {gaps:?}", gaps.len());
-
-    let intervals = WINDOW.as_millis() / interval.as_millis();
+    let on_time = gaps.iter().filter(|gap| allowed.contains(*gap)).count();
+    timing!(on_time * 10 >= gaps.len() * 9, "only {on_time} of {} within {allowed:?}: {gaps:?}", gaps.len());
 
     // At least one packet per interval must be sent, except at the two ends of the window.
+    let intervals = WINDOW.as_millis() / interval.as_millis();
     timing!(sent.len() + 2 >= usize::try_from(intervals)?, "{} packets in {WINDOW:?}", sent.len());
     Ok(())
 }
 
 /// With routers that have no BFD, a session that never came up is not a failure (RFC 5882 §3.2) and transmits slowly.
-pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
@@ -100,12 +96,15 @@ pub(in super::super) fn never_up(site: &mut Site) -> Result<()> {
 /// minimum TTL takes effect, which proves that only its TTL was wrong.
 pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, peer: IpAddr) -> Result<()> {
     /// A multihop peer may be 50 hops away, and packets start with a TTL of at least 64.
-    const MIN_TTL: u32 = 64 - 49;
+    const MIN_TTL: u8 = 64 - 49;
     let node = node_address(NODE);
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, &format!("udp and host {peer}"))?;
     wait::until("BFD packets both ways", TIMEOUT, || {
         let packets = capture.datagrams()?;
-        ensure!(packets.iter().all(|packet| packet.port == MULTIHOP), "not all are for port {MULTIHOP}: {packets:?}");
+        ensure!(
+            packets.iter().all(|packet| packet.port == MULTIHOP_PORT),
+            "not all are for port {MULTIHOP_PORT}: {packets:?}"
+        );
         let has = |from: IpAddr, to: IpAddr| packets.iter().any(|packet| packet.from == from && packet.to == to);
         ensure!(has(node, peer) && has(peer, node), "{packets:?}");
         Ok(())
@@ -116,7 +115,7 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
     let for_peer = |pattern: Pattern| pattern.field("peer", format!("{peer}:179"));
 
     // The middle router decrements the TTL by one.
-    send_down(router.host(), peer, (node, MULTIHOP), MIN_TTL)?;
+    send_down(router.host(), peer, (node, MULTIHOP_PORT), MIN_TTL)?;
     let expected = format!("TTL {}, expected {MIN_TTL} or more", MIN_TTL - 1);
     vipcast.wait_log_since(mark, &for_peer(event("bfd_packet_ignored")).field_has("reason", expected), TIMEOUT)?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
@@ -124,6 +123,6 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
         watch.expect_unchanged()
     })?;
 
-    send_down(router.host(), peer, (node, MULTIHOP), MIN_TTL + 1)?;
+    send_down(router.host(), peer, (node, MULTIHOP_PORT), MIN_TTL + 1)?;
     vipcast.wait_log_since(mark, &for_peer(event("bfd_down")).field_has("reason", "Down"), TIMEOUT).map(drop)
 }

@@ -1,12 +1,14 @@
-//! The clients of scenarios 72 and 73, and the assertions on what they observe.
+//! A client that pings a VIP throughout a scenario, and the assertions on what it observes.
+//!
+//! Times are readings of [`clock::now`]. A `label` names the step of the scenario in figures and errors.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::host::Host;
-use crate::lab::{Net, VIP, VIP6};
+use crate::lab::{VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, longest};
@@ -23,6 +25,30 @@ pub(super) const MAX_GAP: Duration = Duration::from_millis(500);
 /// A gap this long cannot be a delay, and means that the address was withdrawn.
 const WITHDRAWN: Duration = Duration::from_secs(3);
 
+/// A host on the nodes' LAN.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LanHost {
+    name: &'static str,
+    number: u8,
+}
+
+impl LanHost {
+    pub(super) const FIRST: Self = Self { name: "neighbour", number: 70 };
+    pub(super) const SECOND: Self = Self { name: "neighbour2", number: 71 };
+
+    /// Returns the host, which is created on first use.
+    pub(super) fn on(self, site: &mut Site) -> Result<Host> {
+        site.host(self.name, self.number)
+    }
+}
+
+/// The first reply from a new owner.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Takeover {
+    pub(super) node: u8,
+    pub(super) at: Duration,
+}
+
 /// Pings to one IPv4 address and optionally one IPv6 address, and a long-lived TCP connection.
 pub(super) struct Client {
     host: Host,
@@ -34,17 +60,16 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// A client on the LAN of an address in ARP mode. Each client needs its own host: 70 or 71.
-    pub(super) fn on_lan(site: &mut Site, host: u8, address: u8) -> Result<Self> {
-        // The nodes' gateway, which is their witness.
+    /// A client on the LAN of an address in ARP mode. Each client needs its own host.
+    pub(super) fn on_lan(site: &mut Site, host: LanHost, address: Ipv4Addr) -> Result<Self> {
+        // The nodes probe their gateway to check their own link, so it must exist.
         site.router_host(Kind::Bird)?;
 
-        let name = if host == 70 { "neighbour" } else { "neighbour2" };
-        let host = site.host(name, host)?;
-        let responders = Some(Responders::watch(site, vec![Net::Data.v4(address)])?);
-        let address = Net::Data.v4(address).into();
+        let host = host.on(site)?;
+        let responders = Responders::watch(site, vec![address])?;
+        let address = IpAddr::V4(address);
         let probe = Probe::start(&host, address, PING_INTERVAL)?;
-        Ok(Self { probe, probe6: None, host, address, responders })
+        Ok(Self { probe, probe6: None, host, address, responders: Some(responders) })
     }
 
     /// A client behind BIRD, for [`VIP`].
@@ -86,63 +111,76 @@ impl Client {
         })
     }
 
-    /// Waits for the first reply since `from` that is not from `old`. Returns its node and time.
-    pub(super) fn wait_other(&self, old: u8, from: Duration) -> Result<(u8, Duration)> {
+    /// Waits for the first reply since `from` from another node than `old`.
+    pub(super) fn wait_takeover(&self, old: u8, from: Duration) -> Result<Takeover> {
         wait::until(&format!("a reply from another node than n{old}"), TIMEOUT, || {
-            let recent = self.probe.replies()?.into_iter().filter(|reply| reply.sent >= from);
-            let mut replies = recent.filter_map(|reply| Some((reply.node?, reply.received)));
-            replies.find(|(node, _)| *node != old).context("none yet")
+            for reply in self.probe.replies()? {
+                if let Some(node) = reply.node
+                    && node != old
+                    && reply.sent >= from
+                {
+                    return Ok(Takeover { node, at: reply.received });
+                }
+            }
+            bail!("none yet")
         })
     }
 
     /// Waits for new replies, then prints and returns the longest gap since `from` in either family.
-    pub(super) fn outage(&self, what: &str, from: Duration) -> Result<Duration> {
+    pub(super) fn outage(&self, label: &str, from: Duration) -> Result<Duration> {
         self.owner()?;
-        let mut longest = Duration::ZERO;
-        for (probe, family) in std::iter::once(&self.probe).chain(&self.probe6).zip(["IPv4", "IPv6"]) {
-            let outage = probe.longest_gap(from, clock::now())?;
-            print_timing(&format!("{what}: {family} outage"), outage);
-            longest = longest.max(outage);
-        }
-        Ok(longest)
+        let outage = self.probe.longest_gap(from, clock::now())?;
+        print_timing(&format!("{label}: IPv4 outage"), outage);
+
+        let Some(probe6) = &self.probe6 else { return Ok(outage) };
+        let outage6 = probe6.longest_gap(from, clock::now())?;
+        print_timing(&format!("{label}: IPv6 outage"), outage6);
+        Ok(outage.max(outage6))
+    }
+
+    /// Measures the outage since `from`, and records a missed timing bound unless it is shorter than `bound`.
+    pub(super) fn expect_outage_below(&self, label: &str, from: Duration, bound: Duration) -> Result<()> {
+        let outage = self.outage(label, from)?;
+        timing!(outage < bound, "{label}: the outage lasted {outage:?}; the bound is {bound:?}");
+        Ok(())
     }
 
     /// Asserts that at most `limit` IPv4 pings since `from` were lost.
-    pub(super) fn expect_loss_within(&self, what: &str, from: Duration, limit: usize) -> Result<()> {
+    pub(super) fn expect_loss_within(&self, label: &str, from: Duration, limit: usize) -> Result<()> {
         let lost = self.probe.lost(from)?;
         if lost > 0 {
-            println!("    figure: {what}: pings to {} lost: {lost}", self.address);
+            println!("    figure: {label}: pings to {} lost: {lost}", self.address);
         }
-        ensure!(lost <= limit, "{what}: {lost} pings to {} were lost; the limit is {limit}", self.address);
+        ensure!(lost <= limit, "{label}: {lost} pings to {} were lost; the limit is {limit}", self.address);
         Ok(())
     }
 
     /// Asserts that `owner`, and no other node, has replied since `from`.
-    pub(super) fn expect_only(&self, what: &str, owner: u8, from: Duration) -> Result<()> {
+    pub(super) fn expect_only(&self, label: &str, owner: u8, from: Duration) -> Result<()> {
         let replies = self.probe.replies_by_node(from)?;
         ensure!(
             replies.keys().eq([&Some(owner)]),
-            "{what}: n{owner} is the owner, but the replies are from {replies:?}"
+            "{label}: n{owner} is the owner, but the replies are from {replies:?}"
         );
         Ok(())
     }
 
     /// Asserts that `old` has not replied since `from`.
-    pub(super) fn expect_none_from(&self, what: &str, old: u8, from: Duration) -> Result<()> {
+    pub(super) fn expect_none_from(&self, label: &str, old: u8, from: Duration) -> Result<()> {
         let replies = self.probe.replies_by_node(from)?;
-        ensure!(!replies.contains_key(&Some(old)), "{what}: traffic returned to n{old}: {replies:?}");
+        ensure!(!replies.contains_key(&Some(old)), "{label}: traffic returned to n{old}: {replies:?}");
         Ok(())
     }
 
     /// In ARP mode, asserts that two nodes have not answered ARP requests for longer than `limit` since `from`.
-    pub(super) fn expect_one_responder(&self, what: &str, from: Duration, limit: Duration) -> Result<()> {
+    pub(super) fn expect_one_responder(&self, label: &str, from: Duration, limit: Duration) -> Result<()> {
         let Some(responders) = &self.responders else { return Ok(()) };
         let IpAddr::V4(address) = self.address else { return Ok(()) };
 
         let samples = responders.since(from)?;
-        ensure!(samples.iter().any(|sample| !sample.nodes.is_empty()), "{what}: the observer received no ARP reply");
+        ensure!(samples.iter().any(|sample| !sample.nodes.is_empty()), "{label}: the observer received no ARP reply");
         let dual = longest(&samples, address, |sample| sample.nodes.len() > 1);
-        ensure!(dual <= limit, "{what}: two nodes answered ARP requests for {dual:?}");
+        ensure!(dual <= limit, "{label}: two nodes answered ARP requests for {dual:?}");
         Ok(())
     }
 
@@ -165,18 +203,18 @@ pub(super) struct Connection<'a> {
 
 impl Connection<'_> {
     /// Asserts that the address neither moved nor was withdrawn, and that the connection was not reset.
-    pub(super) fn expect_undisturbed(self, what: &str, bound: Duration) -> Result<()> {
+    pub(super) fn expect_undisturbed(self, label: &str, bound: Duration) -> Result<()> {
         let Self { client, persistent, owner, since } = self;
-        let outage = client.outage(what, since)?;
-        client.expect_only(what, owner, since)?;
-        client.expect_one_responder(what, since, Duration::ZERO)?;
+        let outage = client.outage(label, since)?;
+        client.expect_only(label, owner, since)?;
+        client.expect_one_responder(label, since, Duration::ZERO)?;
         let changes = persistent.changes()?;
         ensure!(
             changes.last() == Some(&ConnectionChange::Connected(since, format!("n{owner}"))),
-            "{what}: the connection broke: {changes:?}"
+            "{label}: the connection broke: {changes:?}"
         );
-        ensure!(outage < WITHDRAWN, "{what}: the address was down for {outage:?}");
-        timing!(outage < bound, "{what}: the outage lasted {outage:?}");
+        ensure!(outage < WITHDRAWN, "{label}: the address was down for {outage:?}");
+        timing!(outage < bound, "{label}: the outage lasted {outage:?}");
         Ok(())
     }
 }

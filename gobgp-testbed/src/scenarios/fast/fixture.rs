@@ -1,5 +1,6 @@
-//! Three nodes with one elected address, and the failover that each row of scenarios 72 checks.
+//! The nodes that share an elected address, and the checks that every early takeover must pass.
 
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::client::Client;
+use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::nodes::{Fault, Nodes};
-use crate::outcome::timing;
 use crate::parts::tcp_traffic::serve;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -22,17 +23,18 @@ use crate::site::Site;
 use crate::{clock, wait};
 
 /// The bound for an early takeover. The lease timer needs at least 4 s.
-pub(super) const EARLY: Duration = Duration::from_millis(2500);
+pub(super) const EARLY_TAKEOVER_BOUND: Duration = Duration::from_millis(2500);
 /// A failed leader returns after this time, while its lease would still be valid.
-const RETURN: Duration = Duration::from_millis(1500);
+const FAULT_DURATION: Duration = Duration::from_millis(1500);
 /// How long a returned leader is watched. It learns of its successor within a retry period.
 const OBSERVATION: Duration = Duration::from_millis(1500);
 /// A handover overlaps by 30 ms. The rest is for a busy machine.
-pub(super) const HANDOVER: Duration = Duration::from_millis(300);
+pub(super) const MAX_HANDOVER_OVERLAP: Duration = Duration::from_millis(300);
 
 /// vipcast and a TCP server on each node.
 pub(super) struct FailoverFixture {
     pub(super) nodes: Nodes,
+    /// The kind of address under test.
     role: Role,
     _servers: Vec<Process>,
 }
@@ -60,70 +62,108 @@ impl FailoverFixture {
             for node in &site.lab.nodes {
                 Control::of(node).expect_ready()?;
                 if client.is_routed() {
-                    let peers = status(node, "/peers")?;
-                    let sessions = peers.as_array().with_context(|| format!("{}: {peers}", node.name()))?;
-                    let are_up = sessions.iter().all(|peer| peer.text_at("/state") == "Established");
-                    ensure!(are_up, "{}: {peers}", node.name());
+                    expect_sessions_established(node)?;
                 }
             }
             Ok(owner)
         })
     }
 
-    /// Waits until exactly one successor has revoked the epoch of `owner` early. Both try, and the coordinator chooses
-    /// the next owner independently of the winner. `marks` holds a position in each node's log.
-    fn wait_early_revocation(&self, owner: u8, marks: &[u64]) -> Result<()> {
-        let revocation = event("early_takeover").field("lease", format!("kube-system/plndr-svcs-lock-member.n{owner}"));
-        wait::until(&format!("one successor to revoke the epoch of n{owner}"), TIMEOUT, || {
-            let logs = self.nodes.all().zip(marks);
-            let lines: Vec<String> =
-                logs.flat_map(|(vipcast, mark)| vipcast.logged_since(*mark, &revocation)).collect();
-            ensure!(lines.len() == 1, "the nodes logged {lines:#?}");
-            Ok(())
-        })
-    }
-
     /// Injects a fault on the owner, waits for a successor, heals the fault and checks that traffic does not return.
     pub(super) fn fail_over(&mut self, site: &mut Site, client: &Client, fault: Fault) -> Result<()> {
         let old = self.wait_ready(site, client)?;
-        let what = format!("{}, n{old} {fault}", if client.is_routed() { "BGP" } else { "ARP" });
-        let marks: Vec<u64> = self.nodes.all().map(|vipcast| vipcast.log().mark()).collect();
-        let mark = |number: u8| marks.get(usize::from(number) - 1).copied().context("no such node");
+        let mode = if client.is_routed() { "BGP" } else { "ARP" };
+        let label = format!("{mode}, n{old} {fault}");
+        let marks = LogMarks::take(&self.nodes);
 
         let from = clock::now();
         self.nodes.inject(site, old, fault)?;
-        let (next, moved) = client.wait_other(old, from)?;
-        let outage = client.outage(&what, from)?;
-        timing!(outage < EARLY, "{what}: the outage lasted {outage:?}");
+        let takeover = client.wait_takeover(old, from)?;
+        client.expect_outage_below(&label, from, EARLY_TAKEOVER_BOUND)?;
 
-        // An owner that can still write its lease may hand over instead.
+        // After the other faults, the owner can still write its lease and may hand over instead.
         if matches!(fault, Fault::Killed | Fault::PowerLoss | Fault::CutOff) {
             match self.role {
-                Role::Leader => {
-                    self.nodes.vipcast(next)?.wait_log_since(mark(next)?, &event("early_takeover"), TIMEOUT)?;
-                }
+                Role::Leader => self.wait_event(takeover.node, &marks, "early_takeover")?,
                 Role::ServiceOwner => self.wait_early_revocation(old, &marks)?,
             }
         }
 
-        sleep(RETURN.saturating_sub(clock::since(from)));
+        sleep(FAULT_DURATION.saturating_sub(clock::since(from)));
         self.nodes.heal(site, old, fault)?;
         if fault == Fault::CutOff {
-            self.nodes.vipcast(old)?.wait_log_since(mark(old)?, &event("self_fenced"), TIMEOUT)?;
+            self.wait_event(old, &marks, "self_fenced")?;
         }
         sleep(OBSERVATION);
 
         client.owner()?;
-        client.expect_none_from(&what, old, moved)?;
+        client.expect_none_from(&label, old, takeover.at)?;
 
         // A leader without its own address may hand over, and so may the next owner of a Service.
-        let may_overlap = fault == Fault::AddressLost || self.role == Role::ServiceOwner;
-        client.expect_one_responder(&what, from, if may_overlap { HANDOVER } else { Duration::ZERO })?;
+        let may_hand_over = fault == Fault::AddressLost || self.role == Role::ServiceOwner;
+        let max_overlap = if may_hand_over { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
+        client.expect_one_responder(&label, from, max_overlap)?;
         if self.role == Role::Leader {
-            client.expect_only(&what, next, moved)?;
+            client.expect_only(&label, takeover.node, takeover.at)?;
         }
         Ok(())
     }
+
+    fn wait_event(&self, node: u8, marks: &LogMarks, name: &'static str) -> Result<()> {
+        self.nodes.vipcast(node)?.wait_log_since(marks.of(node)?, &event(name), TIMEOUT)?;
+        Ok(())
+    }
+
+    /// Waits until exactly one successor has revoked the epoch of `owner` early. Both try, and the coordinator chooses
+    /// the next owner independently of the winner.
+    fn wait_early_revocation(&self, owner: u8, marks: &LogMarks) -> Result<()> {
+        let revocation = event("early_takeover").field("lease", format!("kube-system/plndr-svcs-lock-member.n{owner}"));
+        wait::until(&format!("one successor to revoke the epoch of n{owner}"), TIMEOUT, || {
+            let mut lines = Vec::new();
+            for (&node, &mark) in &marks.by_node {
+                lines.extend(self.nodes.vipcast(node)?.logged_since(mark, &revocation));
+            }
+            ensure!(lines.len() == 1, "the nodes logged {lines:#?}");
+            Ok(())
+        })
+    }
+}
+
+/// The end of each node's log before a fault, so that events of an earlier failover do not count.
+struct LogMarks {
+    by_node: BTreeMap<u8, u64>,
+}
+
+impl LogMarks {
+    fn take(nodes: &Nodes) -> Self {
+        let marks = nodes.all().map(|vipcast| vipcast.log().mark());
+        Self { by_node: (1..).zip(marks).collect() }
+    }
+
+    fn of(&self, node: u8) -> Result<u64> {
+        self.by_node.get(&node).copied().with_context(|| format!("there is no node {node}"))
+    }
+}
+
+/// How often the control-plane Lease has changed hands.
+pub(super) fn transitions(cluster: &Cluster) -> Result<u64> {
+    let lease = cluster.lease()?.context("there is no Lease")?;
+    Ok(lease.transitions())
+}
+
+/// Asserts that the control-plane Lease has not changed hands since [`transitions`] returned `before`.
+pub(super) fn expect_no_transition(cluster: &Cluster, label: &str, before: u64) -> Result<()> {
+    let lease = cluster.lease()?.context("there is no Lease")?;
+    ensure!(lease.transitions() == before, "{label}: the Lease changed hands: {:#}", lease.0);
+    Ok(())
+}
+
+fn expect_sessions_established(node: &Host) -> Result<()> {
+    let peers = status(node, "/peers")?;
+    let sessions = peers.as_array().with_context(|| format!("{} reports no list of peers: {peers}", node.name()))?;
+    let are_up = sessions.iter().all(|peer| peer.text_at("/state") == "Established");
+    ensure!(are_up, "{} has a session that is down: {peers}", node.name());
+    Ok(())
 }
 
 /// A part of a node's `vipcast status --json`.

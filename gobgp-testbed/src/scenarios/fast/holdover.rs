@@ -1,29 +1,31 @@
-//! Elected addresses during an outage of the API.
+//! Holdover: the owner of an elected address keeps serving while the API is down. The scenarios freeze etcd.
 
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::client::{Client, MAX_GAP};
-use super::fixture::{FailoverFixture, HANDOVER, wait_failover};
-use super::setups::{self, CONTROL_PLANE, NEIGHBORS, OTHER_VIP};
+use super::client::{Client, LanHost, MAX_GAP};
+use super::fixture::{FailoverFixture, MAX_HANDOVER_OVERLAP, wait_failover};
+use super::setups::{self, OTHER_VIP};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::nodes::Fault;
-use crate::outcome::{SetupFailed, timing};
+use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 
 /// How long an address is watched after the API returns: a lease duration, in which a stale record could expire.
 const OBSERVATION: Duration = Duration::from_secs(5);
-/// The target is 2 s. Without a takeover, the address is down until the API returns.
-const OUTAGE_TAKEOVER: Duration = Duration::from_secs(4);
+/// The bound for a takeover while the API is down. Without one, the address would be down until the API returns.
+const TAKEOVER_BOUND: Duration = Duration::from_secs(4);
 /// Too short for a successor to take over.
 const FLAP: Duration = Duration::from_millis(100);
+/// The kernel reports a restored carrier up to 1 s late.
+const CARRIER_DELAY: Duration = Duration::from_millis(1500);
 
 /// Freezes etcd and waits until `owner` is in holdover. Returns when the freeze began.
 fn begin_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8) -> Result<Duration> {
@@ -49,9 +51,11 @@ fn end_outage(cluster: &Cluster, fixture: &FailoverFixture, owner: u8, end: Dura
     Ok(())
 }
 
+/// In ARP mode, a Service and a preserved control-plane VIP both outlast the outage. A second outage then tests faults
+/// of the Service's owner.
 pub(super) fn arp(cluster: &mut Cluster) -> Result<()> {
     let (mut fixture, client) = setups::arp_service(cluster, |spec| spec.env("vip_preserve_on_leadership_loss", true))?;
-    let control_plane_client = Client::on_lan(&mut cluster.site, NEIGHBORS[1], CONTROL_PLANE)?;
+    let control_plane_client = setups::control_plane_client(&mut cluster.site, LanHost::SECOND)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
     let service = client.connect()?;
     let control_plane = control_plane_client.connect()?;
@@ -72,49 +76,49 @@ fn flap(cluster: &Cluster, client: &Client, owner: u8) -> Result<()> {
     lab.drop_carrier(node, Net::Data)?;
     sleep(FLAP);
     lab.restore_carrier(node, Net::Data)?;
+    sleep(CARRIER_DELAY);
 
-    // The kernel reports the restored carrier up to 1 s late.
-    sleep(Duration::from_millis(1500));
-    let what = "a carrier flap while etcd is frozen";
-    let outage = client.outage(what, from)?;
-    timing!(outage < OUTAGE_TAKEOVER, "{what}: the outage lasted {outage:?}");
-    client.expect_only(what, owner, from)
+    let label = "a carrier flap while etcd is frozen";
+    client.expect_outage_below(label, from, TAKEOVER_BOUND)?;
+    client.expect_only(label, owner, from)
 }
 
+/// An owner in holdover keeps its address through a carrier flap, and is replaced without the API when it loses power.
 fn owner_dies(cluster: &mut Cluster, fixture: &mut FailoverFixture, client: &Client) -> Result<()> {
-    let what = "the owner loses power while etcd is frozen";
+    let label = "the owner loses power while etcd is frozen";
     let old = fixture.wait_ready(&cluster.site, client)?;
     begin_outage(cluster, fixture, old)?;
     flap(cluster, client, old)?;
 
     let from = clock::now();
     fixture.nodes.inject(&cluster.site, old, Fault::PowerLoss)?;
-    let (next, moved) = client.wait_other(old, from)?;
-    let outage = client.outage(what, from)?;
-    timing!(outage < OUTAGE_TAKEOVER, "{what}: the outage lasted {outage:?}");
-    fixture.nodes.vipcast(next)?.wait_log(&event("outage_takeover"), TIMEOUT)?;
+    let takeover = client.wait_takeover(old, from)?;
+    client.expect_outage_below(label, from, TAKEOVER_BOUND)?;
+    fixture.nodes.vipcast(takeover.node)?.wait_log(&event("outage_takeover"), TIMEOUT)?;
 
     let connection = client.connect()?;
     cluster.etcd.thaw()?;
 
     // A former owner that returns before the plan has changed continues its epoch, and gets the address back.
-    wait_failover(cluster.site.node(next)?, "holdover", false)?;
+    wait_failover(cluster.site.node(takeover.node)?, "holdover", false)?;
     fixture.nodes.heal(&mut cluster.site, old, Fault::PowerLoss)?;
     sleep(OBSERVATION);
     connection.expect_undisturbed("the API and the former owner return", MAX_GAP)?;
-    client.expect_only(what, next, moved)?;
-    client.expect_one_responder(what, from, HANDOVER)
+    client.expect_only(label, takeover.node, takeover.at)?;
+    client.expect_one_responder(label, from, MAX_HANDOVER_OVERLAP)
 }
 
+/// In BGP mode, an elected Service outlasts the outage and raises an alert, and the control-plane VIP is withdrawn.
 pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
-    within_a_long_lease(cluster)?;
+    outage_shorter_than_lease(cluster)?;
     cluster.reset().context(SetupFailed)?;
 
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
     let control_plane = format!("{OTHER_VIP}/32");
-    bird.wait_best(&control_plane, node_address(cluster.wait_leader(TIMEOUT)?), TIMEOUT)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
+    bird.wait_best(&control_plane, node_address(leader), TIMEOUT)?;
     let service = client.connect()?;
 
     let from = begin_outage(cluster, &fixture, owner)?;
@@ -127,11 +131,9 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     service.expect_undisturbed("Service, etcd frozen for 12 s", MAX_GAP)
 }
 
-/// Every health check fails during the freeze, and the leader's may be the last to recover.
-fn within_a_long_lease(cluster: &mut Cluster) -> Result<()> {
-    let (fixture, client) = setups::bgp(cluster, |spec| {
-        spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2)
-    })?;
+/// Nothing moves, although every health check fails during the freeze and the leader's may recover last.
+fn outage_shorter_than_lease(cluster: &mut Cluster) -> Result<()> {
+    let (fixture, client) = setups::bgp(cluster, setups::with_long_lease)?;
     fixture.wait_ready(&cluster.site, &client)?;
     let connection = client.connect()?;
 

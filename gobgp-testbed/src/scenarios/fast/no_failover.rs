@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::client::Client;
-use super::fixture::FailoverFixture;
+use super::fixture::{FailoverFixture, expect_no_transition, transitions};
 use super::racks::Racks;
 use super::setups;
 use crate::clock;
@@ -50,6 +50,7 @@ const RESTARTS: [Restart; 4] = [
     Restart { exit: Exit::Killed, downtime: Duration::from_secs(4) },
 ];
 
+/// All nodes lose their only session at once, so no node is a better owner than the current one.
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut specs = Vec::new();
@@ -67,7 +68,7 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let transitions = transitions(cluster)?;
 
     for Restart { exit, downtime } in RESTARTS {
-        let what = format!("BIRD {exit:?} for {downtime:?}");
+        let label = format!("BIRD {exit:?} for {downtime:?}");
         let from = clock::now();
         match exit {
             Exit::Stopped => bird.stop()?,
@@ -76,13 +77,13 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
         sleep(downtime);
         bird.restart()?;
 
-        fixture.wait_ready(&cluster.site, &control_plane).context(what.clone())?;
+        fixture.wait_ready(&cluster.site, &control_plane).context(label.clone())?;
         sleep(OBSERVATION);
-        control_plane.outage(&what, from)?;
-        expect_transitions(cluster, &what, transitions)?;
+        control_plane.outage(&label, from)?;
+        expect_no_transition(cluster, &label, transitions)?;
         for (client, owner) in clients.iter().zip(&owners) {
             client.owner()?;
-            client.expect_only(&what, *owner, from)?;
+            client.expect_only(&label, *owner, from)?;
         }
     }
     Ok(())
@@ -129,24 +130,23 @@ pub(super) fn pause(cluster: &mut Cluster) -> Result<()> {
 /// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
 fn expect_no_move(cluster: &mut Cluster, disruptions: &[Disruption]) -> Result<()> {
     let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
-        let spec = spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2);
-        spec.flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
+        setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
     })?;
     let leader = racks.wait_ready(cluster)?;
     let transitions = transitions(cluster)?;
 
     for disruption in disruptions {
-        let what = disruption.description();
+        let label = disruption.description();
         let mut connection = Echo::connect(&cluster.site.lab.client)?;
         let from = clock::now();
         disruption.run(cluster, &racks, leader)?;
-        racks.wait_ready(cluster).context(what)?;
+        racks.wait_ready(cluster).context(label)?;
         sleep(OBSERVATION);
 
-        racks.client.outage(what, from)?;
-        racks.client.expect_only(what, leader, from)?;
-        expect_transitions(cluster, what, transitions)?;
-        connection.exchange().with_context(|| format!("{what}: the connection broke"))?;
+        racks.client.outage(label, from)?;
+        racks.client.expect_only(label, leader, from)?;
+        expect_no_transition(cluster, label, transitions)?;
+        connection.exchange().with_context(|| format!("{label}: the connection broke"))?;
     }
     Ok(())
 }
@@ -165,6 +165,7 @@ fn cut_spine(cluster: &mut Cluster, racks: &Racks) -> Result<()> {
     cluster.site.lab.heal_all()
 }
 
+/// Imitates a paused virtual machine: its processes stop, and its kernel answers nothing.
 fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
     let node = cluster.site.node(leader)?.clone();
     let vipcast = racks.fixture.nodes.vipcast(leader)?;
@@ -178,16 +179,6 @@ fn pause_node(cluster: &mut Cluster, racks: &Racks, leader: u8) -> Result<()> {
     cluster.server(leader)?.process()?.thaw()?;
     vipcast.thaw()?;
     print_timing("pause", clock::since(from));
-    Ok(())
-}
-
-fn transitions(cluster: &Cluster) -> Result<u64> {
-    Ok(cluster.lease()?.context("there is no Lease")?.transitions())
-}
-
-fn expect_transitions(cluster: &Cluster, what: &str, before: u64) -> Result<()> {
-    let lease = cluster.lease()?.context("there is no Lease")?;
-    ensure!(lease.transitions() == before, "{what}: the Lease changed hands: {:#}", lease.0);
     Ok(())
 }
 

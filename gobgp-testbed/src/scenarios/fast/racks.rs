@@ -13,7 +13,7 @@ use crate::events::event;
 use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs};
 use crate::heartbeats::Role;
 use crate::nodes::Fault;
-use crate::outcome::{SetupFailed, timing};
+use crate::outcome::SetupFailed;
 use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
@@ -68,33 +68,34 @@ impl Racks {
         })
     }
 
-    /// Measures the outage from a fault of the leader until another node alone has answered for a while.
-    fn measure(&self, what: &str, old: u8, bound: Duration, inject: impl FnOnce() -> Result<()>) -> Result<u8> {
+    /// Measures the outage from a fault of the leader until another node alone has answered for a while. Returns that
+    /// node.
+    fn fail_over(&self, label: &str, old: u8, bound: Duration, inject: impl FnOnce() -> Result<()>) -> Result<u8> {
         let from = clock::now();
         inject()?;
-        let (successor, moved) = self.client.wait_other(old, from).with_context(|| what.to_owned())?;
+        let takeover = self.client.wait_takeover(old, from).with_context(|| label.to_owned())?;
         sleep(OBSERVATION);
 
-        let outage = self.client.outage(what, from)?;
-        timing!(outage < bound, "{what}: the outage lasted {outage:?}; the bound is {bound:?}");
-        self.client.expect_only(what, successor, moved)?;
-        Ok(successor)
+        self.client.expect_outage_below(label, from, bound)?;
+        self.client.expect_only(label, takeover.node, takeover.at)?;
+        Ok(takeover.node)
     }
 
     /// Powers the leader off, and checks that a successor replaced it before the lease expired.
-    fn lose_power(&self, cluster: &Cluster, what: &str, leader: u8) -> Result<()> {
-        let what = format!("{what}, n{leader} loses power");
+    fn lose_power(&self, cluster: &Cluster, label: &str, leader: u8) -> Result<()> {
+        let label = format!("{label}, n{leader} loses power");
         let inject = || self.fixture.nodes.inject(&cluster.site, leader, Fault::PowerLoss);
-        let successor = self.measure(&what, leader, MAX_POWER_LOSS_OUTAGE, inject)?;
-        self.expect_early_takeover(&what, successor)
+        let successor = self.fail_over(&label, leader, MAX_POWER_LOSS_OUTAGE, inject)?;
+        self.expect_early_takeover(&label, successor)
     }
 
-    fn expect_early_takeover(&self, what: &str, successor: u8) -> Result<()> {
+    fn expect_early_takeover(&self, label: &str, successor: u8) -> Result<()> {
         let takeovers = self.fixture.nodes.vipcast(successor)?.logged(&event("early_takeover"));
-        ensure!(!takeovers.is_empty(), "{what}: n{successor} took over only by the lease timer");
+        ensure!(!takeovers.is_empty(), "{label}: n{successor} took over only by the lease timer");
         Ok(())
     }
 
+    /// Checks that the routes which the nodes' own BIRD advertises still work beside vipcast's.
     fn expect_pods(&self, cluster: &Cluster) -> Result<()> {
         self.fabric.layout.nodes().try_for_each(|node| Fabric::expect_pods(&cluster.site.lab, node))
     }
@@ -106,6 +107,8 @@ impl Racks {
     }
 }
 
+/// Routers do not compare MED between different neighbouring ASes, so each layout needs the AS-path fence from its
+/// first failover on.
 pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| spec)?;
     let first = racks.wait_ready(cluster)?;
@@ -122,6 +125,7 @@ pub(super) fn power_loss(cluster: &mut Cluster) -> Result<()> {
     racks.lose_power(cluster, "one AS per node", leader)
 }
 
+/// Nodes with two leaves and a BIRD of their own. `racks` has the rack of each node.
 fn dual_homed(racks: &'static [u8], links: Links) -> Layout {
     let host_router = Some(HostRouter::BesideVipcast);
     Layout { racks, attachment: Attachment::DualHomed(links), host_router, ..Layout::THREE_RACKS }
@@ -134,14 +138,13 @@ pub(super) fn leaf_down(cluster: &mut Cluster) -> Result<()> {
     racks.expect_pods(cluster)?;
 
     let leaf = heartbeat_leaf(cluster, &racks.fabric.layout, leader)?;
-    let what = "one of two leaves loses power";
+    let label = "one of two leaves loses power";
     let from = clock::now();
     racks.fabric.power_off(&cluster.site.lab, leaf)?;
     sleep(DEGRADED_PERIOD);
 
-    let outage = racks.client.outage(what, from)?;
-    racks.client.expect_only(what, leader, from)?;
-    timing!(outage < MAX_POWER_LOSS_OUTAGE, "{what}: the outage lasted {outage:?}");
+    racks.client.expect_outage_below(label, from, MAX_POWER_LOSS_OUTAGE)?;
+    racks.client.expect_only(label, leader, from)?;
     racks.lose_power(cluster, "one of two leaves is down", leader)
 }
 
@@ -156,6 +159,7 @@ fn heartbeat_leaf(cluster: &Cluster, layout: &Layout, node: u8) -> Result<Leaf> 
     Ok(leaf.unwrap_or(Leaf::first(rack)))
 }
 
+/// Heartbeats must use the nodes' own addresses, because the addresses of their links are unreachable.
 pub(super) fn unrouted_links(cluster: &mut Cluster) -> Result<()> {
     let racks = Racks::start(cluster, dual_homed(&[1, 2, 3], Links::Unrouted), |spec| spec)?;
     let leader = racks.wait_ready(cluster)?;
@@ -174,13 +178,13 @@ pub(super) fn rack_loss(cluster: &mut Cluster) -> Result<()> {
     sleep(Duration::from_secs(2));
     racks.wait_ready(cluster)?;
 
-    let what = "the rack of n1 and n2 loses power";
-    let next = racks.measure(what, leader, MAX_POWER_LOSS_OUTAGE, || {
+    let label = "the rack of n1 and n2 loses power";
+    let next = racks.fail_over(label, leader, MAX_POWER_LOSS_OUTAGE, || {
         let failed: Vec<u8> = layout.nodes_in(1).collect();
         racks.fixture.nodes.power_off_together(&cluster.site, &failed)?;
         racks.fabric.power_off(&cluster.site.lab, Leaf::first(1))
     })?;
-    racks.expect_early_takeover(what, next)
+    racks.expect_early_takeover(label, next)
 }
 
 /// The leaf keeps its session with the leader and answers ARP, and the leader keeps renewing its lease.
@@ -190,9 +194,9 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
     let leaf_of = |node| Leaf::first(racks.fabric.layout.rack_of(node));
 
     let leader = racks.wait_ready(cluster)?;
-    let what = format!("the uplink of n{leader}'s leaf loses carrier");
-    let next =
-        racks.measure(&what, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf_of(leader)))?;
+    let label = format!("the uplink of n{leader}'s leaf loses carrier");
+    let next = racks
+        .fail_over(&label, leader, MAX_UPLINK_LOSS_OUTAGE, || Fabric::drop_uplink_carrier(lab, leaf_of(leader)))?;
 
     let healed = clock::now();
     Fabric::restore_uplink_carrier(lab, leaf_of(leader))?;
@@ -200,8 +204,8 @@ pub(super) fn uplink_loss(cluster: &mut Cluster) -> Result<()> {
     racks.wait_ready(cluster)?;
     racks.client.expect_only("the uplink returns", next, healed)?;
 
-    let what = format!("the uplink of n{next}'s leaf drops all frames");
-    racks.measure(&what, next, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
+    let label = format!("the uplink of n{next}'s leaf drops all frames");
+    racks.fail_over(&label, next, MAX_UPLINK_LOSS_OUTAGE, || Fabric::cut_uplinks(lab, &[leaf_of(next)])).map(drop)
 }
 
 /// vipcast sees the same two AS numbers on every node, and the host's BIRD does not pass a MED on to the leaves. The

@@ -1,10 +1,10 @@
-//! The configurations that scenarios 72 and 73 share. Each starts three nodes and a client.
+//! The configurations that the failover scenarios share. Each starts three nodes and a client.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Result;
 
-use super::client::Client;
+use super::client::{Client, LanHost};
 use super::fixture::FailoverFixture;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -15,11 +15,11 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::scenarios::TIMEOUT;
+use crate::site::Site;
 
-/// Host numbers on the data network.
-pub(super) const CONTROL_PLANE: u8 = 75;
-const SERVICE: u8 = 76;
-pub(super) const NEIGHBORS: [u8; 2] = [70, 71];
+/// The host numbers of the VIPs in ARP mode.
+const CONTROL_PLANE_HOST: u8 = 75;
+const SERVICE_HOST: u8 = 76;
 /// The control-plane VIP in [`bgp_service`], where the Service has [`VIP`].
 pub(super) const OTHER_VIP: &str = "10.88.0.41";
 
@@ -29,6 +29,7 @@ const ELECTED: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 
 /// Adds flags to a configuration.
 pub(super) type Configure = fn(Spec) -> Spec;
 
+/// Starts three nodes, each with the flags that `spec` returns for its number.
 fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Result<Spec>) -> Result<FailoverFixture> {
     let specs = (1..=3).map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
     FailoverFixture::start(&mut cluster.site, role, specs)
@@ -36,6 +37,11 @@ fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Resul
 
 fn create_service(cluster: &Cluster, address: IpAddr) -> Result<()> {
     Service::at(&cluster.api(1)?, "web", &address.to_string())?.set_endpoints("a", &[ready_on("n3")])
+}
+
+/// A client of the control-plane VIP in ARP mode.
+pub(super) fn control_plane_client(site: &mut Site, host: LanHost) -> Result<Client> {
+    Client::on_lan(site, host, Net::Data.v4(CONTROL_PLANE_HOST))
 }
 
 /// A dual-stack control-plane VIP, advertised to BIRD.
@@ -50,7 +56,7 @@ pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(Failov
 
 /// A dual-stack control-plane VIP in ARP mode.
 pub(super) fn arp(cluster: &mut Cluster) -> Result<(FailoverFixture, Client)> {
-    let client = Client::on_lan(&mut cluster.site, NEIGHBORS[0], CONTROL_PLANE)?.dual_stack()?;
+    let client = control_plane_client(&mut cluster.site, LanHost::FIRST)?.dual_stack()?;
     let fixture = start(cluster, Role::Leader, |cluster, number| {
         Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", format!("{},{}", lan::vip(), lan::vip6())))
     })?;
@@ -59,8 +65,9 @@ pub(super) fn arp(cluster: &mut Cluster) -> Result<(FailoverFixture, Client)> {
 
 /// A Service and a control-plane VIP in ARP mode. The client is the Service's.
 pub(super) fn arp_service(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
-    create_service(cluster, Net::Data.v4(SERVICE).into())?;
-    let client = Client::on_lan(&mut cluster.site, NEIGHBORS[0], SERVICE)?;
+    let address = Net::Data.v4(SERVICE_HOST);
+    create_service(cluster, address.into())?;
+    let client = Client::on_lan(&mut cluster.site, LanHost::FIRST, address)?;
     let fixture = start(cluster, Role::ServiceOwner, |cluster, number| {
         let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip()).switch("services");
         Ok(configure(spec))
@@ -81,6 +88,11 @@ pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Failo
 /// Adds elected Services to a node in BGP mode. Their addresses are bound, so that they answer pings.
 pub(super) fn with_elected_services(spec: Spec) -> Spec {
     spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface")
+}
+
+/// Sets the lease timers to 15, 10 and 2 s.
+pub(super) fn with_long_lease(spec: Spec) -> Spec {
+    spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2)
 }
 
 /// Creates two Services in BGP mode and waits until their owners have successors. Returns their clients.

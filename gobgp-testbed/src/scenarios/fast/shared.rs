@@ -8,8 +8,8 @@ use anyhow::Result;
 use super::setups;
 use crate::clock;
 use crate::cluster::Cluster;
-use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind};
+use crate::lab::{next_node, node_address};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::Undo;
 
@@ -17,29 +17,43 @@ use crate::scenarios::expect::Undo;
 const DETECTION_TIME: Duration = Duration::from_secs(2);
 /// Longer than an owner's grant lasts, so that the owner enters holdover.
 const API_OUTAGE: Duration = Duration::from_secs(5);
+/// The timeout for three API servers to start on a busy machine.
+const API_START: Duration = Duration::from_secs(120);
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
 
-    // The owner's session returns last.
     let from = clock::now();
+    restart_router(&bird, owner)?;
+    fixture.wait_ready(&cluster.site, &client)?;
+    client.expect_only("the router restarts", owner, from)?;
+
+    restart_api_servers(cluster)?;
+    // An owner that had lost its grant would be replaced within this time.
+    sleep(API_OUTAGE);
+    fixture.wait_ready(&cluster.site, &client)?;
+    client.expect_only("the API servers restart", owner, from)
+}
+
+/// Restarts the router so that the owner's session returns last, which makes the other nodes look healthier.
+fn restart_router(bird: &Router, owner: u8) -> Result<()> {
     bird.kill();
     let rule = format!("ip saddr {} tcp dport 179 reject with tcp reset", node_address(owner));
     let filter = Undo::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     sleep(DETECTION_TIME);
     bird.restart()?;
 
-    let other = owner % 3 + 1;
-    bird.wait_established(node_address(other), TIMEOUT)?;
+    bird.wait_established(node_address(next_node(owner)), TIMEOUT)?;
     sleep(DETECTION_TIME);
     drop(filter);
 
-    bird.wait_established(node_address(owner), TIMEOUT)?;
-    fixture.wait_ready(&cluster.site, &client)?;
-    client.expect_only("the router restarts", owner, from)?;
+    bird.wait_established(node_address(owner), TIMEOUT)
+}
 
+/// Kills all API servers, and starts them again after [`API_OUTAGE`].
+fn restart_api_servers(cluster: &mut Cluster) -> Result<()> {
     for server in &mut cluster.servers {
         server.kill();
     }
@@ -48,9 +62,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         server.restart()?;
     }
     for server in &cluster.servers {
-        server.wait_ready(TIMEOUT * 4)?;
+        server.wait_ready(API_START)?;
     }
-    sleep(API_OUTAGE);
-    fixture.wait_ready(&cluster.site, &client)?;
-    client.expect_only("the API servers restart", owner, from)
+    Ok(())
 }

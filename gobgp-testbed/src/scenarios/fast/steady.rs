@@ -1,4 +1,4 @@
-//! Faults that must not move the VIP.
+//! Faults that disturb heartbeats while the leader keeps working. None of them may move the VIP.
 
 use std::io::Read as _;
 use std::net::UdpSocket;
@@ -9,14 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::client::{Client, MAX_GAP};
-use super::fixture::{EARLY, FailoverFixture, wait_failover};
-use super::setups::{self, NEIGHBORS};
+use super::client::{Client, LanHost, MAX_GAP};
+use super::fixture::{EARLY_TAKEOVER_BOUND, FailoverFixture, expect_no_transition, wait_failover};
+use super::setups;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::heartbeats::PORT;
 use crate::host::Host;
-use crate::lab::{Cut, Net, node_address};
+use crate::lab::{Cut, Net, next_node, node_address};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
@@ -27,6 +27,10 @@ use crate::wait;
 
 /// How long a fault lasts: four times the delay of an early takeover.
 const FAULT_DURATION: Duration = Duration::from_secs(2);
+/// The packet loss in percent, as on a congested link.
+const LOSS_PERCENT: u8 = 5;
+/// A process takes the first free heartbeat port from [`PORT`] to this one.
+const LAST_PORT: u16 = PORT + 7;
 
 /// Injects a fault, given the leader, and returns when it is over.
 type Inject = fn(&mut Site, &FailoverFixture, u8) -> Result<()>;
@@ -39,12 +43,12 @@ struct Disruption {
 
 /// A leader that loses its successors may fence itself until its next write, so those cases allow a longer outage.
 const DISRUPTIONS: [Disruption; 6] = [
-    Disruption { name: "a follower's link is dead", inject: dead_follower_link, max_outage: MAX_GAP },
-    Disruption { name: "datagrams from an unknown host", inject: unknown_host, max_outage: MAX_GAP },
-    Disruption { name: "saturated CPUs", inject: saturate, max_outage: EARLY },
-    Disruption { name: "5% packet loss", inject: lossy, max_outage: MAX_GAP },
-    Disruption { name: "a firewall drops heartbeats", inject: firewall, max_outage: EARLY },
-    Disruption { name: "all followers die", inject: no_followers, max_outage: EARLY },
+    Disruption { name: "a follower's link is dead", inject: cut_follower_link, max_outage: MAX_GAP },
+    Disruption { name: "datagrams from an unknown host", inject: send_foreign_datagrams, max_outage: MAX_GAP },
+    Disruption { name: "saturated CPUs", inject: saturate_cpus, max_outage: EARLY_TAKEOVER_BOUND },
+    Disruption { name: "5% packet loss", inject: drop_some_packets, max_outage: MAX_GAP },
+    Disruption { name: "a firewall drops heartbeats", inject: block_heartbeats, max_outage: EARLY_TAKEOVER_BOUND },
+    Disruption { name: "all followers die", inject: kill_followers, max_outage: EARLY_TAKEOVER_BOUND },
 ];
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
@@ -63,43 +67,32 @@ fn run_disruptions(cluster: &mut Cluster, mode: &str, fixture: &FailoverFixture,
     let leader = fixture.wait_ready(&cluster.site, client)?;
     let transitions = cluster.wait_holder(&format!("n{leader}"), TIMEOUT)?.transitions();
     for Disruption { name, inject, max_outage } in DISRUPTIONS {
-        let what = format!("{mode}, {name}");
-        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {what:?}"))?;
+        let label = format!("{mode}, {name}");
+        fixture.wait_ready(&cluster.site, client).with_context(|| format!("before {label:?}"))?;
         let connection = client.connect()?;
-        inject(&mut cluster.site, fixture, leader).context(what.clone())?;
-        connection.expect_undisturbed(&what, max_outage)?;
-        let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.transitions() == transitions, "{what}: the Lease changed hands: {:#}", lease.0);
+        inject(&mut cluster.site, fixture, leader).context(label.clone())?;
+        connection.expect_undisturbed(&label, max_outage)?;
+        expect_no_transition(cluster, &label, transitions)?;
     }
     fixture.nodes.all().try_for_each(|vipcast| vipcast.never_logged(&event("early_takeover")))
 }
 
-/// The next of the three nodes, which are numbered from 1.
-fn follower_of(leader: u8) -> u8 {
-    leader % 3 + 1
-}
-
-fn dead_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
-    fixture.nodes.inject(site, follower_of(leader), Fault::SilentLink(Cut::Both))?;
+fn cut_follower_link(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
+    fixture.nodes.inject(site, next_node(leader), Fault::SilentLink(Cut::Both))?;
     sleep(FAULT_DURATION);
     site.lab.heal_all()
 }
 
-/// Sends every node copies of a real heartbeat: unchanged, truncated at each length, and with each byte inverted.
-fn unknown_host(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> {
+/// Sends every node intact and damaged copies of real heartbeats, from a host that is no node.
+fn send_foreign_datagrams(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> {
     let mut datagrams = Vec::new();
-    for number in [leader, follower_of(leader)] {
-        let real = receive_heartbeat(site.node(number)?)?;
-        for index in 0..real.len() {
-            let truncated = real.iter().take(index).copied().collect();
-            let corrupted = (0..).zip(&real).map(|(at, byte)| if at == index { !byte } else { *byte }).collect();
-            datagrams.push(truncated);
-            datagrams.push(corrupted);
-        }
-        datagrams.push(real);
+    for number in [leader, next_node(leader)] {
+        let heartbeat = receive_heartbeat(site.node(number)?)?;
+        datagrams.extend(damaged_copies(&heartbeat));
+        datagrams.push(heartbeat);
     }
 
-    let socket = site.host("neighbour2", NEIGHBORS[1])?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    let socket = LanHost::SECOND.on(site)?.in_namespace(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     for datagram in &datagrams {
         for number in 1..=3 {
             socket.send_to(datagram, (node_address(number), PORT))?;
@@ -108,6 +101,23 @@ fn unknown_host(site: &mut Site, _: &FailoverFixture, leader: u8) -> Result<()> 
     }
     sleep(FAULT_DURATION / 2);
     Ok(())
+}
+
+/// The datagram truncated at each length, and with each byte inverted.
+fn damaged_copies(datagram: &[u8]) -> Vec<Vec<u8>> {
+    let mut copies = Vec::new();
+    for index in 0..datagram.len() {
+        let mut truncated = datagram.to_vec();
+        truncated.truncate(index);
+        copies.push(truncated);
+
+        let mut corrupted = datagram.to_vec();
+        if let Some(byte) = corrupted.get_mut(index) {
+            *byte = !*byte;
+        }
+        copies.push(corrupted);
+    }
+    copies
 }
 
 /// The payload of the next IPv4 datagram to a node's heartbeat port.
@@ -128,7 +138,7 @@ fn receive_heartbeat(node: &Host) -> Result<Vec<u8>> {
     })
 }
 
-fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
+fn saturate_cpus(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     let mut loops = Vec::new();
     for _ in 0..2 * available_parallelism()?.get() {
         let process = site.lab.ops.spawn("busy", Path::new("/bin/sh"), |command| {
@@ -139,16 +149,17 @@ fn saturate(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
     wait::holds("the busy loops", FAULT_DURATION, || loops.iter().try_for_each(|process| process.alive()))
 }
 
-fn lossy(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
-    site.lab.drop_packets(Net::Data, 5)?;
+fn drop_some_packets(site: &mut Site, _: &FailoverFixture, _: u8) -> Result<()> {
+    site.lab.drop_packets(Net::Data, LOSS_PERCENT)?;
     sleep(FAULT_DURATION * 2);
     site.lab.heal_all()
 }
 
-fn firewall(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
+/// The leader must also report that it has fallen back to the lease timer, and raise an alert.
+fn block_heartbeats(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     let vipcast = fixture.nodes.vipcast(leader)?;
     let mark = vipcast.log().mark();
-    let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{} drop; }}", PORT + 7);
+    let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{LAST_PORT} drop; }}");
     let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
     sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
@@ -156,7 +167,7 @@ fn firewall(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()
     expect_lease_timer(site.node(leader)?)
 }
 
-fn no_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
+fn kill_followers(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> Result<()> {
     for follower in (1..=3).filter(|number| *number != leader) {
         fixture.nodes.inject(site, follower, Fault::Killed)?;
     }

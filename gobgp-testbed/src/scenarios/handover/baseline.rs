@@ -1,5 +1,6 @@
 //! Baseline without vipcast: gobgpd moves the route between two nodes that both keep the VIPs bound.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::thread::sleep;
@@ -7,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::fixture::wait_best;
 use super::traffic::{Impact, Traffic};
 use crate::clock;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::process::Process;
-use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::site::{PREFIX, Site};
 
@@ -42,7 +43,7 @@ pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
 /// Moves the routes `rounds` times on one router.
 pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Scheduling) -> Result<Vec<Impact>> {
     let router = site.router(kind, Conf::new(kind))?;
-    let speakers = [speaker(site, kind, 1)?, speaker(site, kind, 2)?];
+    let speakers = [start_speaker(site, kind, 1)?, start_speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
     for number in [1, 2] {
         router.wait_established(node_address(number), CONNECT_TIMEOUT)?;
@@ -59,9 +60,10 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Sche
         }
     }
 
-    let changes = monitor_kernel_routes(&router)?;
+    let monitors = [RouteMonitor::start(&router, VIP.into())?, RouteMonitor::start(&router, VIP6.into())?];
     let mut impacts = Vec::new();
     for round in 0..rounds {
+        // The nodes take turns, and each route beats the previous one by a lower MED.
         let next = if round % 2 == 0 { 2 } else { 1 };
         let med = rounds - round;
         let [old, new] = if next == 2 { [first, second] } else { [second, first] };
@@ -76,14 +78,17 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Sche
         impacts.extend(traffic.impact(from, clock::now())?);
     }
 
-    report_changes(kind, rounds, &changes);
+    for monitor in &monitors {
+        monitor.report(kind, rounds);
+    }
     for speaker in &speakers {
         speaker.stop()?;
     }
     Ok(impacts)
 }
 
-fn speaker(site: &mut Site, kind: Kind, number: u8) -> Result<Rc<Router>> {
+/// Binds the VIPs on a node and starts gobgpd there, as a peer of the router of this kind.
+fn start_speaker(site: &mut Site, kind: Kind, number: u8) -> Result<Rc<Router>> {
     let node = site.node(number)?.clone();
     node.ip(&format!("address replace {VIP}/32 dev lo"))?;
     node.ip(&format!("address replace {VIP6}/128 dev lo nodad"))?;
@@ -98,41 +103,46 @@ fn announce(speaker: &Router, number: u8, med: u32) -> Result<()> {
     speaker.originate(PREFIX6, node_address6(number), med)
 }
 
-fn wait_best(router: &Router, number: u8) -> Result<()> {
-    router.wait_best(PREFIX, node_address(number), TIMEOUT)?;
-    router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
+/// Records the changes to the router's kernel route to one VIP.
+struct RouteMonitor {
+    vip: IpAddr,
+    process: Process,
 }
 
-/// Starts recording the changes to the router's IPv4 and IPv6 kernel routes.
-fn monitor_kernel_routes(router: &Router) -> Result<[Process; 2]> {
-    let monitor = |family: &str, name| {
-        router.host().spawn(name, Path::new("/sbin/ip"), |command| {
-            command.args([family, "monitor", "route"]);
-        })
-    };
-    Ok([monitor("-4", "routes4")?, monitor("-6", "routes6")?])
-}
+impl RouteMonitor {
+    fn start(router: &Router, vip: IpAddr) -> Result<Self> {
+        let version = ip_version(vip);
+        let process = router.host().spawn(&format!("routes{version}"), Path::new("/sbin/ip"), |command| {
+            command.args([&format!("-{version}"), "monitor", "route"]);
+        })?;
+        Ok(Self { vip, process })
+    }
 
-/// Prints whether the router replaced its kernel routes in place or deleted them first.
-fn report_changes(kind: Kind, rounds: u32, changes: &[Process; 2]) {
-    for (monitor, (family, vip)) in changes.iter().zip([("IPv4", VIP.to_string()), ("IPv6", VIP6.to_string())]) {
-        let output = monitor.output();
-        let events: Vec<&str> = output.lines().filter(|line| line.contains(&vip)).collect();
+    /// Prints whether the router replaced the route in place or deleted it first.
+    fn report(&self, kind: Kind, rounds: u32) {
+        let output = self.process.output();
+        let events: Vec<&str> = output.lines().filter(|line| line.contains(&self.vip.to_string())).collect();
         let deleted = events.iter().filter(|line| line.starts_with("Deleted")).count();
         let added = events.len() - deleted;
         println!(
-            "    figure: {kind} {family}: {rounds} changes, the kernel's route was added {added} times and deleted \
-             {deleted} times"
+            "    figure: {kind} IPv{}: {rounds} changes, the kernel's route was added {added} times and deleted \
+             {deleted} times",
+            ip_version(self.vip)
         );
     }
 }
 
+const fn ip_version(address: IpAddr) -> u8 {
+    if address.is_ipv4() { 4 } else { 6 }
+}
+
+/// Prints what the clients lost in each change.
 fn report(kind: Kind, impacts: &[Impact]) {
     for family in ["IPv4", "IPv6"] {
         let of_family = || impacts.iter().filter(|impact| impact.family == family);
         let lost: Vec<usize> = of_family().map(|impact| impact.lost).collect();
         let failed: Vec<usize> = of_family().map(|impact| impact.failed.len()).collect();
-        let cut: Vec<usize> = of_family().map(|impact| impact.cut.len()).collect();
+        let cut: Vec<usize> = of_family().map(|impact| impact.reset.len()).collect();
         println!(
             "    figure: {kind} {family}, per change: lost pings {lost:?}, failed connections {failed:?}, resets \
              {cut:?}"

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::moves::HandoverFixture;
+use super::fixture::HandoverFixture;
 use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -76,16 +76,15 @@ fn hand_over_by_drain(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> 
 fn hand_over_by_api_failure(fixture: &mut HandoverFixture<'_>) -> Result<Vec<Impact>> {
     let leader = fixture.leader;
     fixture.wait_dwell_time()?;
-    let index = usize::from(leader).saturating_sub(1);
     let impacts = fixture.move_by("its API server killed", |fixture| {
-        fixture.cluster.servers.get_mut(index).context("no API server")?.kill();
+        fixture.cluster.server(leader)?.kill();
         Ok(())
     })?;
 
     // The old leader is now a follower with an established session, but not a candidate.
     expect_idle(fixture, leader, "unfit")?;
 
-    let server = fixture.cluster.servers.get_mut(index).context("no API server")?;
+    let server = fixture.cluster.server(leader)?;
     server.restart()?;
     server.wait_ready(API_START)?;
     Ok(impacts)
@@ -123,6 +122,7 @@ fn expect_idle(fixture: &HandoverFixture<'_>, old: u8, health: &str) -> Result<(
 
 /// Waits until a node's candidate Lease reports the `expected` health, with a reason.
 fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
+    // The node's own API server may be the one that was killed.
     let observer = if number == 2 { 3 } else { 2 };
     wait::until(&format!("n{number}'s candidate Lease to report {expected}"), TIMEOUT, || {
         let lease = cluster.api(observer)?.lease_at(&format!("{LEASES}/plndr-cp-lock.n{number}"))?;
@@ -158,4 +158,16 @@ pub(super) fn drained(cluster: &mut Cluster) -> Result<()> {
 /// The leader's API server is killed. The leader renews through another one until a healthy node has the VIPs.
 pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
     run_on_both_routers(cluster, Cause::Unhealthy)
+}
+
+/// Sends SIGTERM to the current leader, three times in a row.
+pub(super) fn sigterm(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+    let mut fixture = HandoverFixture::build(cluster, kind)?;
+    for _ in 0..3 {
+        let impacts = Cause::Sigterm.run(&mut fixture)?;
+        for impact in &impacts {
+            impact.expect_none(kind)?;
+        }
+    }
+    Ok(())
 }

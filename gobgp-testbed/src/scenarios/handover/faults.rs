@@ -1,11 +1,12 @@
 //! Faults during a handover: a dead or late successor, and a stale offer.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::moves::HandoverFixture;
+use super::fixture::HandoverFixture;
 use super::traffic::Impact;
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -14,7 +15,7 @@ use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{LEASES, Lease};
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{Undo, print_timing};
@@ -24,6 +25,7 @@ use crate::{clock, wait};
 const LEASE: Duration = Duration::from_secs(5);
 /// The margin for a busy machine.
 const SLACK: Duration = Duration::from_secs(2);
+/// The annotation in which a leader names the successor that may take its Lease.
 const OFFER: &str = "vipcast.io/offer";
 
 fn shut_down(vipcast: &Process) -> Result<()> {
@@ -65,23 +67,26 @@ pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
         format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", Kind::Bird.address());
     let _firewall = Undo::table(cluster.site.node(2)?, &drop_bird)?;
 
-    let mut first = None;
-    for number in 1..=3 {
-        let spec = cluster.spec(number, &[&bird, &frr])?;
-        let vipcast = cluster.site.vipcast(number, &spec)?;
-        frr.wait_established(node_address(number), TIMEOUT)?;
-        if number != 2 {
-            bird.wait_established(node_address(number), TIMEOUT)?;
-        }
-        let sessions = if number == 2 { "1" } else { "2" };
-        wait_healthy(cluster, number, sessions)?;
-        first.get_or_insert(vipcast);
-    }
+    let routers = [bird.as_ref(), frr.as_ref()];
+    let leader = start_candidate(cluster, 1, &routers, &[&frr, &bird])?;
+    start_candidate(cluster, 2, &routers, &[&frr])?;
+    start_candidate(cluster, 3, &routers, &[&frr, &bird])?;
 
-    let first = first.context("no vipcast was started")?;
-    first.wait_log(&event("candidates_changed").field("nodes", "n3,n2"), TIMEOUT)?;
-    first.terminate(TIMEOUT)?;
+    leader.wait_log(&event("candidates_changed").field("nodes", "n3,n2"), TIMEOUT)?;
+    leader.terminate(TIMEOUT)?;
     cluster.wait_holder("n3", TIMEOUT).map(drop)
+}
+
+/// Starts a node that peers with `routers`, and waits until it is a healthy candidate with a session to each router in
+/// `reachable`.
+fn start_candidate(cluster: &mut Cluster, node: u8, routers: &[&Router], reachable: &[&Router]) -> Result<Rc<Process>> {
+    let spec = cluster.spec(node, routers)?;
+    let vipcast = cluster.site.vipcast(node, &spec)?;
+    for router in reachable {
+        router.wait_established(node_address(node), TIMEOUT)?;
+    }
+    wait_healthy(cluster, node, &reachable.len().to_string())?;
+    Ok(vipcast)
 }
 
 /// Waits until a node's candidate Lease reports it as healthy, with the `expected` number of established sessions.
@@ -110,7 +115,7 @@ pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
     fixture.vipcast(2)?.thaw()?;
     wait::holds("n3's leadership", Duration::from_secs(3), || {
         let lease = lease(fixture.cluster)?;
-        ensure!(lease.holder() == "n3" && lease.transitions() == transitions, "{:#}", lease.0);
+        ensure!(lease.holder() == "n3" && lease.transitions() == transitions, "the Lease changed hands: {:#}", lease.0);
         Ok(())
     })
 }
@@ -120,6 +125,7 @@ pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
     let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
     let successor = fixture.vipcast(2)?;
+    // With the feature `test-faults`, SIGALRM makes the process exit when it acquires the lease.
     successor.signal(Signal::ALARM)?;
     let line = successor.wait_log(&event("fault_exit"), TIMEOUT);
     line.context("is VIPCAST_BIN built with the feature test-faults?")?;
@@ -147,6 +153,36 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     let node = fixture.cluster.site.node(2)?.clone();
     fixture.cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
 
+    let offer = kill_leader_during_offer(&fixture)?;
+
+    // client-go takes the expired Lease, and keeps the offer in it.
+    let kubeconfig = fixture.cluster.kubeconfig(3)?;
+    let config =
+        CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
+    let contender = Contender::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
+    fixture.cluster.wait_holder("go", LEASE + TIMEOUT)?;
+    let taken = lease(fixture.cluster)?;
+    ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);
+
+    // n2 now sees the offer, and must wait for client-go's lease to expire.
+    fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
+    fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", "go"), TIMEOUT)?;
+    wait::holds("client-go's leadership", Duration::from_secs(3), || {
+        let lease = lease(fixture.cluster)?;
+        ensure!(
+            lease.holder() == "go" && lease.transitions() == taken.transitions(),
+            "the Lease changed hands: {:#}",
+            lease.0
+        );
+        contender.process().alive()
+    })?;
+
+    contender.process().kill();
+    fixture.cluster.wait_holder("n2", LEASE + TIMEOUT).map(drop)
+}
+
+/// Makes n1 offer its Lease to n2, and kills n1 before it can retract the offer. Returns the offer.
+fn kill_leader_during_offer(fixture: &HandoverFixture<'_>) -> Result<String> {
     let leader = fixture.vipcast(1)?;
     leader.term()?;
     wait::until("the offer to n2", TIMEOUT, || {
@@ -159,26 +195,8 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
 
     let offered = lease(fixture.cluster)?;
     let offer = offered.annotation(OFFER).context("the offer was retracted before the kill")?.to_owned();
-    ensure!(offered.holder() == "n1" && offer.contains(" n2/"), "{:#}", offered.0);
-
-    let kubeconfig = fixture.cluster.kubeconfig(3)?;
-    let config =
-        CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
-    let contender = Contender::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
-    fixture.cluster.wait_holder("go", LEASE + TIMEOUT)?;
-    let taken = lease(fixture.cluster)?;
-    ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);
-
-    fixture.cluster.site.lab.heal(&node, Net::Management, Cut::Both)?;
-    fixture.vipcast(2)?.wait_log(&event("leader_changed").field("holder", "go"), TIMEOUT)?;
-    wait::holds("client-go's leadership", Duration::from_secs(3), || {
-        let lease = lease(fixture.cluster)?;
-        ensure!(lease.holder() == "go" && lease.transitions() == taken.transitions(), "{:#}", lease.0);
-        contender.process().alive()
-    })?;
-
-    contender.process().kill();
-    fixture.cluster.wait_holder("n2", LEASE + TIMEOUT).map(drop)
+    ensure!(offered.holder() == "n1" && offer.contains(" n2/"), "no offer to n2 remains: {:#}", offered.0);
+    Ok(offer)
 }
 
 /// Reads the Lease from n3's API server, because n2's may be unreachable.

@@ -5,7 +5,7 @@ use anyhow::Result;
 use super::baseline::{self, Scheduling};
 use super::causes::Cause;
 use super::document::{self, Sample};
-use super::moves::HandoverFixture;
+use super::fixture::HandoverFixture;
 use super::traffic::{Impact, Reconnect, is_unreachable};
 use crate::bench;
 use crate::cluster::Cluster;
@@ -69,7 +69,7 @@ fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
         attempted: impact.attempted,
         failed: impact.failed.len(),
         unreachable: impact.failed.iter().filter(|attempt| is_unreachable(attempt)).count(),
-        reset: impact.cut.len(),
+        reset: impact.reset.len(),
         busy: reconnect_of(impact, TrafficPattern::Streaming),
         idle: reconnect_of(impact, TrafficPattern::Idle),
     }

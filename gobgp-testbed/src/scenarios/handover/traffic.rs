@@ -100,7 +100,7 @@ pub(super) struct Impact {
     /// The attempts that did not connect.
     pub(super) failed: Vec<TcpAttempt>,
     /// The attempts that connected before the move and were reset by it.
-    pub(super) cut: Vec<TcpAttempt>,
+    pub(super) reset: Vec<TcpAttempt>,
     /// The longest time to connect.
     pub(super) slowest: Duration,
     /// How each persistent connection recovered.
@@ -147,7 +147,7 @@ impl FamilyTraffic {
             outage,
             attempted: attempts.len(),
             failed: attempts.iter().filter(|attempt| !was_connected(attempt)).cloned().collect(),
-            cut: attempts.iter().filter(|attempt| was_connected(attempt) && attempt.server.is_err()).cloned().collect(),
+            reset: attempts.iter().filter(|attempt| was_reset(attempt)).cloned().collect(),
             slowest: connected.max().unwrap_or_default(),
             reconnects,
         })
@@ -160,6 +160,10 @@ impl FamilyTraffic {
 /// accepted is reported as refused instead.
 fn was_connected(attempt: &TcpAttempt) -> bool {
     attempt.connected.is_some() || matches!(&attempt.server, Err(error) if error == "connect: reset")
+}
+
+fn was_reset(attempt: &TcpAttempt) -> bool {
+    was_connected(attempt) && attempt.server.is_err()
 }
 
 /// Measures the first reset of a persistent connection after `from`, and its final recovery.
@@ -187,7 +191,7 @@ impl Impact {
     }
 }
 
-/// Whether the router had no route at that moment.
+/// Whether the router had no route at that moment. The pattern omits the first letter, whose case varies.
 pub(super) fn is_unreachable(attempt: &TcpAttempt) -> bool {
     attempt.server.as_ref().is_err_and(|error| error.contains("nreachable"))
 }
@@ -199,8 +203,12 @@ impl fmt::Display for Impact {
         write!(f, "{family}: {lost} pings lost at 500/s, longest outage {:.0} ms; ", millis(self.outage))?;
 
         let failed = self.failed.len();
-        let cut = self.cut.len();
-        write!(f, "{attempted} new connections: {failed} failed, {cut} reset, slowest {:.1} ms", millis(self.slowest))?;
+        let reset = self.reset.len();
+        write!(
+            f,
+            "{attempted} new connections: {failed} failed, {reset} reset, slowest {:.1} ms",
+            millis(self.slowest)
+        )?;
 
         for (pattern, Reconnect { reset_after, back_after }) in &self.reconnects {
             let pattern = if *pattern == TrafficPattern::Idle { "silent" } else { "busy" };

@@ -19,6 +19,7 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The leader shuts down and returns as a standby. No ping is lost, and the router always has exactly one next hop.
 pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     cluster.reset()?;
     let started = clock::now();
@@ -26,9 +27,9 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     ensure!(fixture.wait_settled()? == 1, "n1 started first but does not hold the lease");
 
     // Candidates are listed by how long they have been healthy.
-    for (node, others) in [(1, &["n2", "n3"][..]), (2, &["n3"]), (3, &["n2"])] {
-        expect_status(&fixture, started, node, 1, others)?;
-    }
+    expect_status(&fixture, started, NodeView { node: 1, holder: 1, candidates: &["n2", "n3"] })?;
+    expect_status(&fixture, started, NodeView { node: 2, holder: 1, candidates: &["n3"] })?;
+    expect_status(&fixture, started, NodeView { node: 3, holder: 1, candidates: &["n2"] })?;
 
     let changes = monitor_kernel_routes(&fixture)?;
     let probe = Probe::start(&fixture.cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
@@ -36,16 +37,7 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let before = fixture.transitions(2)?;
 
     let from = clock::now();
-    fixture.vipcasts.get(&1).context("n1 runs no vipcast")?.term()?;
-    let next = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
-    wait::until("the next holder's path alone to be the best", TIMEOUT, || {
-        fixture.expect_single_next_hop()?;
-        let best = fixture.router.best(PREFIX)?.context("no path")?;
-        ensure!(best.next_hop == node_address(next), "{best:?}");
-        Ok(())
-    })?;
-    let status = fixture.vipcasts.get(&1).context("n1 runs no vipcast")?.wait_exit(TIMEOUT)?;
-    ensure!(status.code() == Some(0), "vipcast on n1 ended with {status}");
+    let next = stop_first_leader(&fixture)?;
     print_timing("SIGTERM to exit", clock::since(from));
     let moved = probe.wait_reply(next, clock::now(), TIMEOUT)?;
 
@@ -53,7 +45,8 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     let returned = clock::now();
     fixture.start(1)?;
     ensure!(fixture.wait_settled()? == next, "the lease moved when n1 came back");
-    expect_status(&fixture, returned, 1, next, &[if next == 2 { "n3" } else { "n2" }])?;
+    let other_standby = if next == 2 { "n3" } else { "n2" };
+    expect_status(&fixture, returned, NodeView { node: 1, holder: next, candidates: &[other_standby] })?;
     sleep(OBSERVATION);
     let lost = probe.lost(from)?;
     let outage = probe.longest_gap(from, clock::now())?;
@@ -67,10 +60,36 @@ pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
     expect_one_route(&changes)
 }
 
-/// Waits until a node reports `holder` as the leader, then compares its whole status document.
-fn expect_status(fixture: &Fixture<'_>, started: Duration, node: u8, holder: u8, others: &[&str]) -> Result<()> {
+/// Sends SIGTERM to n1, and waits until the router prefers its successor and n1 has exited. Returns the successor.
+fn stop_first_leader(fixture: &Fixture<'_>) -> Result<u8> {
+    fixture.vipcast(1)?.term()?;
+    let next = wait_other_holder(fixture.cluster, 1, || fixture.expect_single_next_hop())?;
+    wait::until("the next holder's path alone to be the best", TIMEOUT, || {
+        fixture.expect_single_next_hop()?;
+        let best = fixture.router.best(PREFIX)?.context("no path")?;
+        ensure!(best.next_hop == node_address(next), "the best path is {best:?}");
+        Ok(())
+    })?;
+    let status = fixture.vipcast(1)?.wait_exit(TIMEOUT)?;
+    ensure!(status.code() == Some(0), "vipcast on n1 ended with {status}");
+    Ok(next)
+}
+
+/// The election as one node must report it.
+#[derive(Clone, Copy)]
+struct NodeView<'a> {
+    node: u8,
+    holder: u8,
+    /// The healthy candidates other than the node and the holder, in order.
+    candidates: &'a [&'a str],
+}
+
+/// Waits until a node reports this view of the election, then compares its whole status document.
+fn expect_status(fixture: &Fixture<'_>, started: Duration, view: NodeView<'_>) -> Result<()> {
+    let NodeView { node, holder, candidates } = view;
     let control = Control::of(fixture.cluster.site.node(node)?);
-    let (role, term) = if node == holder { ("holder", json!(MASKED)) } else { ("standby", Value::Null) };
+    let role = if node == holder { "holder" } else { "standby" };
+    let term = if node == holder { json!(MASKED) } else { Value::Null };
     let leadership = json!({
         "lease": "kube-system/plndr-cp-lock",
         "role": role,
@@ -79,7 +98,7 @@ fn expect_status(fixture: &Fixture<'_>, started: Duration, node: u8, holder: u8,
         "seconds_left": MASKED,
         "since": MASKED,
         "last_holder": null,
-        "fit_others": others,
+        "fit_others": candidates,
         "handover": null,
     });
     let kind = fixture.router.kind();

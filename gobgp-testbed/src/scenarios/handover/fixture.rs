@@ -1,4 +1,4 @@
-//! Runs a handover and checks that it causes no outage.
+//! The set-up of the handover scenarios, and the checks that every handover must pass.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::causes::Cause;
 use super::traffic::{Impact, Traffic};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
@@ -44,12 +43,13 @@ impl<'a> HandoverFixture<'a> {
         cluster.site.lab.client_via(kind.number())?;
 
         let mut vipcasts = BTreeMap::new();
-        for (number, candidates_seen) in [(1, 0), (2, 1), (3, 2)] {
+        for number in 1..=3 {
             vipcasts.insert(number, start(cluster, &router, number)?);
             cluster.wait_holder("n1", TIMEOUT)?;
 
             // Start the nodes in turn, because candidates are ordered by how long they have been healthy.
-            wait_candidates(vipcasts.get(&1).context("n1 runs no vipcast")?, candidates_seen)?;
+            let leader = vipcasts.get(&1).context("n1 runs no vipcast")?;
+            wait_candidates(leader, vipcasts.len() - 1)?;
         }
 
         wait_best(&router, 1)?;
@@ -105,7 +105,11 @@ impl<'a> HandoverFixture<'a> {
     }
 
     /// Calls `trigger` and waits until another node serves all clients. Returns the impact on them.
-    pub(super) fn move_by(&mut self, what: &str, trigger: impl FnOnce(&mut Self) -> Result<()>) -> Result<Vec<Impact>> {
+    pub(super) fn move_by(
+        &mut self,
+        cause: &str,
+        trigger: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<Vec<Impact>> {
         let old = self.leader;
         let before = self.cluster.lease()?.context("no Lease")?.transitions();
         let from = clock::now();
@@ -132,7 +136,7 @@ impl<'a> HandoverFixture<'a> {
 
         let impacts = self.traffic.impact(from, clock::now())?;
         for impact in &impacts {
-            println!("    figure: {} by {}, n{old} to n{successor}: {impact}", self.router.kind(), what);
+            println!("    figure: {} by {cause}, n{old} to n{successor}: {impact}", self.router.kind());
         }
         Ok(impacts)
     }
@@ -151,27 +155,8 @@ fn start(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Proces
     cluster.site.vipcast(number, &spec)
 }
 
-fn wait_best(router: &Router, number: u8) -> Result<()> {
+/// Waits until the router prefers this node's routes in both families.
+pub(super) fn wait_best(router: &Router, number: u8) -> Result<()> {
     router.wait_best(PREFIX, node_address(number), TIMEOUT)?;
     router.wait_best(PREFIX6, node_address6(number), TIMEOUT).map(drop)
-}
-
-/// Sends SIGTERM to the current leader, three times in a row.
-fn sigterm(cluster: &mut Cluster, kind: Kind) -> Result<()> {
-    let mut fixture = HandoverFixture::build(cluster, kind)?;
-    for _ in 0..3 {
-        let impacts = Cause::Sigterm.run(&mut fixture)?;
-        for impact in &impacts {
-            impact.expect_none(kind)?;
-        }
-    }
-    Ok(())
-}
-
-pub(super) fn sigterm_bird(cluster: &mut Cluster) -> Result<()> {
-    sigterm(cluster, Kind::Bird)
-}
-
-pub(super) fn sigterm_frr(cluster: &mut Cluster) -> Result<()> {
-    sigterm(cluster, Kind::Frr)
 }

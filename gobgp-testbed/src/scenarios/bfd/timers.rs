@@ -1,0 +1,144 @@
+//! Negotiation of BFD intervals and detection times (RFC 5880 §6.8.2 to §6.8.4), as reported by both ends.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use super::{FAST, NODE, direct_peer, multihop_peer, wire};
+use crate::events::event;
+use crate::lab::{Net, node_address, node_address6};
+use crate::parts::bfd::Bfd;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::Watch;
+use crate::site::{PREFIX, Site};
+
+/// One end of a BFD session.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    address: IpAddr,
+    timers: Bfd,
+}
+
+impl Endpoint {
+    /// The milliseconds between this end's packets: the slower of what it wants to send and `peer` wants to receive.
+    fn interval(self, peer: Self) -> u16 {
+        self.timers.tx.max(peer.timers.rx)
+    }
+
+    /// The milliseconds without a packet after which this end declares the session down. The sender sets the multiplier.
+    fn detection_time(self, peer: Self) -> u16 {
+        u16::from(peer.timers.multiplier) * peer.interval(self)
+    }
+}
+
+/// Checks the transmit interval and detection time that each end derives from the configured timers.
+fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote: Endpoint) -> Result<()> {
+    let interval = Duration::from_millis(remote.interval(local).into());
+    let detection_time = Duration::from_millis(remote.detection_time(local).into());
+    let session = router.wait_bfd(local.address, &format!("{interval:?}, {detection_time:?}"), TIMEOUT, |session| {
+        session.is_up() && session.interval == interval && session.detection_time == detection_time
+    })?;
+
+    let interval = format!("interval={}.0", local.interval(remote));
+    let detection = format!("detection={}.0", local.detection_time(remote));
+    let peer = format!("peer={}", SocketAddr::new(remote.address, 179));
+    vipcast.wait_log(&event("bfd_timers").mentions(&peer).mentions(&interval).mentions(&detection), TIMEOUT)?;
+    println!("    {} reports {session:?}; vipcast logs {interval} {detection}", router.kind());
+    Ok(())
+}
+
+/// The timers at both ends of a router's sessions.
+#[derive(Clone, Copy)]
+struct TimerCase {
+    kind: Kind,
+    theirs: Bfd,
+    ours: Bfd,
+}
+
+const FRR_TIMERS: TimerCase = TimerCase {
+    kind: Kind::Frr,
+    theirs: Bfd { tx: 60, rx: 150, multiplier: 5 },
+    ours: Bfd { tx: 100, rx: 50, multiplier: 4 },
+};
+const BIRD_TIMERS: TimerCase = TimerCase {
+    kind: Kind::Bird,
+    theirs: Bfd { tx: 300, rx: 200, multiplier: 3 },
+    ours: Bfd { tx: 10, rx: 1000, multiplier: 255 },
+};
+
+/// Two routers with different timers, each over IPv4 and IPv6. FRR then changes its timers while the session is up.
+pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
+    let cases = [FRR_TIMERS, BIRD_TIMERS];
+    let node = [node_address(NODE), node_address6(NODE)];
+    let mut spec = site.spec(NODE, &[]);
+    let mut routers = Vec::new();
+    for TimerCase { kind, theirs, ours } in cases {
+        let neighbors = node.map(|node| Neighbor { bfd: Some(theirs), ..Neighbor::new(node) }).to_vec();
+        routers.push(site.router(kind, Conf { neighbors, ..Conf::new(kind) })?);
+        for peer in [kind.address(), kind.address6()] {
+            spec = spec.peer_text(direct_peer(peer, kind.asn(), ours));
+        }
+    }
+
+    let vipcast = site.vipcast(NODE, &spec)?;
+    for (TimerCase { kind, theirs, ours }, router) in cases.into_iter().zip(&routers) {
+        for (local, remote) in node.into_iter().zip([kind.address(), kind.address6()]) {
+            let local = Endpoint { address: local, timers: ours };
+            let remote = Endpoint { address: remote, timers: theirs };
+            expect_negotiated(router, &vipcast, local, remote)?;
+        }
+    }
+
+    let frr = routers.first().context("no router")?;
+    expect_renegotiated(frr, &vipcast)
+}
+
+/// Both ends adopt FRR's new timers without a session reset.
+fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
+    let TimerCase { kind, ours, .. } = FRR_TIMERS;
+    let watch = Watch::new(vipcast, kind.address());
+    let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
+
+    frr.configure_bfdd(&[
+        "configure terminal",
+        "bfd",
+        "profile n0",
+        "transmit-interval 400",
+        "receive-interval 250",
+        "detect-multiplier 7",
+    ])?;
+    let local = Endpoint { address: node_address(NODE), timers: ours };
+    let remote = Endpoint { address: kind.address(), timers: slower };
+    expect_negotiated(frr, vipcast, local, remote)?;
+    watch.expect_unchanged()
+}
+
+/// Multihop BFD to FRR and BIRD, both two hops away, uses port 4784 and its own minimum TTL.
+pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
+    let (_middle, far) = site.lab.far_host()?;
+    let second = site.lab.host("far2", &[(Net::Far, 2)])?;
+    second.ip(&format!("route add default via {}", Net::Far.v4(9)))?;
+
+    let node = node_address(NODE);
+    let mut spec = site.spec(NODE, &[]);
+    let mut routers = Vec::new();
+    for (number, host, kind) in [(1, &far, Kind::Frr), (2, &second, Kind::Bird)] {
+        let peer = IpAddr::from(Net::Far.v4(number));
+        let neighbors =
+            vec![Neighbor { bfd: Some(FAST), multihop: Some(3), source: Some(peer), ..Neighbor::new(node) }];
+        routers.push((site.router_on(host, kind, Conf { neighbors, ..Conf::new(kind) })?, peer));
+        spec = spec.peer_text(multihop_peer(peer, kind.asn(), FAST));
+    }
+
+    let vipcast = site.vipcast(NODE, &spec)?;
+    for (router, peer) in &routers {
+        let local = Endpoint { address: node, timers: FAST };
+        let remote = Endpoint { address: *peer, timers: FAST };
+        expect_negotiated(router, &vipcast, local, remote)?;
+        router.wait_best(PREFIX, node, TIMEOUT)?;
+    }
+    routers.iter().try_for_each(|(router, peer)| wire::spoofed_remotely(site, router, &vipcast, *peer))
+}

@@ -1,0 +1,60 @@
+//! A leader that still works, but less well than its followers, hands over without an outage.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::client::{Client, MAX_GAP};
+use super::fixture::FailoverFixture;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::heartbeats::Role;
+use crate::lab::node_address;
+use crate::outcome::timing;
+use crate::parts::router::{Conf, Kind};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, Watch, print_timing};
+use crate::site::PREFIX;
+
+/// The bound for a handover after the leader has lost one of its sessions.
+const SESSION_LOSS_BOUND: Duration = Duration::from_secs(8);
+/// The bound for a handover after the leader's API server has died. A dwell time would exceed it.
+const API_LOSS_BOUND: Duration = Duration::from_secs(5);
+
+/// The first leader loses one of two sessions. Its successor then loses its API server.
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf { hold: 3, ..Conf::new(Kind::Gobgpd) })?;
+    let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
+    cluster.wait_all_servers_listed()?;
+    let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
+    let client = Client::routed(&cluster.site)?;
+    let first = fixture.wait_ready(&cluster.site, &client)?;
+
+    // One router drops the leader's session.
+    let session = Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address());
+    let from = clock::now();
+    let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
+    let _filter = Undo::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    session.wait_failure()?;
+    let dropped_at = clock::now();
+
+    let second = client.wait_takeover(first, from)?;
+    let delay = second.at.saturating_sub(dropped_at);
+    print_timing("session dropped to the successor's first reply", delay);
+    timing!(delay < SESSION_LOSS_BOUND, "the handover came {delay:?} after the session dropped");
+    gobgpd.wait_best(PREFIX, node_address(second.node), TIMEOUT)?;
+    bird.wait_gone(PREFIX, Some(node_address(first)), TIMEOUT)?;
+
+    // The new leader's API server dies right after the first handover.
+    let killed_at = clock::now();
+    cluster.server(second.node)?.kill();
+    let third = client.wait_takeover(second.node, killed_at)?;
+    let delay = third.at.saturating_sub(killed_at);
+    print_timing("the new leader's API server killed to its successor's first reply", delay);
+    ensure!(third.node != first, "the VIP returned to n{first}, which lacks a session");
+    timing!(delay < API_LOSS_BOUND, "the handover came {delay:?} after the API server died");
+
+    client.expect_outage_below("two handovers", from, MAX_GAP)?;
+    client.expect_only("after the second handover", third.node, third.at)
+}

@@ -1,0 +1,85 @@
+//! A rolling upgrade from the release 79f0222 in three racks, and its rollback. The nodes serve a control-plane VIP and
+//! elected Services, and every lost ping counts.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+
+use super::racks::Racks;
+use super::setups;
+use super::upgrade::wait_candidate;
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::fabric::Layout;
+use crate::outcome::skip;
+use crate::parts::vipcast::Spec;
+use crate::scenarios::TIMEOUT;
+use crate::{clock, paths};
+
+/// Whether the operator has enabled the AS-path fence.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Fence {
+    /// The whole fabric prefers the successor's route before the old one is withdrawn.
+    Enabled,
+    /// 79f0222 advertises the shortest possible path, which no successor's route can displace. Its leaf then has no
+    /// route from the withdrawal until the spine sends the other one.
+    Default,
+}
+
+impl Fence {
+    /// How many pings each client may lose while one node is replaced.
+    const fn max_lost_pings(self) -> usize {
+        match self {
+            Self::Enabled => 0,
+            Self::Default => 2,
+        }
+    }
+
+    /// Completes a node's flags, for the release in `program`.
+    fn configure(self, spec: Spec, program: &Path) -> Spec {
+        let spec = setups::with_elected_services(spec).program(program.to_owned());
+        match self {
+            Self::Enabled => spec.flag("bgpASPathFence", 3),
+            Self::Default => spec,
+        }
+    }
+}
+
+/// Replaces the nodes one at a time, first with the current release and then with 79f0222 again.
+pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
+    let Ok(released) = paths::cached("vipcast-79f0222") else {
+        return skip("the release 79f0222 was not built, because this checkout lacks its commit");
+    };
+    let mut racks = Racks::start(cluster, Layout::THREE_RACKS, |spec| fence.configure(spec, &released))?;
+    for router in racks.fabric.routers() {
+        // On a busy machine, a router that waits for a CPU would lose pings. Real-time scheduling is best effort.
+        let _ = router.set_realtime();
+    }
+    racks.wait_ready(cluster)?;
+    let service_clients = setups::elected_services(cluster, &racks.fixture)?;
+
+    for (step, program) in [("upgrade", paths::vipcast()?), ("rollback", released)] {
+        for node in 1..=3 {
+            let label = format!("{step} of n{node}");
+            let from = clock::now();
+            let spec = racks.fabric.peered(cluster.spec(node, &[])?, node);
+            replace_node(cluster, &mut racks, node, fence.configure(spec, &program))?;
+
+            // Heartbeats must work between the two releases.
+            racks.wait_ready(cluster).context(label.clone())?;
+            for client in std::iter::once(&racks.client).chain(&service_clients) {
+                client.expect_loss_within(&label, from, fence.max_lost_pings())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Stops a node gracefully, starts it with `spec`, and waits until it could take over any address.
+fn replace_node(cluster: &mut Cluster, racks: &mut Racks, node: u8, spec: Spec) -> Result<()> {
+    let nodes = &mut racks.fixture.nodes;
+    nodes.vipcast(node)?.terminate(TIMEOUT)?;
+    nodes.start(&mut cluster.site, node, spec)?;
+    nodes.vipcast(node)?.wait_log(&event("placement_active"), TIMEOUT)?;
+    wait_candidate(cluster, node)
+}

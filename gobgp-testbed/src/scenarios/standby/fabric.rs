@@ -1,0 +1,61 @@
+//! Standby routes on a leaf-spine fabric, where only the length of the AS path can rank them.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::{HOLD, OBSERVATION, OUTAGE_BOUND, PING_INTERVAL, wait_other_holder};
+use crate::cluster::Cluster;
+use crate::fabric::Fabric;
+use crate::lab::{Cut, Net, VIP, node_address};
+use crate::outcome::timing;
+use crate::parts::probe::Probe;
+use crate::parts::router::Kind;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::bfd::FAST;
+use crate::scenarios::expect::print_timing;
+use crate::{clock, wait};
+
+/// Runs the leader in one rack and the standbys in the other, with the AS-path fence enabled.
+pub(super) fn run(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+    cluster.reset()?;
+    let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
+    start_nodes(cluster, &fabric)?;
+
+    // Twelve prepends and two routers in between are still shorter than a standby's fifteen.
+    let before = fabric.wait_all_toward(1, TIMEOUT)?.map(|path| path.as_path.len());
+    ensure!(before == [13, 14, 15], "the paths at leaf, spine and other leaf have {before:?} ASes");
+
+    let probe = Probe::start(&cluster.site.lab.client, VIP.into(), PING_INTERVAL)?;
+    probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
+    let from = clock::now();
+    let node = cluster.site.node(1)?.clone();
+    for net in [Net::Data, Net::Management] {
+        cluster.site.lab.cut(&node, net, Cut::Both)?;
+    }
+
+    let next = wait_other_holder(cluster, 1, || Ok(()))?;
+    probe.wait_reply(next, clock::now(), TIMEOUT)?;
+    sleep(OBSERVATION);
+    let outage = probe.longest_gap(from, clock::now())?;
+    print_timing(&format!("{kind} fabric: outage"), outage);
+    timing!(outage < OUTAGE_BOUND, "the outage lasted {outage:?}");
+    fabric.expect_all_toward(next).map(drop)
+}
+
+/// Starts n1 as the leader and the others as standbys, and waits until each leaf has its nodes' routes.
+fn start_nodes(cluster: &mut Cluster, fabric: &Fabric) -> Result<()> {
+    for node in 1..=3 {
+        let spec = fabric.peered(cluster.spec(node, &[])?, node).flag("bgpHoldTimer", HOLD);
+        cluster.site.vipcast(node, &spec.switch("bgpStandby").flag("bgpASPathFence", 3))?;
+        if node == 1 {
+            cluster.wait_holder("n1", TIMEOUT)?;
+        }
+        let leaf = fabric.leaf_of(node);
+        leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
+        wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, node == 1))?;
+    }
+    Ok(())
+}
