@@ -1,0 +1,113 @@
+//! The order in which the workers of one phase take their jobs.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::durations::Durations;
+use crate::scenarios::{Run, Scenario};
+
+/// One run of a scenario.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Job {
+    pub(super) scenario: &'static Scenario,
+    /// Counts from 1, with `--repeat`.
+    repetition: Option<usize>,
+}
+
+impl Job {
+    /// One job for each scenario, or `repeat` jobs.
+    pub(super) fn list(scenarios: impl Iterator<Item = &'static Scenario>, repeat: Option<usize>) -> Vec<Self> {
+        let repetitions: Vec<Option<usize>> = match repeat {
+            // Jobs are taken from the end.
+            Some(count) => (1..=count).rev().map(Some).collect(),
+            None => vec![None],
+        };
+        scenarios
+            .flat_map(|scenario| repetitions.iter().map(move |&repetition| Self { scenario, repetition }))
+            .collect()
+    }
+}
+
+impl fmt::Display for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.repetition {
+            Some(repetition) => write!(f, "{}.{repetition}", self.scenario.name),
+            None => f.write_str(self.scenario.name),
+        }
+    }
+}
+
+/// The environment that a worker keeps between its jobs. A cluster takes long to start, so its worker then runs only
+/// the scenarios that need one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WorkerKind {
+    Site,
+    Cluster,
+}
+
+/// The pending jobs, as stacks with the slowest on top.
+pub(super) struct Plan {
+    on_site: Vec<Job>,
+    on_cluster: Vec<Job>,
+    workers: usize,
+    /// The number of workers that run a cluster.
+    clusters: usize,
+}
+
+impl Plan {
+    pub(super) fn new(mut jobs: Vec<Job>, durations: &Durations, max_workers: usize) -> Self {
+        // Assume that a scenario without a recorded duration is slow.
+        jobs.sort_by_key(|job| durations.of(job.scenario.name).unwrap_or(Duration::MAX));
+        let (on_site, on_cluster) = jobs.iter().partition(|job| matches!(job.scenario.run, Run::Site(_)));
+        Self { on_site, on_cluster, workers: max_workers.min(jobs.len()), clusters: 0 }
+    }
+
+    pub(super) const fn workers(&self) -> usize {
+        self.workers
+    }
+
+    /// Returns a worker's next job, and updates its kind if that job makes it start a cluster.
+    pub(super) fn next(&mut self, kind: &mut WorkerKind) -> Option<Job> {
+        if *kind == WorkerKind::Site && self.needs_another_cluster() {
+            *kind = WorkerKind::Cluster;
+            self.clusters += 1;
+        }
+        match kind {
+            WorkerKind::Site => self.on_site.pop(),
+            WorkerKind::Cluster => self.on_cluster.pop(),
+        }
+    }
+
+    /// Half of the workers start a cluster right away. The others start one when only cluster scenarios remain, unless
+    /// the existing clusters are about to finish them.
+    fn needs_another_cluster(&self) -> bool {
+        let is_worker_spare = self.clusters < self.workers / 2 || self.on_site.is_empty();
+        is_worker_spare && self.on_cluster.len() > self.clusters
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenarios::all;
+
+    #[test]
+    fn every_scenario_is_scheduled_for_any_worker_count() {
+        for workers in 1..9 {
+            let mut plan = Plan::new(Job::list(all(), None), &Durations::default(), workers);
+            let mut kinds = vec![WorkerKind::Site; workers];
+            let mut scheduled = Vec::new();
+            while let Some(next) = kinds.iter_mut().rev().find_map(|kind| plan.next(kind)) {
+                scheduled.push(next.scenario.name);
+            }
+            assert_eq!(scheduled.len(), all().count(), "{workers} workers");
+        }
+    }
+
+    #[test]
+    fn every_repetition_has_its_own_log() {
+        let jobs = Job::list(all().filter(|scenario| scenario.name == "03-kill"), Some(2));
+        assert_eq!(jobs.iter().map(Job::to_string).collect::<Vec<_>>(), ["03-kill.2", "03-kill.1"]);
+        assert!(all().all(|scenario| !scenario.name.contains('.')), "a dot in a name would read as a repetition");
+    }
+}
