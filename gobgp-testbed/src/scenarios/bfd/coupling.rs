@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::{FAST, NODE, Pair, direct_peer};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{Undo, Watch, print_timing};
 use crate::site::{PREFIX, Site};
@@ -27,6 +27,7 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
     router.wait_bfd(node, "registered", TIMEOUT, |_| true)?;
+    wait_interfaces_known(&router)?;
     let spec = site.spec(NODE, &[]).peer_text(direct_peer(kind.address(), kind.asn(), FAST));
 
     router.processes().last().context("no bgpd")?.freeze()?;
@@ -40,6 +41,16 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     pair.vipcast.never_logged(&event("bfd_down"))?;
     pair.vipcast.never_logged(&event("session_state").field("to", "Idle"))?;
     Ok(pair)
+}
+
+/// Waits until zebra has sent bgpd the router's addresses. Until then, bgpd rejects a connection with NOTIFICATION 5/0.
+fn wait_interfaces_known(router: &Router) -> Result<()> {
+    let address = router.kind().address().to_string();
+    wait::until("bgpd to know its own address", TIMEOUT, || {
+        let own_addresses = router.configure_bgpd(&["show bgp martian next-hop"])?;
+        ensure!(own_addresses.contains(&address), "it knows {own_addresses}");
+        Ok(())
+    })
 }
 
 /// BGP stays up when FRR disables BFD administratively. When vipcast shuts down, FRR receives AdminDown and a Cease.
