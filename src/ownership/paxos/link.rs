@@ -1,4 +1,5 @@
-//! The client for one other member.
+//! The client for one other member. It pools connections, and logs when the member is unreachable or its clock is
+//! skewed.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::IpAddr;
@@ -29,6 +30,7 @@ pub(super) struct Link {
     pub(super) member: MemberConfig,
     /// The local member, which determines the source address.
     own: MemberConfig,
+    /// Resolves the members' host names.
     directory: Directory,
     tls: Option<MemberTls>,
     /// Idle connections. Concurrent requests use separate connections.
@@ -66,7 +68,7 @@ impl Link {
     /// Sends one request and waits for the response.
     pub(super) async fn call(&self, request: &MemberRequest) -> Result<MemberResponse> {
         let result = match timeout(REQUEST_TIMEOUT, self.exchange(request)).await {
-            Ok(result) => result.map_err(|error| self.explain(error)),
+            Ok(result) => result.map_err(|error| self.with_likely_cause(error)),
             Err(_) => Err(ErrorKind::TimedOut.into()),
         };
         if result.is_err() {
@@ -83,7 +85,7 @@ impl Link {
 
     /// Warns if the member's wall clock, in Unix microseconds, is too far from the local one.
     fn log_clock_skew(&self, theirs: u64) {
-        let Err(skew) = compare_clocks(theirs) else { return };
+        let Err(skew) = check_clock_skew(theirs) else { return };
         let should_log = self.skew_log.lock().is_ok_and(|mut log| log.should_log(now(), &skew.to_string()));
         if should_log {
             tracing::warn!(member = %self.member, reason = %skew, event = "clock_skew", "clock skew detected");
@@ -105,7 +107,7 @@ impl Link {
     }
 
     /// Replaces the messages of rustls with the likely cause.
-    fn explain(&self, error: Error) -> Error {
+    fn with_likely_cause(&self, error: Error) -> Error {
         let cause = match error.kind() {
             ErrorKind::UnexpectedEof => "connection closed by the member",
             ErrorKind::InvalidData if self.tls.is_some() => "the member uses a different key or none",
@@ -122,10 +124,11 @@ impl Link {
     /// Resolves the host names, then checks that the member responds and that its clock is right.
     pub(super) async fn probe(&self) -> Result<()> {
         self.directory.look_up(&[self.own.host.clone(), self.member.host.clone()]).await;
-        match self.call(&MemberRequest::Greet).await? {
-            MemberResponse::Greeting(_, time) => compare_clocks(time),
-            _ => Ok(()),
+        let response = self.call(&MemberRequest::Greet).await?;
+        if let MemberResponse::Greeting(_, time) = response {
+            check_clock_skew(time)?;
         }
+        Ok(())
     }
 
     /// Logs reachability changes, rate-limited because a lossy link can flap with every request.
@@ -153,6 +156,7 @@ impl Link {
         self.reachability.lock().ok()?.error.clone()
     }
 
+    /// Tries the member's addresses in turn, and returns the first connection or the last error.
     async fn connect(&self) -> Result<Connection> {
         let own = self.directory.of(&self.own.host);
         let mut failure =
@@ -165,7 +169,7 @@ impl Link {
             }
             // An unreachable address must leave time for the member's other ones.
             match timeout(REQUEST_TIMEOUT / 3, socket.connect((address, self.member.port).into())).await {
-                Ok(Ok(stream)) => return self.secure(stream).await,
+                Ok(Ok(stream)) => return self.handshake(stream).await,
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = ErrorKind::TimedOut.into(),
             }
@@ -173,7 +177,8 @@ impl Link {
         Err(failure)
     }
 
-    async fn secure(&self, stream: TcpStream) -> Result<Connection> {
+    /// Starts TLS if the members share a key.
+    async fn handshake(&self, stream: TcpStream) -> Result<Connection> {
         stream.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return Ok(framed(stream)) };
         // rustls requires a name, but members are verified by their key alone.
@@ -193,7 +198,7 @@ fn bind_source(socket: &TcpSocket, source: IpAddr) -> Result<()> {
 }
 
 /// Fails if the other member's clock is skewed.
-fn compare_clocks(theirs: u64) -> Result<()> {
+fn check_clock_skew(theirs: u64) -> Result<()> {
     let ours = wall_micros();
     let skew = Duration::from_micros(ours.abs_diff(theirs));
     if skew < CLOCK_SKEW_WARNING {

@@ -1,4 +1,7 @@
 //! The local member of the election: its state, and its roles as Paxos acceptor and learner.
+//!
+//! Each Lease is one *register*, with an acceptor of its own on every member. A value is *chosen* once a majority has
+//! accepted it. `proposals` reads and writes registers, and `startup` decides when this member may vote.
 
 mod proposals;
 mod startup;
@@ -51,9 +54,11 @@ pub(crate) struct Member(Arc<Inner>);
 struct Inner {
     /// A random ID that distinguishes this member from its earlier runs.
     process: AtomicU64,
-    /// Whether this member is the preferred initial leader.
-    leads: bool,
+    /// Whether this member should be the first leader of a new cluster.
+    is_preferred_leader: bool,
+    /// The clients for the other members.
     links: Vec<Arc<Link>>,
+    /// By register name.
     acceptors: Mutex<BTreeMap<String, Acceptor<Value>>>,
     state: publish::Sender<VotingState>,
     learned: publish::Sender<Learned>,
@@ -87,7 +92,7 @@ impl Member {
         let link = |other| Arc::new(Link::new(other, config.own.clone(), directory.clone(), tls.clone()));
         let member = Self(Arc::new(Inner {
             process: AtomicU64::new(rand::random()),
-            leads: config.leads,
+            is_preferred_leader: config.leads,
             links: config.others.iter().cloned().map(link).collect(),
             acceptors: Mutex::default(),
             state: publish::Sender::new(if is_clean { VotingState::New } else { VotingState::Waiting }),
@@ -161,27 +166,18 @@ impl Member {
     fn greeting(&self) -> Greeting {
         let process = self.0.process.load(Ordering::Relaxed);
         let state = VotingState::clone(&self.0.state.get());
-        Greeting { process, state, leads: self.0.leads }
+        Greeting { process, state, leads: self.0.is_preferred_leader }
     }
 
     /// Responds to a request from any member, including this one.
     fn handle(&self, request: MemberRequest) -> MemberResponse {
         // The lock is held throughout, so that a reset after a clock step cannot interleave.
         let mut acceptors = self.acceptors();
-        let is_known = |name: &String| acceptors.contains_key(name);
+        if is_out_of_bounds(&request, &acceptors) {
+            return MemberResponse::Abstain;
+        }
+
         match request {
-            MemberRequest::Learn(_, ballot, _)
-            | MemberRequest::Paxos(_, Request::Prepare(ballot) | Request::Accept(ballot, _))
-                if is_far_ahead(ballot.round) =>
-            {
-                MemberResponse::Abstain
-            }
-            // No election has so many Leases, or such long names.
-            MemberRequest::Learn(name, ..) | MemberRequest::Paxos(name, _)
-                if !is_known(&name) && (acceptors.len() >= MAX_REGISTERS || name.len() > MAX_NAME_BYTES) =>
-            {
-                MemberResponse::Abstain
-            }
             MemberRequest::Greet => MemberResponse::Greeting(self.greeting(), wall_micros()),
             // Learning a chosen value is safe even without a vote.
             MemberRequest::Learn(name, ballot, value) => {
@@ -192,13 +188,14 @@ impl Member {
             MemberRequest::Names | MemberRequest::Paxos(..) if !self.votes() => MemberResponse::Abstain,
             MemberRequest::Names => MemberResponse::Names(acceptors.keys().cloned().collect()),
             // A read creates no register.
-            MemberRequest::Paxos(name, Request::Read) if !is_known(&name) => {
+            MemberRequest::Paxos(name, Request::Read) if !acceptors.contains_key(&name) => {
                 MemberResponse::Reply(Reply::Current(None))
             }
             MemberRequest::Paxos(name, request) => {
                 let reply = acceptors.entry(name.clone()).or_default().handle(request.clone());
                 if let (Request::Accept(ballot, value), Reply::Accepted) = (request, &reply) {
-                    tokio::spawn(self.clone().finish(name, ballot, value));
+                    // The proposer may fail before it announces the value as chosen.
+                    tokio::spawn(self.clone().complete_abandoned_write(name, ballot, value));
                 }
                 MemberResponse::Reply(reply)
             }
@@ -206,7 +203,7 @@ impl Member {
     }
 
     /// Once a value exists a lease may depend on it, so this member is no longer new.
-    fn record_value(&self) {
+    fn mark_not_new(&self) {
         self.0.state.update_if(|state| {
             let is_new = *state == VotingState::New;
             if is_new {
@@ -216,8 +213,9 @@ impl Member {
         });
     }
 
+    /// Publishes a chosen value, unless a newer one is known.
     fn learn(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
-        self.record_value();
+        self.mark_not_new();
         self.0.learned.update_if(|learned| {
             let is_newer = learned.get(&name).is_none_or(|(known, _)| *known < ballot);
             if is_newer {
@@ -252,7 +250,22 @@ impl Member {
     }
 }
 
-/// Whether a round exceeds [`MAX_CLOCK_LEAD_MICROS`].
+/// Whether a request has a ballot from the far future, or would create a register that no election needs.
+fn is_out_of_bounds(request: &MemberRequest, acceptors: &BTreeMap<String, Acceptor<Value>>) -> bool {
+    let (name, ballot) = match request {
+        MemberRequest::Greet | MemberRequest::Names => return false,
+        MemberRequest::Paxos(name, Request::Read) => (name, None),
+        MemberRequest::Paxos(name, Request::Prepare(ballot) | Request::Accept(ballot, _))
+        | MemberRequest::Learn(name, ballot, _) => (name, Some(ballot)),
+    };
+    if ballot.is_some_and(|ballot| is_far_ahead(ballot.round)) {
+        return true;
+    }
+    let is_new = !acceptors.contains_key(name);
+    is_new && (acceptors.len() >= MAX_REGISTERS || name.len() > MAX_NAME_BYTES)
+}
+
+/// Whether a round is more than [`MAX_CLOCK_LEAD_MICROS`] ahead of the local clock. Rounds are Unix microseconds.
 fn is_far_ahead(round: u64) -> bool {
     round > wall_micros() + MAX_CLOCK_LEAD_MICROS
 }

@@ -21,7 +21,7 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 3;
 /// An accepted value is announced as chosen within this time, unless its proposer has failed or is slow.
 const LEARN_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a member tries to complete another proposer's write.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a read or write failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +70,7 @@ impl Member {
         let mut retries = self.retries();
         let attempts = async {
             loop {
-                match self.list().await {
+                match self.try_list_names().await {
                     Ok(names) => return names,
                     Err(error) => retries.back_off(error).await,
                 }
@@ -80,7 +80,7 @@ impl Member {
         result.map_err(|_| retries.last_error)
     }
 
-    async fn list(&self) -> Result<BTreeSet<String>, ProposalError> {
+    async fn try_list_names(&self) -> Result<BTreeSet<String>, ProposalError> {
         let mut responses = self.broadcast(&MemberRequest::Names);
         let mut names = BTreeSet::new();
         let mut voting = 0;
@@ -132,8 +132,8 @@ impl Member {
     ///
     /// Completing a write is a write too, which starts this task again on every member. Only the task for the latest
     /// ballot goes on, or on slow members the tasks would multiply and preempt every renewal.
-    pub(super) async fn finish(self, name: String, ballot: Ballot, value: Versioned<Value>) {
-        let deadline = now() + FINISH_TIMEOUT;
+    pub(super) async fn complete_abandoned_write(self, name: String, ballot: Ballot, value: Versioned<Value>) {
+        let deadline = now() + COMPLETION_TIMEOUT;
         let attempts = async {
             loop {
                 sleep(LEARN_TIMEOUT).await;
@@ -145,7 +145,7 @@ impl Member {
                 }
             }
         };
-        let chosen = timeout(FINISH_TIMEOUT, attempts).await.unwrap_or_default();
+        let chosen = timeout(COMPLETION_TIMEOUT, attempts).await.unwrap_or_default();
         if chosen.as_ref() == Some(&value) {
             self.announce_chosen(&name, ballot, value);
         }
@@ -182,7 +182,7 @@ impl Member {
                     if is_write {
                         self.announce_chosen(name, ballot, value.clone());
                     }
-                    self.record_value();
+                    self.mark_not_new();
                     return Ok(Some(value));
                 }
                 Step::Mismatch => return Err(ProposalError::Mismatch),

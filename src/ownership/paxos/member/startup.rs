@@ -1,4 +1,7 @@
 //! When the member starts to vote: after its start, and again after the system clock has stepped back.
+//!
+//! A starting member exchanges *greetings* with the others. If all are new, they are the cluster's *founders* and vote
+//! at once. Otherwise it waits one lease duration. [`crate::ownership::paxos::voting`] explains why.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,17 +22,17 @@ const HEAD_START: Duration = Duration::from_millis(500);
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Member {
-    /// Runs forever. `lease` is the longest lease duration.
-    pub(super) async fn maintain_vote(&self, lease: Duration) {
+    /// Runs forever. `lease_duration` is the longest lease duration.
+    pub(super) async fn maintain_vote(&self, lease_duration: Duration) {
         loop {
-            self.start_voting(lease).await;
+            self.start_voting(lease_duration).await;
             self.watch_clocks().await;
         }
     }
 
     /// Starts voting once no lease can depend on this member's lost state.
-    async fn start_voting(&self, lease: Duration) {
-        let leases_expire = now() + lease;
+    async fn start_voting(&self, lease_duration: Duration) {
+        let leases_expire = now() + lease_duration;
         let mut previous = None;
         loop {
             let own = self.greeting();
@@ -56,7 +59,7 @@ impl Member {
             }
             if now() >= leases_expire {
                 tracing::info!(
-                    seconds = lease.as_secs(),
+                    seconds = lease_duration.as_secs(),
                     event = "member_voting",
                     "voting started; leases granted before this member started have expired"
                 );
