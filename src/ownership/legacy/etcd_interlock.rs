@@ -22,7 +22,7 @@ use crate::ownership::election::store::etcd::client::Client;
 use crate::ownership::election::store::etcd::proto::{
     Compare, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::ownership::election::store::etcd::{committed, compare_and_swap};
+use crate::ownership::election::store::etcd::{compare_and_swap, stored_lease};
 use crate::settings::LeaseConfig;
 
 /// Marks the placeholder for a leading kube-vip. A claim inherits the annotations of the record that it replaces.
@@ -60,9 +60,10 @@ impl Interlock {
         [format!("{namespace}-{name}"), name.to_owned()]
     }
 
-    /// The namespace keeps the guards of equally named Leases apart.
+    /// The guard key in each directory. The namespace keeps the guards of equally named Leases apart.
     fn guards(&self) -> [String; 2] {
-        self.directories().map(|directory| format!("{directory}/vipcast.{}", self.name.parts().0))
+        let (namespace, _) = self.name.parts();
+        self.directories().map(|directory| format!("{directory}/vipcast.{namespace}"))
     }
 
     fn ranges(&self) -> [RangeRequest; 2] {
@@ -84,7 +85,7 @@ impl Interlock {
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
         if holder.is_empty() {
             txn.success.extend(self.delete_guards());
-            return committed(&client.txn(txn).await?, lease);
+            return stored_lease(&client.txn(txn).await?, lease);
         }
 
         // The elector counts its entitlement from before this call, so the guards outlive it.
@@ -95,7 +96,7 @@ impl Interlock {
         txn.failure = self.ranges().map(RequestOp::range).into();
         let renewal = client.txn(txn).await?;
         if renewal.succeeded {
-            return committed(&renewal, lease);
+            return stored_lease(&renewal, lease);
         }
 
         match self.inspect(&renewal) {
@@ -124,7 +125,7 @@ impl Interlock {
         txn.success.extend(self.guards().map(|guard| RequestOp::put(&guard, holder, Some(self.lease_id))));
 
         let response = client.txn(txn).await?;
-        if was_leading { Err(conflict(&lease)) } else { committed(&response, lease) }
+        if was_leading { Err(conflict(&lease)) } else { stored_lease(&response, lease) }
     }
 
     fn delete_guards(&self) -> [RequestOp; 2] {

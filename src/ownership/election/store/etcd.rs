@@ -3,6 +3,7 @@
 //! A Lease's `resourceVersion` is the key's modification revision, and its `uid` is the creation revision.
 
 pub(crate) mod client;
+mod endpoint;
 pub(crate) mod proto;
 
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::integrations::kube::{CallError, Rejection, Selector, Vips, WatchScope
 use crate::ownership::legacy::Interlock;
 use crate::settings::{EtcdConfig, LeaseConfig};
 pub(crate) use client::is_http_only;
-use client::{Client, Endpoint, call_error};
+use client::{Client, call_error};
+use endpoint::Endpoint;
 use proto::{
     Compare, DELETE, Event, KeyValue, RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
     WatchResponse,
@@ -32,6 +34,7 @@ const ROOT: &str = "/vipcast/leases";
 #[derive(Debug)]
 pub(crate) struct EtcdStore {
     failover: Failover<Endpoint>,
+    /// Keeps the control-plane lease and kube-vip's etcd election from having two leaders.
     interlock: Option<Interlock>,
 }
 
@@ -119,15 +122,15 @@ fn key_of(name: &ObjectName) -> String {
 }
 
 async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
-    let found = client.range(RangeRequest::single(&key)).await?;
-    let lease = found.kvs.first().map(decode).transpose();
+    let response = client.range(RangeRequest::single(&key)).await?;
+    let lease = response.kvs.first().map(decode).transpose();
     lease.map_err(|error| CallError::Failed(format!("etcd key {key} is not a valid Lease ({error}); delete the key")))
 }
 
 async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
     match interlock {
         Some(interlock) => interlock.write(&client, lease).await,
-        None => committed(&client.txn(compare_and_swap(&lease)?).await?, lease),
+        None => stored_lease(&client.txn(compare_and_swap(&lease)?).await?, lease),
     }
 }
 
@@ -146,8 +149,8 @@ pub(crate) fn compare_and_swap(lease: &Lease) -> Result<TxnRequest, CallError> {
     })
 }
 
-/// The result of a [`compare_and_swap`] of `lease`.
-pub(crate) fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Lease, CallError> {
+/// Returns `lease` with its new version if its [`compare_and_swap`] has succeeded.
+pub(crate) fn stored_lease(response: &TxnResponse, mut lease: Lease) -> Result<Lease, CallError> {
     if !response.succeeded {
         return Err(conflict(&lease));
     }
@@ -159,6 +162,7 @@ pub(crate) fn committed(response: &TxnResponse, mut lease: Lease) -> Result<Leas
     Ok(lease)
 }
 
+/// Lists the Leases, and watches them from the next revision, so that no change is missed.
 async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchScope) -> Result<Events, CallError> {
     let range = match &select {
         Selector::Named(name) => RangeRequest::single(&key_of(&ObjectName::new(&namespace, name))),
@@ -187,10 +191,10 @@ fn watch_updates(response: WatchResponse, select: &Selector) -> Vec<Result<Watch
     if response.canceled {
         return vec![Err(CallError::Failed(response.cancel_reason))];
     }
-    response.events.iter().filter_map(|event| change(event, select)).map(Ok).collect()
+    response.events.iter().filter_map(|event| watch_update(event, select)).map(Ok).collect()
 }
 
-fn change(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {
+fn watch_update(event: &Event, select: &Selector) -> Option<WatchUpdate<Lease>> {
     let is_deleted = event.r#type == DELETE;
     // A deletion has no value, so the selector is matched against the previous one.
     let stored = if is_deleted { event.prev_kv.as_ref()? } else { &event.kv };
@@ -243,8 +247,8 @@ mod tests {
     fn a_deleted_lease_carries_the_revision_of_the_deletion() {
         let kv = KeyValue { mod_revision: 9, ..KeyValue::default() };
         let event = Event { r#type: DELETE, kv, prev_kv: Some(stored()) };
-        let Some(WatchUpdate::Gone(lease)) = change(&event, &Selector::All) else { panic!("not a deletion") };
+        let Some(WatchUpdate::Gone(lease)) = watch_update(&event, &Selector::All) else { panic!("not a deletion") };
         assert_eq!(lease.metadata.resource_version.as_deref(), Some("9"));
-        assert!(change(&event, &Selector::Labels("app=other".to_owned())).is_none());
+        assert!(watch_update(&event, &Selector::Labels("app=other".to_owned())).is_none());
     }
 }

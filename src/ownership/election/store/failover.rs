@@ -1,4 +1,7 @@
 //! Timeouts, hedged requests and watch restarts over a fixed list of endpoints, for etcd and the member election.
+//!
+//! A request goes to the endpoint that responded last. If that is slow or fails, a copy goes to the next one
+//! (*hedging*), and the first response wins.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -27,8 +30,10 @@ pub(super) type Events = BoxStream<'static, Result<WatchUpdate<Lease>, CallError
 /// One session's position in the endpoint list.
 #[derive(Debug)]
 pub(super) struct Failover<E> {
+    /// Identifies the session in the log.
     purpose: &'static str,
     endpoints: Arc<[E]>,
+    /// The index of the endpoint that gets the next request first.
     current: usize,
     /// Whether a slow request is sent again before it has failed.
     hedges: bool,
@@ -46,6 +51,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         Self { hedges: false, ..Self::new(vec![endpoint]) }
     }
 
+    /// A copy with its own position, which starts at the first endpoint.
     pub(super) fn session(&self, purpose: &'static str) -> Self {
         Self { purpose, endpoints: self.endpoints.clone(), current: 0, hedges: self.hedges, failing: BTreeMap::new() }
     }
@@ -97,50 +103,74 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     where
         F: Future<Output = Result<Events, CallError>> + Send + 'static,
     {
-        stream::unfold((self, None), move |(mut failover, mut events)| {
+        stream::unfold((self, None), move |(mut failover, events)| {
             let open = open.clone();
             let idle = *idle.get();
             async move {
-                let mut backoff = Backoff::default();
-                let mut jitter = Jitter::new(rand::random());
-                loop {
-                    if events.is_none() {
-                        events = failover.call(timeout, open.clone()).await.ok();
-                    }
-                    if let Some(mut events) = events.take()
-                        && let Some(seen) = failover.next_event(&mut events, idle).await
-                    {
-                        return Some((seen, (failover, Some(events))));
-                    }
-                    sleep(backoff.delay(&mut jitter).min(MAX_RELIST_DELAY)).await;
-                }
+                let (update, events) = failover.next_update(events, timeout, idle, open).await;
+                Some((update, (failover, Some(events))))
             }
         })
         .boxed()
     }
 
-    /// Returns `None` if the watch must be restarted.
-    async fn next_event(&mut self, events: &mut Events, idle: Duration) -> Option<WatchUpdate<Lease>> {
-        match tokio::time::timeout(idle, events.next()).await {
-            Ok(Some(Ok(seen))) => return Some(seen),
-            Ok(Some(Err(CallError::Answer(Rejection::Expired))) | None) => {}
-            Ok(Some(Err(error))) => self.mark_failed(self.current, &format!("watch failed: {error}")),
-            // The endpoint may be frozen or partitioned.
-            Err(_) => self.current = self.after(self.current),
+    /// Waits for the next event, and opens a new watch for as long as there is no working one. Returns the event and
+    /// the watch that delivered it.
+    async fn next_update<F>(
+        &mut self,
+        mut current: Option<Events>,
+        timeout: Duration,
+        idle: Duration,
+        open: impl Fn(E) -> F + Clone + Send + 'static,
+    ) -> (WatchUpdate<Lease>, Events)
+    where
+        F: Future<Output = Result<Events, CallError>> + Send + 'static,
+    {
+        let mut backoff = Backoff::default();
+        let mut jitter = Jitter::new(rand::random());
+        loop {
+            let opened = match current.take() {
+                Some(events) => Ok(events),
+                None => self.call(timeout, open.clone()).await,
+            };
+            if let Ok(mut events) = opened
+                && let Some(update) = self.next_event(&mut events, idle).await
+            {
+                return (update, events);
+            }
+            sleep(backoff.delay(&mut jitter).min(MAX_RELIST_DELAY)).await;
         }
-        None
     }
 
-    fn after(&self, index: usize) -> usize {
+    /// Returns `None` if the watch must be restarted.
+    async fn next_event(&mut self, events: &mut Events, idle: Duration) -> Option<WatchUpdate<Lease>> {
+        let Ok(event) = tokio::time::timeout(idle, events.next()).await else {
+            // The endpoint may be frozen or partitioned.
+            self.current = self.index_after(self.current);
+            return None;
+        };
+        match event? {
+            Ok(update) => Some(update),
+            // The watch's revision was compacted, which is no fault of the endpoint.
+            Err(CallError::Answer(Rejection::Expired)) => None,
+            Err(error) => {
+                self.mark_failed(self.current, &format!("watch failed: {error}"));
+                None
+            }
+        }
+    }
+
+    fn index_after(&self, index: usize) -> usize {
         (index + 1).checked_rem(self.endpoints.len()).unwrap_or(0)
     }
 
+    /// Moves on to the next endpoint, and logs the failure.
     fn mark_failed(&mut self, index: usize, reason: &str) {
-        self.current = self.after(index);
-        if let Some(endpoint) = self.endpoints.get(index)
-            && let Some(next) = self.endpoints.get(self.current)
-            && self.failing.entry(index).or_default().should_log(clock::now(), reason)
-        {
+        self.current = self.index_after(index);
+        let Some(endpoint) = self.endpoints.get(index) else { return };
+        let Some(next) = self.endpoints.get(self.current) else { return };
+        let throttle = self.failing.entry(index).or_default();
+        if throttle.should_log(clock::now(), reason) {
             let purpose = self.purpose;
             tracing::warn!(purpose, %endpoint, %next, reason, event = "api_call_failed", "lease store request failed");
         }
@@ -165,9 +195,13 @@ struct Target<E> {
 /// The hedging policy of one call: copies go to the endpoints in order, starting with the current one.
 struct InOrder<'a, E> {
     failover: &'a mut Failover<E>,
+    /// The index of the endpoint for the next copy.
     next: usize,
+    /// The number of copies so far, including the first.
     sent: usize,
+    /// Expires when the next copy is due.
     timer: Pin<Box<Sleep>>,
+    /// The delay between the later copies.
     interval: Duration,
 }
 
@@ -181,7 +215,7 @@ impl<'a, E: Clone + Display + Send + Sync + 'static> InOrder<'a, E> {
     fn advance(&mut self) -> Option<Target<E>> {
         let index = self.next;
         let endpoint = self.failover.endpoints.get(index)?.clone();
-        self.next = self.failover.after(index);
+        self.next = self.failover.index_after(index);
         self.sent += 1;
         Some(Target { index, endpoint })
     }

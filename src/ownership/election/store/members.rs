@@ -24,7 +24,7 @@ const MAX_KEY_FILE_BYTES: u64 = 1024 * 1024;
 /// The `endpoint` of this store in the log.
 pub(crate) const ENDPOINT: &str = "the members of the election";
 
-/// Creates this node's member and the task that runs it.
+/// Creates this node's member and the task that runs it. `is_clean` is false if a previous process left a VIP bound.
 pub(crate) fn local_member(
     config: &MembersConfig,
     lease_duration: Duration,
@@ -82,7 +82,7 @@ impl LeaseStore for MemberStore {
 }
 
 async fn read(member: Member, key: String, timeout: Duration) -> Result<Option<Lease>, CallError> {
-    let stored = member.propose(&key, Operation::Read, timeout).await.map_err(failed)?;
+    let stored = member.propose(&key, Operation::Read, timeout).await.map_err(call_error)?;
     stored.map(decode).transpose()
 }
 
@@ -90,23 +90,23 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     let expected = lease.metadata.resource_version.as_ref().and_then(|version| version.parse::<u64>().ok());
     // Versions follow the wall clock, so none is reused after all members have restarted.
     let now = u64::try_from(clock::wall().as_micros()).unwrap_or_default();
-    let number = expected.map_or(now, |expected| now.max(expected.saturating_add(1)));
+    let version = expected.map_or(now, |expected| now.max(expected.saturating_add(1)));
     if expected.is_none() {
-        lease.metadata.uid = Some(number.to_string());
+        lease.metadata.uid = Some(version.to_string());
     }
 
-    let replace = Operation::Replace(expected, Versioned { number, value: to_json(&lease)? });
+    let replace = Operation::Replace(expected, Versioned { number: version, value: to_json(&lease)? });
     match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
         Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
-        Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(failed(error)),
+        Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(call_error(error)),
     }
 }
 
 async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) -> Result<Events, CallError> {
     let prefix = format!("{}/", scope.namespace);
     let mut items = Vec::new();
-    for key in member.names(timeout).await.map_err(failed)? {
+    for key in member.names(timeout).await.map_err(call_error)? {
         if key.starts_with(&prefix) {
             let lease = read(member.clone(), key, timeout).await?;
             items.extend(lease);
@@ -124,6 +124,7 @@ async fn list_and_watch(member: Member, scope: WatchScope, timeout: Duration) ->
 /// Turns the values that this member learns into watch events.
 struct Watch {
     learned: publish::Receiver<Learned>,
+    /// The namespace and a slash, with which the selected keys start.
     prefix: String,
     scope: WatchScope,
     /// The last version reported for each key.
@@ -160,14 +161,14 @@ impl Watch {
     }
 }
 
-fn decode(Versioned { number, value }: Versioned<Value>) -> Result<Lease, CallError> {
+fn decode(Versioned { number: version, value }: Versioned<Value>) -> Result<Lease, CallError> {
     let mut lease: Lease = serde_json::from_value(value)
         .map_err(|error| CallError::Failed(format!("the members store an invalid lease: {error}")))?;
-    lease.metadata.resource_version = Some(number.to_string());
+    lease.metadata.resource_version = Some(version.to_string());
     Ok(lease)
 }
 
-fn failed(error: ProposalError) -> CallError {
+fn call_error(error: ProposalError) -> CallError {
     CallError::Failed(error.to_string())
 }
 

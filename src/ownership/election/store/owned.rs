@@ -39,7 +39,7 @@ impl OwnedStore {
         }
 
         let owner = self.owners.get().get(&name_of(lease)).cloned()?;
-        let is_present = lease.metadata.owner_references.iter().flatten().any(|one| one.uid == owner.uid);
+        let is_present = lease.metadata.owner_references.iter().flatten().any(|reference| reference.uid == owner.uid);
         (!is_present).then_some(owner)
     }
 }
@@ -63,7 +63,7 @@ impl LeaseStore for OwnedStore {
         // An object that was recreated under its name has a new UID, and replaces its predecessor.
         let mut owned = lease.clone();
         let references = owned.metadata.owner_references.get_or_insert_default();
-        references.retain(|one| one.kind != owner.kind || one.name != owner.name);
+        references.retain(|reference| reference.kind != owner.kind || reference.name != owner.name);
         references.push(owner);
 
         Box::pin(async move {
