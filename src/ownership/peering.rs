@@ -39,10 +39,12 @@ pub(crate) fn watch_silent_sessions(
     receiver
 }
 
+/// This node's AS and those of its routers, which decide whether routers can compare the MED of two nodes.
 fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
-    // A declared peer has its own local AS. If the sessions differ in that, the first one stands for the node.
-    let used = peers.values().find(|status| status.remote_as().is_some()).or_else(|| peers.values().next());
-    let local_as = used.and_then(|status| status.local_as).unwrap_or(local_as);
+    // A peer can have a local AS of its own. If the sessions differ in that, the first one stands for the node.
+    let with_known_router = peers.values().find(|status| status.remote_as().is_some());
+    let first = with_known_router.or_else(|| peers.values().next());
+    let local_as = first.and_then(|status| status.local_as).unwrap_or(local_as);
     let mut peering = Peering { local_as, ..Peering::default() };
     for (key, status) in peers {
         let Some(asn) = status.remote_as() else { continue };

@@ -5,8 +5,10 @@
 //!
 //! - A confirmed write grants an *entitlement*, which counts from just before the write was sent.
 //! - A write with an unknown outcome grants nothing, but the successors that it names may act on it.
-//! - The entitlement is void while the owner is fenced, that is, while a named successor may take over.
-//! - Holdover extends ownership beyond the entitlement, but only if no successor could go unnoticed.
+//! - A write may name a *group* of successors, which take over if the owner's heartbeats stop. The owner is *fenced*,
+//!   and its entitlement void, while they may do so.
+//! - *Holdover* extends ownership beyond the entitlement while the lease store is down, but only if no successor could
+//!   go unnoticed.
 //! - An owner that may have been replaced during an outage is *absent*, and serves nothing until it knows.
 //!
 //! ```text
@@ -88,7 +90,9 @@ pub(crate) struct Session {
     policy: HoldoverPolicy,
     /// The end of the entitlement from the last renewal.
     until: Option<Instant>,
+    /// Chooses the successors, and decides from their acknowledgements whether the owner is fenced.
     guard: Guard,
+    /// Whether requests to the lease store currently succeed.
     store: StoreHealth,
     holdover: Holdover,
     /// `None` if only a write to the lease store can replace the owner.

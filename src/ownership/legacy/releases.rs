@@ -1,4 +1,8 @@
-//! Tells processes that place Service addresses from kube-vip and older releases, which do not. Pure.
+//! Recognizes kube-vip and older releases among the holders and candidates of a lease. Pure.
+//!
+//! A current vipcast *places* Service addresses: the holder of the Services lease assigns each address to a node.
+//! kube-vip and older releases instead serve all addresses on the holder. A process that places marks its instance ID
+//! with [`PLACING`].
 
 use crate::ownership::election::record::Record;
 
@@ -30,9 +34,11 @@ pub(crate) enum Census {
     /// The candidates have not been listed.
     #[default]
     Unknown,
+    /// No unexpired candidate is an older release.
     Current,
-    /// One has a candidate Lease, but has not been seen alive.
+    /// An older release has a candidate Lease, but has not been seen alive.
     PerhapsOlder,
+    /// An older release is running.
     Older,
 }
 

@@ -1,5 +1,7 @@
-//! Spreads leases across nodes by rendezvous hashing. Another node takes over while the preferred one is unavailable.
-//! Pure.
+//! Spreads per-Service leases across nodes by rendezvous hashing. Pure.
+//!
+//! Each lease has a *preferred* node: the healthy, eligible one with the highest hash. The elector knows nothing of
+//! that. This module steers it by adjusting the health and the candidates that it sees for this lease.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,7 @@ const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this n
 pub(crate) struct LeaseSpread<'a> {
     /// The lease's name.
     pub(crate) lease: &'a ObjectName,
-    /// The eligible nodes. `None` means all nodes.
+    /// The nodes that have an endpoint for the lease's Services. `None` means all nodes.
     pub(crate) eligible: Option<&'a BTreeSet<String>>,
     /// This node's name.
     pub(crate) node: &'a str,
@@ -35,25 +37,36 @@ impl LeaseSpread<'_> {
         healthy.sort_by_key(|other| std::cmp::Reverse(self.rank(&other.node)));
         let mut others = OtherCandidates { healthy, ..*others };
 
-        let own = self.rank(self.node);
-        let is_eligible = self.is_eligible(self.node);
-        let condition = match (condition.health, others.healthy.first()) {
-            // A node without an endpoint never claims the lease.
-            _ if !is_eligible && !self.is_held => degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned()),
-            // A holder without an endpoint hands over immediately, like a drained node.
-            (NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected, _) if !is_eligible => {
+        if !self.is_eligible(self.node) {
+            return (self.condition_without_endpoint(condition), others);
+        }
+
+        let own_rank = self.rank(self.node);
+        let is_healthy_holder = self.is_held && condition.health == NodeHealth::Healthy;
+        let preferred = others.healthy.first().filter(|first| self.rank(&first.node) > own_rank);
+        if is_healthy_holder && let Some(preferred) = preferred {
+            let reason = format!("{} is the preferred holder of this lease", preferred.node);
+            // Do not fall back to a lower-ranked node if the preferred one has just failed.
+            others.healthy.retain(|other| self.rank(&other.node) > own_rank);
+            // This state makes the elector hand over, and still lets it claim if no other node does.
+            return (degraded(NodeHealth::Disconnected, reason), others);
+        }
+        (condition.clone(), others)
+    }
+
+    /// The health to report for a node that is not eligible for the lease.
+    fn condition_without_endpoint(&self, condition: &Condition) -> Condition {
+        // A node whose health is unknown never claims the lease.
+        if !self.is_held {
+            return degraded(NodeHealth::Unknown, NO_ENDPOINT.to_owned());
+        }
+        match condition.health {
+            // A drained holder hands over immediately.
+            NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected => {
                 degraded(NodeHealth::Drained, NO_ENDPOINT.to_owned())
             }
-            (NodeHealth::Healthy, Some(first)) if self.is_held && self.rank(&first.node) > own => {
-                let reason = format!("{} is the preferred holder of this lease", first.node);
-                // Do not fall back to a lower-ranked node if the preferred one has just failed.
-                others.healthy.retain(|other| self.rank(&other.node) > own);
-                // This state makes the elector hand over, and still lets it claim if no other node does.
-                degraded(NodeHealth::Disconnected, reason)
-            }
-            _ => condition.clone(),
-        };
-        (condition, others)
+            NodeHealth::Unknown | NodeHealth::Unhealthy | NodeHealth::Drained => condition.clone(),
+        }
     }
 
     fn is_eligible(&self, node: &str) -> bool {

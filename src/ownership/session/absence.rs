@@ -1,7 +1,12 @@
-//! Keeps an ARP owner silent after a failure, until it knows that no successor serves its addresses.
+//! Keeps an ARP owner from serving again after a failure, until it knows that no successor serves its addresses.
 //!
-//! During an API outage a successor takes over without writing to the lease store. A renewal therefore proves nothing
-//! to an owner that has stopped serving. If it simply resumed, its addresses would move a second time.
+//! This applies only to placed Service addresses. During an API outage a successor takes them over without writing to
+//! the lease store, so a renewal proves nothing to an owner that has stopped serving. If it simply resumed, its
+//! addresses would move a second time. The owner is therefore *absent* until one of these happens:
+//!
+//! - All its successors acknowledge a heartbeat without reporting a takeover.
+//! - The remaining ones do not answer in time.
+//! - One has taken over, and the *coordinator*, the node that assigns addresses, has not moved them in time.
 
 use std::time::Duration;
 
@@ -61,7 +66,8 @@ impl Session {
     /// whether that process's hold on the Lease has been ended.
     pub(crate) fn inherit_absence(&mut self, now: Instant, group: &Group, is_revoked: bool) {
         let Some(state) = &mut self.replaceable else { return };
-        // A successor revokes the epoch as soon as the API returns, but the coordinator then waits for reports.
+        // A successor revokes that hold as soon as the API returns, but the addresses stay unassigned while the
+        // coordinator waits for the other nodes' reports.
         let may_be_replaced = self.store.is_failing(now) || is_revoked;
         if !may_be_replaced {
             return;
@@ -73,6 +79,7 @@ impl Session {
     }
 
     /// Begins an absence if the owner has had to stop serving, and ends it once no successor can have taken over.
+    /// `is_reported_replaced` is whether a live member's Lease says that it serves this node's addresses.
     pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
         let is_fenced = self.is_fenced();
         let has_stopped = is_fenced && self.extension_if_present(now).is_none();
@@ -93,7 +100,7 @@ impl Session {
             is_store_failing: self.store.is_failing(now),
             is_reported_replaced,
         };
-        let is_over = absence.is_over(now, &observation);
+        let is_over = absence.update(now, &observation);
         if is_over && !has_stopped {
             state.absence = None;
         }
@@ -107,6 +114,12 @@ struct Observation<'a> {
     is_store_failing: bool,
     /// Whether a live member's Lease says that it serves this node's addresses.
     is_reported_replaced: bool,
+}
+
+impl Observation<'_> {
+    const fn can_use_store(&self) -> bool {
+        !self.is_fenced && !self.is_store_failing
+    }
 }
 
 /// A period in which an owner does not serve, and may have been replaced.
@@ -129,37 +142,48 @@ impl Absence {
     }
 
     /// Applies an observation, and returns whether the owner may serve again.
-    fn is_over(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
-        let evidence = observation.evidence;
-        self.expects_late_answers |= observation.is_store_failing;
-        let has_store = !observation.is_fenced && !observation.is_store_failing;
-
-        let is_replaced = evidence.promises.values().any(|promise| promise.is_replaced);
-        if is_replaced || observation.is_reported_replaced {
-            // The coordinator gives the addresses to the successor, which then stops reporting that it replaces this
-            // node.
-            self.answer_deadline = None;
-            // A slow request does not restart the wait, or a slow API could prolong it forever.
-            if observation.is_fenced {
-                self.plan_deadline = None;
-            }
-            if !has_store {
-                return false;
-            }
-            let deadline = *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
-            return now >= deadline;
+    fn update(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+        if observation.is_store_failing {
+            self.expects_late_answers = true;
         }
 
-        let have_all_answered = self.successors.iter().all(|key| evidence.promises.contains_key(key));
+        let acknowledgements = &observation.evidence.promises;
+        let is_replaced = acknowledgements.values().any(|promise| promise.is_replaced);
+        if is_replaced || observation.is_reported_replaced {
+            return self.wait_for_coordinator(now, observation);
+        }
+
+        let have_all_answered = self.successors.iter().all(|key| acknowledgements.contains_key(key));
         if have_all_answered {
             return true;
         }
+        self.wait_for_answers(now, observation)
+    }
 
-        // A silent successor may be dead, or heartbeats may be blocked. Its time runs only while it could answer.
-        if evidence.path != Path::Works && !has_store {
+    /// Waits for the coordinator to give the addresses to the successor that serves them, which then stops reporting
+    /// the takeover. Returns whether the wait has timed out.
+    fn wait_for_coordinator(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+        self.answer_deadline = None;
+        // A slow request does not restart the wait, or a slow API could prolong it forever.
+        if observation.is_fenced {
+            self.plan_deadline = None;
+        }
+        if !observation.can_use_store() {
+            return false;
+        }
+        let deadline = *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+        now >= deadline
+    }
+
+    /// Waits for successors that have not acknowledged a heartbeat. Returns whether the wait has timed out.
+    fn wait_for_answers(&mut self, now: Instant, observation: &Observation<'_>) -> bool {
+        // Such a successor may be dead, or heartbeats may be blocked. Its time runs only while it could answer.
+        let evidence = observation.evidence;
+        if evidence.path != Path::Works && !observation.can_use_store() {
             self.answer_deadline = None;
             return false;
         }
+
         let timeout = if self.expects_late_answers {
             self.retry_period * OUTAGE_PERIODS
         } else {
@@ -169,7 +193,7 @@ impl Absence {
         now >= deadline
     }
 
-    /// When to call [`Self::is_over`] again.
+    /// When to call [`Self::update`] again.
     const fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.answer_deadline, self.plan_deadline]
     }
@@ -187,7 +211,7 @@ mod tests {
             let is_store_failing = second % 2 == 1;
             let observation =
                 Observation { evidence: &evidence, is_fenced: false, is_store_failing, is_reported_replaced: true };
-            absence.is_over(Instant::from_boot(Duration::from_secs(*second)), &observation)
+            absence.update(Instant::from_boot(Duration::from_secs(*second)), &observation)
         });
         assert_eq!(resumed_at, Some(6));
     }
