@@ -1,4 +1,8 @@
-//! Everything that the other candidates publish in their Leases. Pure.
+//! Everything that the other candidates publish in their Leases, in two views. Pure.
+//!
+//! - The [`CandidateTable`] ranks the healthy candidates, and drops one that stops writing its Lease.
+//! - The [`Rivals`] are each candidate's last published heartbeat addresses, sessions and priority. They never expire,
+//!   because an API outage stops all writes, and heartbeats must continue through it.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +17,20 @@ use crate::settings::Priority;
 /// The contents of one candidate Lease.
 pub(crate) struct CandidateReport {
     pub(crate) record: CandidateRecord,
+    /// Where it receives heartbeats, if it does.
     pub(crate) contact: Option<Contact>,
+    /// Its AS and those of its routers. `None` without BGP.
     pub(crate) peering: Option<Peering>,
     pub(crate) priority: Priority,
 }
 
-/// What another candidate publishes for failover.
+/// Another candidate for the same lease, as its Lease last described it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rival {
     pub(crate) instance: String,
+    /// Where it receives heartbeats, if it does.
     pub(crate) contact: Option<Contact>,
+    /// Its AS and those of its routers. `None` without BGP.
     pub(crate) peering: Option<Peering>,
     pub(crate) health: NodeHealth,
     /// The number of its BGP sessions.
@@ -32,14 +40,14 @@ pub(crate) struct Rival {
     pub(crate) written: Option<Instant>,
 }
 
-/// By node.
+/// The other candidates, by node name.
 pub(crate) type Rivals = BTreeMap<String, Rival>;
 
 /// The other candidates for one lease.
 pub(crate) struct Directory {
+    /// This node's name.
     own: String,
     table: CandidateTable,
-    /// Unlike the entries of the table they do not expire, so that heartbeats continue during an API outage.
     rivals: Rivals,
 }
 
@@ -68,7 +76,8 @@ impl Directory {
         self.table.remove(node);
     }
 
-    /// Returns the part of `report` that belongs in the table. `written` is when it was written, if that was observed.
+    /// Records the candidate as a rival, and returns the rest of `report` for the table. `written` is when the Lease
+    /// was written, if that was observed.
     fn insert_rival(&mut self, report: CandidateReport, written: Option<Instant>) -> CandidateRecord {
         let CandidateReport { record, contact, peering, priority } = report;
         if record.candidate.node == self.own {

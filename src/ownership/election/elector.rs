@@ -10,22 +10,27 @@
 //! - A conflicting record ends the leadership. A watch event that may be stale is first confirmed by a read.
 //! - A leader that shuts down or becomes unhealthy offers the lease to a healthy candidate (`handover`), and keeps
 //!   announcing until the successor has advertised its routes.
-//! - A leader that has named successors in the record fences itself when their promises end, and they may then claim
-//!   the lease before it expires (`failover`).
+//! - A leader that has named successors in the record stops serving when they no longer acknowledge its heartbeats
+//!   (`protection`). They may then claim the lease before it expires (`failover`).
+//! - Processes on one host that serve different VIPs are *siblings*, and hold the lease together (`sharing`).
 //! - A healthy leader offers the lease to a candidate with a higher priority that asks for fail-back.
 //! - An unhealthy leader that knows no other vipcast withdraws and releases the lease (`yielding`).
 //!
 //! The elector does no I/O and reads no clock. After losing the lease it campaigns again. Early or repeated calls have
 //! no effect.
 
+mod confirmation;
 mod damping;
 mod draft;
 mod eligibility;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
 mod failover;
+mod failover_notice;
 mod fencing;
 mod following;
 mod handover;
+#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon sends heartbeats"))]
+mod protection;
 mod requests;
 mod responses;
 mod sharing;
@@ -76,6 +81,7 @@ enum View {
 /// Classifies a record that this process does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Provenance {
+    /// Another node holds it, or it is vacant.
     Regular,
     /// Rolled back by an etcd restore. Any offer in it is invalid.
     RolledBack,
@@ -125,6 +131,7 @@ struct Duplicate {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Elector {
     config: LeaseConfig,
+    /// This process's fields in the records that it writes.
     author: Author,
     view: View,
     /// The entitlement, the successors and holdover. It applies only while `view` is [`View::Ours`].
@@ -141,10 +148,13 @@ pub(crate) struct Elector {
     /// Set while this node keeps announcing after a successor has acquired the lease.
     overlap: Option<Overlap>,
     fence: Fence,
+    /// What a follower knows about the leader, and what its claim waits for.
     failover: Failover,
+    /// Delays handovers that would repeat.
     damping: Damping,
     /// From when a healthy leader hands over, because the best candidate has more BGP sessions.
     outranked_at: Option<Instant>,
+    /// The candidates that outrank this node by priority.
     ranking: Ranking,
     /// When standby routes expire: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
@@ -159,10 +169,12 @@ pub(crate) struct Elector {
     not_before: Instant,
     /// How many of the [`IMMEDIATE_RETRIES`] are left.
     retries_left: u8,
+    /// The highest term in any record so far.
     highest_term: u64,
     /// The highest version seen before an etcd restore. API server caches may keep serving such records for a long
     /// time.
     pre_restore_version: Option<Version>,
+    /// The ID of the last request.
     last_attempt: u64,
     /// The holder that was last reported.
     last_holder: Option<String>,
@@ -214,7 +226,9 @@ impl Elector {
     pub(crate) fn handle(&mut self, at: Moment, input: Input) {
         self.expire(at.now);
         match input {
-            Input::Watched { version, record } => self.learn(at.now, Some(version), record, Freshness::MaybeStale),
+            Input::Watched { version, record } => {
+                self.apply_stored_state(at.now, Some(version), record, Freshness::MaybeStale)
+            }
             Input::Read { attempt, result } => self.handle_read(at.now, attempt, result),
             Input::Written { attempt, result } => self.handle_write(at.now, attempt, result),
         }

@@ -49,38 +49,38 @@ pub(crate) struct Fence {
     asn: Option<u32>,
     /// The configured step. If `None`, fencing is enabled only when needed.
     step: Option<u8>,
-    need: Need,
+    detection: Detection,
     /// How long routers keep this node's routes after it fails, if known.
     stale: Option<Duration>,
     /// For each observed prepend count, when the routes with that count expire.
-    routes: BTreeMap<u8, Instant>,
+    stale_routes: BTreeMap<u8, Instant>,
     /// The annotations of the last observed holder.
-    last: Option<FenceAnnotations>,
+    last_annotations: Option<FenceAnnotations>,
     /// The term of the last record of another holder.
     last_term: Option<u64>,
     /// This node's latest term. It still applies during a handover, after the successor's record arrives.
-    held: Option<Held>,
+    own_term: Option<OwnTerm>,
 }
 
-/// Whether fencing is wanted without a configured step.
+/// The result of comparing this node's AS numbers with the other candidates'. It matters without a configured step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon compares the nodes' ASes"))]
-enum Need {
-    /// Only if the previous holder's record calls for it.
+enum Detection {
+    /// No need has been found. Fencing is enabled only if the previous holder's record calls for it.
     #[default]
-    Unknown,
+    Undecided,
     /// Some router cannot compare this node's MED with that of another candidate.
-    Detected,
+    Required,
     /// The operator has turned fencing off.
-    Refused,
+    Disabled,
 }
 
-/// The fencing state of one term.
+/// The fencing state of a term in which this node leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Held {
+struct OwnTerm {
     term: u64,
     /// The prepend count. `None` if fencing is off.
-    path: Option<u8>,
+    prepend: Option<u8>,
     /// When earlier leaders' routes expire. `None` if the full margin already applies.
     clear_at: Option<Instant>,
     /// The same time for a term without fencing. A longer path would lose to those routes.
@@ -97,15 +97,15 @@ impl Fence {
     /// Creates a fence that never prepends.
     #[cfg(feature = "daemon")]
     pub(crate) fn off(asn: u32) -> Self {
-        Self { need: Need::Refused, ..Self::new(asn, None) }
+        Self { detection: Detection::Disabled, ..Self::new(asn, None) }
     }
 
     /// Turns fencing on for good, also in the current term. Returns whether that is a change.
     #[cfg(feature = "daemon")]
     pub(crate) fn require(&mut self) -> bool {
-        let is_new = self.need == Need::Unknown && self.step.is_none();
+        let is_new = self.detection == Detection::Undecided && self.step.is_none();
         if is_new {
-            self.need = Need::Detected;
+            self.detection = Detection::Required;
         }
         is_new
     }
@@ -121,70 +121,70 @@ impl Fence {
         let is_released_by_vipcast = record.spec.holder().is_none() && record.instance().is_some();
         let is_of_vipcast = record.is_of_vipcast() || is_released_by_vipcast;
         let annotated = if is_of_vipcast { record.fence_annotations() } else { FenceAnnotations::default() };
-        let ours = self.stale.unwrap_or_default();
-        let stale = annotated.stale.unwrap_or_else(|| ours.max(FOREIGN_STALE_BOUND));
+        let own_stale = self.stale.unwrap_or_default();
+        let stale = annotated.stale.unwrap_or_else(|| own_stale.max(FOREIGN_STALE_BOUND));
 
-        let was_unfenced = self.last.is_some_and(|last| last.prepend.is_none());
+        let was_unfenced = self.last_annotations.is_some_and(|last| last.prepend.is_none());
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
         if was_unfenced && is_same_term && annotated.prepend.is_some() {
-            // The holder has replaced its short path: see `engage`.
-            self.routes.remove(&NO_PREPEND);
+            // The holder has enabled fencing within its term, which has replaced its route without prepends.
+            self.stale_routes.remove(&NO_PREPEND);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + stale;
-        self.record_route(now, annotated.prepend.unwrap_or(NO_PREPEND), lifetime);
-        self.last = Some(annotated);
+        self.record_stale_route(now, annotated.prepend.unwrap_or(NO_PREPEND), lifetime);
+        self.last_annotations = Some(annotated);
         self.last_term = record.term();
     }
 
     /// The annotations for a claim.
     pub(crate) fn claim(&self, now: Instant) -> FenceAnnotations {
-        let prepend = self.is_on().then(|| self.claim_prepend(now));
-        self.annotations(now, prepend, self.clear_at(now))
+        let prepend = self.is_enabled().then(|| self.claim_prepend(now));
+        self.annotations(now, prepend, self.stale_routes_expire_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
     pub(crate) fn renewal(&self, now: Instant) -> FenceAnnotations {
-        let Some(held) = self.held else { return self.claim(now) };
-        let path = match (held.path, self.shortest(now)) {
-            (Some(path), Some(shortest)) => Some(path.min(shortest)),
-            (path, _) => path,
+        let Some(own_term) = self.own_term else { return self.claim(now) };
+        let prepend = match (own_term.prepend, self.shortest_prepend(now)) {
+            (Some(prepend), Some(shortest)) => Some(prepend.min(shortest)),
+            (prepend, _) => prepend,
         };
-        self.annotations(now, path, held.clear_at)
+        self.annotations(now, prepend, own_term.clear_at)
     }
 
     /// Applies a confirmed write by this node in `term`.
     pub(crate) fn confirm(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
         let mut notices = Vec::new();
-        if self.held.is_none_or(|held| held.term != term) {
-            notices = self.begin(now, term, record.fence_annotations().prepend);
+        if self.own_term.is_none_or(|own_term| own_term.term != term) {
+            notices = self.begin_term(now, term, record.fence_annotations().prepend);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default();
-        self.record_route(now, self.prepend(), lifetime);
-        self.last = Some(record.fence_annotations());
+        self.record_stale_route(now, self.prepend(), lifetime);
+        self.last_annotations = Some(record.fence_annotations());
         notices
     }
 
-    /// Starts a term whose claim has stored the prepend count `path`.
-    fn begin(&mut self, now: Instant, term: u64, path: Option<u8>) -> Vec<Notice> {
+    /// Starts a term whose claim has stored the prepend count `prepend`.
+    fn begin_term(&mut self, now: Instant, term: u64, prepend: Option<u8>) -> Vec<Notice> {
         let mut notices = Vec::new();
-        let is_automatic = self.step.is_none() && self.need == Need::Unknown;
+        let is_automatic = self.step.is_none() && self.detection == Detection::Undecided;
         if is_automatic && let Some((theirs, ours)) = self.other_as() {
             notices.push(Notice::OtherAs { theirs, ours });
         }
 
         // No path can beat a stale route without prepending.
-        let clear_at = self.clear_at(now);
-        let is_exhausted = path == Some(NO_PREPEND) && self.shortest(now) == Some(NO_PREPEND);
+        let clear_at = self.stale_routes_expire_at(now);
+        let is_exhausted = prepend == Some(NO_PREPEND) && self.shortest_prepend(now) == Some(NO_PREPEND);
         if is_exhausted && let Some(at) = clear_at {
             notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
         }
 
-        let is_shortened = path.is_some_and(|path| path < self.full_margin());
-        self.held = Some(Held {
+        let is_shortened = prepend.is_some_and(|prepend| prepend < self.full_margin());
+        self.own_term = Some(OwnTerm {
             term,
-            path,
+            prepend,
             clear_at: if is_shortened { clear_at } else { None },
             unfenced_until: clear_at.unwrap_or(now),
         });
@@ -192,47 +192,48 @@ impl Fence {
     }
 
     /// When a term that began without fencing gets the full margin.
-    fn engage_at(&self) -> Option<Instant> {
-        let held = self.held?;
-        (self.need == Need::Detected && held.path.is_none()).then_some(held.unfenced_until)
+    fn enable_in_term_at(&self) -> Option<Instant> {
+        let own_term = self.own_term?;
+        (self.detection == Detection::Required && own_term.prepend.is_none()).then_some(own_term.unfenced_until)
     }
 
-    /// Lengthens the path of a term that began without fencing.
+    /// Enables fencing in a term that began without it, once the earlier leaders' routes have expired.
     ///
-    /// The short path is forgotten at once. If a router misses the update, no successor could beat that path anyway.
-    pub(super) fn engage(&mut self, now: Instant) {
-        if self.engage_at().is_none_or(|at| now < at) {
+    /// This node's route without prepends is forgotten at once. If a router misses the update, no successor could beat
+    /// that route anyway.
+    pub(super) fn enable_in_term(&mut self, now: Instant) {
+        if self.enable_in_term_at().is_none_or(|at| now < at) {
             return;
         }
         let full_margin = self.full_margin();
-        if let Some(held) = &mut self.held {
-            held.path = Some(full_margin);
+        if let Some(own_term) = &mut self.own_term {
+            own_term.prepend = Some(full_margin);
         }
-        self.routes.remove(&NO_PREPEND);
+        self.stale_routes.remove(&NO_PREPEND);
     }
 
     /// Restores the full margin once all stale routes have expired.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
         let full_margin = self.full_margin();
-        let held = self.held.as_mut()?;
-        let clear_at = held.clear_at?;
+        let own_term = self.own_term.as_mut()?;
+        let clear_at = own_term.clear_at?;
         if now < clear_at {
             return None;
         }
 
-        held.path = Some(full_margin);
-        held.clear_at = None;
+        own_term.prepend = Some(full_margin);
+        own_term.clear_at = None;
         Some(Notice::Restored)
     }
 
     /// When [`Self::handle_timeout`] has something to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.held.and_then(|held| held.clear_at).or(self.engage_at())
+        self.own_term.and_then(|own_term| own_term.clear_at).or(self.enable_in_term_at())
     }
 
     /// The prepend count while this node leads.
     pub(crate) fn prepend(&self) -> u8 {
-        self.held.and_then(|held| held.path).unwrap_or(NO_PREPEND)
+        self.own_term.and_then(|own_term| own_term.prepend).unwrap_or(NO_PREPEND)
     }
 
     fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> FenceAnnotations {
@@ -244,25 +245,25 @@ impl Fence {
     }
 
     /// Whether fencing is configured, in use, or needed.
-    fn is_on(&self) -> bool {
-        let is_in_use = self.last.is_some_and(|last| last.prepend.is_some());
-        match self.need {
-            Need::Unknown => self.step.is_some() || is_in_use || self.other_as().is_some(),
-            Need::Detected => true,
-            Need::Refused => false,
+    fn is_enabled(&self) -> bool {
+        let is_in_use = self.last_annotations.is_some_and(|last| last.prepend.is_some());
+        match self.detection {
+            Detection::Undecided => self.step.is_some() || is_in_use || self.other_as().is_some(),
+            Detection::Required => true,
+            Detection::Disabled => false,
         }
     }
 
     /// The last holder's AS and the local AS, if they differ.
     fn other_as(&self) -> Option<(u32, u32)> {
-        let theirs = self.last?.asn?;
+        let theirs = self.last_annotations?.asn?;
         let ours = self.asn?;
         (theirs != ours).then_some((theirs, ours))
     }
 
     /// One step less than the shortest path that a router may still have.
     fn claim_prepend(&self, now: Instant) -> u8 {
-        let Some(shortest) = self.shortest(now) else { return self.full_margin() };
+        let Some(shortest) = self.shortest_prepend(now) else { return self.full_margin() };
         self.step().shorten(shortest).min(self.full_margin())
     }
 
@@ -270,25 +271,26 @@ impl Fence {
         FenceStep::new(self.step)
     }
 
+    /// The prepend count while routers have no stale route: [`MARGIN`] steps.
     fn full_margin(&self) -> u8 {
         self.step().full_prepend()
     }
 
-    /// Records that routers may have a route with the prepend count `path` for at least `lifetime`.
-    fn record_route(&mut self, now: Instant, path: u8, lifetime: Duration) {
-        self.routes.retain(|_, until| *until > now);
-        let until = self.routes.entry(path).or_insert(now);
+    /// Records that routers may have a route with the prepend count `prepend` for at least `lifetime`.
+    fn record_stale_route(&mut self, now: Instant, prepend: u8, lifetime: Duration) {
+        self.stale_routes.retain(|_, until| *until > now);
+        let until = self.stale_routes.entry(prepend).or_insert(now);
         *until = (*until).max(now + lifetime);
     }
 
     /// The lowest prepend count that a router may still have.
-    fn shortest(&self, now: Instant) -> Option<u8> {
-        self.routes.iter().find(|(_, until)| **until > now).map(|(path, _)| *path)
+    fn shortest_prepend(&self, now: Instant) -> Option<u8> {
+        self.stale_routes.iter().find(|(_, until)| **until > now).map(|(prepend, _)| *prepend)
     }
 
     /// When the last route of an earlier leader expires.
-    fn clear_at(&self, now: Instant) -> Option<Instant> {
-        self.routes.values().copied().filter(|until| *until > now).max()
+    fn stale_routes_expire_at(&self, now: Instant) -> Option<Instant> {
+        self.stale_routes.values().copied().filter(|until| *until > now).max()
     }
 }
 

@@ -8,9 +8,9 @@ use super::access::Access;
 use super::directory::Rivals;
 use super::elector::{Action, Elector, Event, Input, Loss, Moment};
 use super::history::History;
-use super::priority::Contender;
+use super::priority::HealthyCandidate;
 use super::recovery::{HealthReport, Recovery};
-use super::rivalry::Rivalry;
+use super::rivalry::SessionComparison;
 use super::{AnnounceRule, Candidate, OtherCandidates};
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, Grant, NodeHealth, Peering, Tenure};
@@ -24,6 +24,7 @@ pub(crate) const FENCED_REASON: &str = "no successor acknowledged a heartbeat in
 pub(crate) struct Policy {
     pub(crate) rule: AnnounceRule,
     pub(crate) announce_mode: AnnounceMode,
+    /// Whether the leader keeps serving while the lease store is down.
     pub(crate) wants_holdover: bool,
     /// Whether a leader that loses some BGP sessions hands over.
     pub(crate) compares_sessions: bool,
@@ -38,8 +39,11 @@ pub(crate) struct Observation<'a> {
     pub(crate) is_worker: bool,
     /// Whether another node runs an API server.
     pub(crate) has_other_servers: bool,
+    /// The healthy candidates, most preferred first.
     pub(crate) others: &'a OtherCandidates,
+    /// The heartbeat addresses, sessions and priorities of all other candidates.
     pub(crate) rivals: &'a Rivals,
+    /// What the failure detector has concluded from heartbeats.
     pub(crate) evidence: Arc<Evidence>,
     /// How long routers may keep this node's routes after it fails.
     pub(crate) stale: Duration,
@@ -55,10 +59,13 @@ pub(crate) struct Participant {
     elector: Elector,
     rule: AnnounceRule,
     health: NodeHealth,
+    /// Whether this account may read the lease.
     access: Access,
     history: History,
+    /// Detects faults that all candidates share.
     recovery: Recovery,
-    rivalry: Option<Rivalry>,
+    /// `None` unless [`Policy::compares_sessions`] is set.
+    session_comparison: Option<SessionComparison>,
     priority: Option<u8>,
 }
 
@@ -72,7 +79,7 @@ impl Participant {
             access: Access::Unknown,
             history: History::default(),
             recovery: Recovery::default(),
-            rivalry: None,
+            session_comparison: None,
             priority: None,
         }
     }
@@ -81,7 +88,7 @@ impl Participant {
     pub(crate) fn set_policy(&mut self, policy: Policy) {
         self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
         self.rule = policy.rule;
-        self.rivalry = policy.compares_sessions.then(Rivalry::default);
+        self.session_comparison = policy.compares_sessions.then(SessionComparison::default);
         self.priority = policy.priority;
     }
 
@@ -141,6 +148,7 @@ impl Participant {
         self.compare_sessions(at.now, &observation, &healthy);
         self.compare_priorities(at.now, &observation, &healthy);
 
+        // The leader names its successors from these, in this order.
         let healthy_rivals = healthy.iter().filter_map(|candidate| observation.rivals.get(&candidate.node));
         let contacts = healthy_rivals.filter_map(|rival| rival.contact.clone()).collect();
         self.elector.set_evidence(at, observation.evidence, contacts);
@@ -173,29 +181,34 @@ impl Participant {
         healthy
     }
 
+    /// Schedules a handover if this node has lost BGP sessions that the best candidate still has.
     fn compare_sessions(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
-        let Some(rivalry) = &mut self.rivalry else { return };
+        let Some(comparison) = &mut self.session_comparison else { return };
         let best = healthy.first().and_then(|candidate| observation.rivals.get(&candidate.node));
         let best_sessions = best.map_or(0, |rival| rival.sessions);
-        let handover_at = rivalry.update(now, observation.condition.established_sessions, best_sessions);
+        let handover_at = comparison.update(now, observation.condition.established_sessions, best_sessions);
         self.elector.set_outranked(handover_at);
     }
 
+    /// Updates which candidates claim before this node, and to which it fails back.
     fn compare_priorities(&mut self, now: Instant, observation: &Observation<'_>, healthy: &[Candidate]) {
         let Some(own_priority) = self.priority else { return };
         let promises = &observation.evidence.promises;
-        let mut contenders = Vec::new();
+        let mut ranked = Vec::new();
         for candidate in healthy {
             let Some(rival) = observation.rivals.get(&candidate.node) else { continue };
-            contenders.push(Contender {
+            ranked.push(HealthyCandidate {
                 candidate,
                 priority: rival.priority,
                 sessions: rival.sessions,
-                answers: rival.contact.as_ref().is_some_and(|contact| promises.contains_key(&contact.key)),
-                written: rival.written,
+                acknowledges_heartbeats: rival
+                    .contact
+                    .as_ref()
+                    .is_some_and(|contact| promises.contains_key(&contact.key)),
+                lease_written_at: rival.written,
             });
         }
-        self.elector.ranking().update(now, own_priority, observation.condition.established_sessions, &contenders);
+        self.elector.ranking().update(now, own_priority, observation.condition.established_sessions, &ranked);
     }
 
     /// Processes a watch event or a response.
@@ -219,7 +232,8 @@ impl Participant {
         Some(action)
     }
 
-    /// Whether `event` reports that the leadership has ended for lack of promises, rather than by time.
+    /// Whether `event` reports that the leader has stopped because its successors no longer acknowledge heartbeats,
+    /// rather than because its entitlement has expired.
     pub(crate) fn is_self_fencing(&self, now: Instant, event: &Event) -> bool {
         let is_expiry = matches!(event, Event::Lost(Loss::Expired));
         is_expiry && self.elector.protection(now).is_some_and(|protection| protection.is_fenced)

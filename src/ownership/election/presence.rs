@@ -1,13 +1,20 @@
-//! Determines for each lease whether its VIPs are bound and advertised on this node. Pure.
+//! Determines for each lease whether its VIPs are *present* on this node, that is, bound or advertised. Pure.
 //!
-//! Each address adds to the tallies of the leases that claim it. A change takes back what the address added before and
-//! counts it again, so no state is kept per address. The tallies do not depend on the grants, so a renewal costs
-//! nothing.
+//! An election needs this twice. A new leader acknowledges a handover once all VIPs are advertised in its term, and a
+//! lease is released only after all are withdrawn.
+//!
+//! Each lease has counters (a `Tally`) to which its addresses add. When an address changes, its old contribution is
+//! subtracted and the new one added, so no state is kept per address. The counters do not depend on the grants, so a
+//! renewal costs nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::observed::AnnouncerState;
 use crate::base::vip::{Claim, Facts, Interface, Nodes, ObjectName, Vip};
+
+/// The weights with which an address is counted.
+const ADD: isize = 1;
+const SUBTRACT: isize = -1;
 
 /// The local state of one lease's VIPs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,17 +46,17 @@ impl PresenceTracker {
     /// Applies the current inputs.
     pub(crate) fn update(&mut self, facts: &Facts, announcer: &AnnouncerState) -> Changes {
         let old_facts = std::mem::replace(&mut self.facts, facts.clone());
-        let old = std::mem::replace(&mut self.announcer, announcer.clone());
+        let old_announcer = std::mem::replace(&mut self.announcer, announcer.clone());
 
         let mut changes = Changes { vips: facts.changed_vips(&old_facts).collect(), leases: BTreeSet::new() };
-        changes.vips.extend(announcer.bound.changed_keys(&old.bound));
-        changes.vips.extend(announcer.failures.changed_keys(&old.failures));
-        changes.vips.extend(announcer.backend.outstanding.changed_keys(&old.backend.outstanding));
-        changes.vips.extend(announcer.backend.advertised.changed_keys(&old.backend.advertised));
+        changes.vips.extend(announcer.bound.changed_keys(&old_announcer.bound));
+        changes.vips.extend(announcer.failures.changed_keys(&old_announcer.failures));
+        changes.vips.extend(announcer.backend.outstanding.changed_keys(&old_announcer.backend.outstanding));
+        changes.vips.extend(announcer.backend.advertised.changed_keys(&old_announcer.backend.advertised));
 
         for &vip in &changes.vips {
-            self.tallies.count(vip, &old_facts, &old, -1);
-            self.tallies.count(vip, facts, announcer, 1);
+            self.tallies.count(vip, &old_facts, &old_announcer, SUBTRACT);
+            self.tallies.count(vip, facts, announcer, ADD);
             let claims = old_facts.claims_of(vip).chain(facts.claims_of(vip));
             changes.leases.extend(claims.filter_map(|claim| claim.nodes.lease()).cloned());
         }
@@ -80,6 +87,7 @@ struct Tallies {
     unclaimed: isize,
 }
 
+/// The address counts of one lease.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Tally {
     /// The addresses that are bound or advertised, and that only this lease claims.
@@ -89,6 +97,7 @@ struct Tally {
 }
 
 impl Tally {
+    /// Whether all addresses are advertised in `term`.
     fn is_complete(&self, term: u64) -> bool {
         self.terms.keys().all(|advertised_in| *advertised_in == Some(term))
     }
@@ -103,8 +112,17 @@ impl Tally {
 }
 
 impl Tallies {
-    /// Adds what `vip` contributes with a `weight` of 1, or takes it back with -1.
+    /// Adds or subtracts what `vip` contributes.
     fn count(&mut self, vip: Vip, facts: &Facts, announcer: &AnnouncerState, weight: isize) {
+        self.count_terms(vip, facts, announcer, weight);
+        let is_present = announcer.bound.contains(&vip) || announcer.backend.outstanding.contains(&vip);
+        if is_present {
+            self.count_present(vip, facts, weight);
+        }
+    }
+
+    /// Counts each claim of `vip` under the term in which the address is advertised.
+    fn count_terms(&mut self, vip: Vip, facts: &Facts, announcer: &AnnouncerState, weight: isize) {
         for claim in facts.claims_of(vip) {
             if let Some(lease) = claim.nodes.lease()
                 && !has_conflict(claim, announcer)
@@ -112,10 +130,10 @@ impl Tallies {
                 self.edit(lease, |tally| tally.count_term(advertised_in(claim, announcer), weight));
             }
         }
+    }
 
-        if !announcer.bound.contains(&vip) && !announcer.backend.outstanding.contains(&vip) {
-            return;
-        }
+    /// Counts an address that is bound or advertised, for the lease that must wait for its withdrawal.
+    fn count_present(&mut self, vip: Vip, facts: &Facts, weight: isize) {
         let mut claims = facts.claims_of(vip);
         let Some(first) = claims.next() else {
             self.unclaimed += weight;

@@ -19,9 +19,11 @@ const CHECK_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HealthReport {
     pub(crate) health: NodeHealth,
+    /// The number of its BGP sessions.
     pub(crate) sessions: usize,
 }
 
+/// What has been observed of one process's faults.
 #[derive(Clone, Copy, Debug, Default)]
 struct FaultHistory {
     /// Whether it ever had a BGP session. Otherwise having none is no fault.
@@ -31,6 +33,7 @@ struct FaultHistory {
     state: FaultState,
 }
 
+/// A process fails while it is unhealthy or has lost all its BGP sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum FaultState {
     #[default]
@@ -75,6 +78,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
+    /// Applies this node's report, and those of the other candidates by instance ID.
     pub(crate) fn update<'a>(
         &mut self,
         now: Instant,
@@ -133,7 +137,9 @@ impl Recovery {
                     }
                 }
                 FaultState::RecoveredAt(at) if at >= failed_at => recoveries.push(at),
+                // It shares the fault, and gets no offer yet.
                 FaultState::FailingSince(_) => {}
+                // It has stayed healthy, so the fault is this node's own.
                 FaultState::RecoveredAt(_) | FaultState::NeverFailed => return None,
             }
         }

@@ -17,7 +17,9 @@ pub(crate) struct ElectionState {
     pub(crate) history: History,
     /// The other healthy candidates, most preferred first.
     pub(crate) candidates: Vec<Candidate>,
+    /// The last failed request, until the election recovers from it.
     pub(crate) failure: Option<FailedCall>,
+    /// What kind of program holds the lease.
     pub(crate) holder: Holder,
     /// The pending handover to a node with a higher priority.
     pub(crate) failback: Option<Failback>,
@@ -29,6 +31,7 @@ impl ElectionState {
         matches!(self.leadership, Leadership::Follower { holder: Some(_), .. }) && self.history.is_old(now)
     }
 
+    /// Describes missing renewals and a failed request, for `vipcast status`.
     fn problem(&self, now: Instant) -> Option<String> {
         // A vacant lease is normal if no node is eligible, so it counts only while this node fails to acquire it.
         let is_stale = self.is_old(now) || (self.failure.is_some() && self.history.is_old(now));

@@ -1,4 +1,7 @@
 //! Delays the handovers that health causes, if they would repeat or if all nodes share the fault.
+//!
+//! A new leader keeps the lease until routers have switched to it, or for the dwell time ([`DWELL`]) if the lease has
+//! moved repeatedly. An unhealthy leader also gets time to recover after a stall of the lease store.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,6 +26,7 @@ const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Damping {
+    /// The last known holder.
     holder: Option<String>,
     /// The times of the last [`FLAP_THRESHOLD`] changes of holder, oldest first.
     moves: VecDeque<Instant>,
@@ -35,6 +39,7 @@ pub(super) struct Damping {
 }
 
 impl Damping {
+    /// Records the current holder, and the time if it has changed.
     pub(super) fn record_holder(&mut self, now: Instant, holder: &str) {
         let before = self.holder.replace(holder.to_owned());
         if before.is_some_and(|before| before != holder) {

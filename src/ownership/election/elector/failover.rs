@@ -1,91 +1,74 @@
-//! Early takeover and holdover in the elector. See [`crate::ownership::liveness`] for the protocol.
+//! Decides when a follower may claim the lease, if that is earlier or later than the record's expiry.
+//!
+//! - **Earlier.** The leader names successors in its record, and exchanges heartbeats with them. Each acknowledgement
+//!   is a *promise* not to take over for a short time. Once all promises have ended, the leader has stopped serving,
+//!   and a successor claims at once. See [`crate::ownership::liveness`].
+//! - **Later.** If the lease store was down, the leader could not renew either. It then gets a *head start* after the
+//!   store has recovered, so that an outage does not move the lease. A follower detects an outage by a read of its own.
+//!
+//! The leader's side is in `protection`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
+use super::failover_notice::FailoverNotice;
 use super::requests::Request;
-use super::types::{Loss, Moment, Write, WriteKind};
-use super::{Elector, Provenance, Shutdown, View};
+use super::types::Moment;
+use super::{Elector, Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::{Grant, NodeHealth, Tenure};
+use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::Record;
-use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest, Protection};
+use crate::ownership::liveness::{AnnounceMode, Contact, Evidence, Group, Interest};
 use crate::ownership::session::{HoldoverPolicy, Session};
 
-/// The annotation with a [`FailoverNotice`].
-const FAILOVER: &str = "vipcast.io/failover";
 /// The number of retry periods that a leader gets to renew after the lease store has recovered.
 const HEAD_START_PERIODS: u32 = 2;
-
-/// What a leader publishes about its failover.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct FailoverNotice {
-    /// The record's `renewTime` in Unix microseconds. kube-vip and older releases copy the annotation but change the
-    /// time, so they are never preempted.
-    renewed: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    group: Option<Group>,
-    /// Whether the leader keeps serving while the lease store is down.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    holdover: bool,
-}
-
-impl FailoverNotice {
-    /// The default if the annotation is absent, or was written for another record.
-    fn of(record: &Record) -> Self {
-        let Some(text) = record.annotations.get(FAILOVER) else { return Self::default() };
-        let Ok(notice) = serde_json::from_str::<Self>(text) else { return Self::default() };
-
-        let is_current = record.spec.renew_time.is_some_and(|time| time.0 == notice.renewed);
-        if is_current && record.is_of_vipcast() { notice } else { Self::default() }
-    }
-}
 
 /// What is known about another leader's record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct WatchedLeader {
+    /// When this node first saw the record.
     seen_at: Instant,
+    /// The successors that the record names.
     group: Option<Group>,
     gate: ClaimGate,
-    /// Whether this node had a fault at that time.
+    /// Whether this node had a fault when it saw the record.
     was_failing: bool,
 }
 
 /// What a claim has to wait for, apart from the record's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum ClaimGate {
+    /// Nothing.
     Open,
-    /// A read at expiry, which shows whether the lease store has been down. The leader is in holdover if so.
-    Read,
-    /// A read at this time, when a renewal is overdue. The leader is not to blame if the read fails too.
-    Check(Instant),
+    /// A read at expiry. The record allows holdover, so the leader still serves if the store has been down.
+    ReadAtExpiry,
+    /// A read at this time, when a renewal is overdue. If the read fails too, the store is at fault.
+    ReadAt(Instant),
     /// The end of an outage in which a request has failed.
-    Recovery,
+    StoreRecovery,
     /// This time, which includes any head start for the leader.
-    Time(Instant),
+    NotBefore(Instant),
     /// The leader has failed, and the record counts as expired.
-    Early,
+    LeaderFailed,
 }
 
-/// A follower's side of failover. The leader's side is in the [`Session`].
+/// A follower's side of failover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Failover {
     /// Whether a leader gets time to renew after an outage of the lease store.
-    checks_store: bool,
+    grants_head_start: bool,
     watched: Option<WatchedLeader>,
     /// Whether the current term began with an early takeover.
     is_early: bool,
 }
 
 impl Elector {
-    /// Call it before the first input.
+    /// Enables the head start and, if requested, holdover. Call it before the first input.
     pub(crate) fn set_announce_mode(&mut self, announce_mode: AnnounceMode, wants_holdover: bool) {
         let policy = if wants_holdover { HoldoverPolicy::ArpOnly } else { HoldoverPolicy::Off };
         self.session = Session::new(self.config.clone(), announce_mode, policy);
-        self.failover.checks_store = true;
+        self.failover.grants_head_start = true;
     }
 
     /// Updates the detector's evidence, and the candidates that receive heartbeats, best first.
@@ -101,7 +84,7 @@ impl Elector {
     fn detect_failed_leader(&mut self, now: Instant) {
         let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
         let Some(watched) = &mut self.failover.watched else { return };
-        if watched.gate == ClaimGate::Early || now >= *free_at {
+        if watched.gate == ClaimGate::LeaderFailed || now >= *free_at {
             return;
         }
 
@@ -115,7 +98,7 @@ impl Elector {
         // The second successor waits a moment, so that the claims do not collide.
         let is_first = group.rank(own.key) == Some(0);
         *free_at = if is_first { now } else { now + evidence.interval };
-        watched.gate = ClaimGate::Early;
+        watched.gate = ClaimGate::LeaderFailed;
     }
 
     /// What this election needs from the failure detector.
@@ -131,89 +114,15 @@ impl Elector {
         interest
     }
 
-    /// The grant of a leader that serves beyond its entitlement.
-    pub(crate) fn holdover(&self, now: Instant) -> Option<Grant> {
-        let View::Ours(held) = &self.view else { return None };
-        if self.shutdown != Shutdown::Running || held.release_at.is_some() {
-            return None;
-        }
-
-        let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        self.session.holdover_grant(now, tenure, held.term, self.fence.prepend())
-    }
-
-    /// `None` unless the last known record is this process's.
-    pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
-        if !self.is_ours() {
-            return None;
-        }
-        let is_holding_over = !self.is_leader && self.holdover(now).is_some();
-        let obstacle = self.is_shared(now).then(|| "another process on this node shares the lease".to_owned());
-        Some(self.session.protection(is_holding_over, obstacle))
-    }
-
     /// Whether the current term began with an early takeover. It is reported once.
     pub(crate) fn take_early_takeover(&mut self) -> bool {
         std::mem::take(&mut self.failover.is_early)
     }
 
-    /// When [`Self::interest`] or [`Self::holdover`] next changes, if [`Self::handle_timeout`] is called then.
-    pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        self.session.deadline(now)
-    }
-
-    /// Ends the entitlement of a leader that has no promise left, and extends that of one in holdover.
-    pub(super) fn update_failover(&mut self, now: Instant) {
-        if !self.is_ours() {
-            self.session.relinquish();
-            return;
-        }
-
-        // Followers need not publish a candidate Lease, so a leader never knows that it is alone.
-        let is_alone = false;
-        self.session.hold_over(now, is_alone);
-        if self.session.is_fenced() {
-            self.session.expire(now);
-            self.step_down(Loss::Expired);
-        }
-    }
-
-    /// Adds the annotation to a record that is sent now, and registers the write with the session.
-    pub(super) fn annotate_failover(&mut self, now: Instant, record: &mut Record, kind: &WriteKind) {
-        // A sibling cannot fence itself by this process's promises.
-        let is_sole_holder = kind.term().is_some() && !self.is_shared(now);
-        // Heartbeats start with the leadership, so a claim has no promises to rely on.
-        let is_renewal = matches!(kind, WriteKind::Renewal { .. });
-        let group = if is_sole_holder && is_renewal { self.session.group(now) } else { None };
-        self.session.sending_write(now, group.clone());
-
-        let holdover = is_sole_holder && self.session.allows_holdover();
-        let is_needed = holdover || group.is_some();
-        let renewed = record.spec.renew_time.map_or(0, |time| time.0);
-        match serde_json::to_string(&FailoverNotice { renewed, group, holdover }) {
-            Ok(text) if is_needed => record.annotations.insert(FAILOVER.to_owned(), text),
-            Ok(_) | Err(_) => record.annotations.remove(FAILOVER),
-        };
-    }
-
-    /// Passes a confirmed write to the session.
-    pub(super) fn confirm_in_session(&mut self, now: Instant, write: &Write) {
-        let notice = FailoverNotice::of(&write.record);
-        let waited = self.session.confirm(now, write.sent, notice.group);
-        self.damping.record_write(now, waited);
-
-        if write.kind.term().is_some() {
-            self.session.renew(now, write.sent);
-        }
-        // Followers allow for holdover only if the record announces it.
-        if !notice.holdover {
-            self.session.forgo_holdover();
-        }
-
-        if matches!(write.kind, WriteKind::Claim { .. }) {
-            let watched = self.failover.watched.take();
-            self.failover.is_early = watched.is_some_and(|watched| watched.gate == ClaimGate::Early);
-        }
+    /// Records that this process's claim was stored, which ends the previous leader's term.
+    pub(super) fn finish_takeover(&mut self) {
+        let watched = self.failover.watched.take();
+        self.failover.is_early = watched.is_some_and(|watched| watched.gate == ClaimGate::LeaderFailed);
     }
 
     /// Applies a changed record of another process.
@@ -221,10 +130,10 @@ impl Elector {
         let FailoverNotice { group, holdover, .. } = FailoverNotice::of(record);
         let has_leader = record.spec.holder().is_some_and(|holder| holder != self.author.identity);
         let gate = if holdover {
-            ClaimGate::Read
-        } else if has_leader && self.failover.checks_store {
+            ClaimGate::ReadAtExpiry
+        } else if has_leader && self.failover.grants_head_start {
             // The read starts early enough not to delay a failover.
-            ClaimGate::Check(now + self.lifetime_of(record) / 2)
+            ClaimGate::ReadAt(now + self.lifetime_of(record) / 2)
         } else {
             ClaimGate::Open
         };
@@ -246,22 +155,26 @@ impl Elector {
         let Some(watched) = &mut self.failover.watched else { return };
         let head_start = if was_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
         let claim_at = match watched.gate {
-            ClaimGate::Read if sent >= *free_at => now + head_start,
-            ClaimGate::Recovery => now + head_start,
+            ClaimGate::ReadAtExpiry if sent >= *free_at => now + head_start,
+            ClaimGate::StoreRecovery => now + head_start,
             // A read that has waited out an outage succeeds too, and may do so before the leader's renewal.
-            ClaimGate::Check(at) if sent >= at => now + head_start,
-            ClaimGate::Read | ClaimGate::Check(_) | ClaimGate::Open | ClaimGate::Time(_) | ClaimGate::Early => return,
+            ClaimGate::ReadAt(at) if sent >= at => now + head_start,
+            ClaimGate::ReadAtExpiry
+            | ClaimGate::ReadAt(_)
+            | ClaimGate::Open
+            | ClaimGate::NotBefore(_)
+            | ClaimGate::LeaderFailed => return,
         };
-        watched.gate = ClaimGate::Time(claim_at);
+        watched.gate = ClaimGate::NotBefore(claim_at);
     }
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
     pub(super) fn record_store_failure(&mut self) {
         if let Some(watched) = &mut self.failover.watched
-            && self.failover.checks_store
-            && matches!(watched.gate, ClaimGate::Check(_) | ClaimGate::Time(_))
+            && self.failover.grants_head_start
+            && matches!(watched.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
         {
-            watched.gate = ClaimGate::Recovery;
+            watched.gate = ClaimGate::StoreRecovery;
         }
     }
 
@@ -269,9 +182,9 @@ impl Elector {
     pub(super) fn store_check_at(&self) -> Option<Instant> {
         let View::Theirs { .. } = self.view else { return None };
         match self.failover.watched.as_ref()?.gate {
-            ClaimGate::Check(at) => Some(at),
-            ClaimGate::Recovery => Some(self.not_before),
-            ClaimGate::Open | ClaimGate::Read | ClaimGate::Time(_) | ClaimGate::Early => None,
+            ClaimGate::ReadAt(at) => Some(at),
+            ClaimGate::StoreRecovery => Some(self.not_before),
+            ClaimGate::Open | ClaimGate::ReadAtExpiry | ClaimGate::NotBefore(_) | ClaimGate::LeaderFailed => None,
         }
     }
 
@@ -283,19 +196,19 @@ impl Elector {
 
     /// Whether heartbeats have shown that the leader has failed.
     pub(super) fn is_claim_early(&self) -> bool {
-        self.failover.watched.as_ref().is_some_and(|watched| watched.gate == ClaimGate::Early)
+        self.failover.watched.as_ref().is_some_and(|watched| watched.gate == ClaimGate::LeaderFailed)
     }
 
-    /// The request that leads to a claim, which is due at `at` as far as the record's expiry goes.
+    /// The next request towards a claim, and its time. `at` is when the record's expiry would allow the claim.
     pub(super) fn claim_step(&self, at: Instant) -> (Instant, Request) {
-        let gate = match (&self.view, &self.failover.watched) {
-            (View::Theirs { .. }, Some(watched)) => watched.gate,
-            _ => ClaimGate::Open,
-        };
-        match gate {
-            ClaimGate::Read => (at, Request::Read),
-            ClaimGate::Time(time) => (at.max(time), Request::Claim),
-            ClaimGate::Open | ClaimGate::Check(_) | ClaimGate::Recovery | ClaimGate::Early => (at, Request::Claim),
+        let View::Theirs { .. } = self.view else { return (at, Request::Claim) };
+        let Some(watched) = &self.failover.watched else { return (at, Request::Claim) };
+        match watched.gate {
+            ClaimGate::ReadAtExpiry => (at, Request::Read),
+            ClaimGate::NotBefore(time) => (at.max(time), Request::Claim),
+            ClaimGate::Open | ClaimGate::ReadAt(_) | ClaimGate::StoreRecovery | ClaimGate::LeaderFailed => {
+                (at, Request::Claim)
+            }
         }
     }
 }

@@ -46,7 +46,7 @@ impl Elector {
     /// Processes the fence's deadline.
     pub(super) fn update_fence(&mut self, now: Instant) {
         if self.is_ours() {
-            self.fence.engage(now);
+            self.fence.enable_in_term(now);
         }
         if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
             && self.is_leader

@@ -1,12 +1,13 @@
 //! Applies responses and watch events to the elector's view of the Lease.
+//!
+//! A record that matches one of this process's unconfirmed writes goes to `confirmation`, and another process's record
+//! to `following`. This module tells the two apart, discards stale versions, and recognizes an etcd restore.
 
-use super::draft::Origin;
-use super::types::{Attempt, Event, Freshness, Holding, Loss, ReadFailed, Write, WriteError, WriteKind};
-use super::{Elector, IMMEDIATE_RETRIES, InFlight, Provenance, View, damping};
+use super::types::{Attempt, Freshness, Holding, Loss, ReadFailed, WriteError};
+use super::{Elector, InFlight, Provenance, View};
 use crate::base::time::Instant;
-use crate::base::vip::NodeHealth;
 use crate::ownership::election::record::{Record, Version};
-use crate::ownership::session::{Relation, overlap_end};
+use crate::ownership::session::Relation;
 
 impl Elector {
     pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, ReadFailed>) {
@@ -28,14 +29,14 @@ impl Elector {
             return;
         }
 
-        self.learn(now, version, record, Freshness::Consistent);
+        self.apply_stored_state(now, version, record, Freshness::Consistent);
     }
 
     pub(super) fn handle_write(&mut self, now: Instant, attempt: Attempt, result: Result<Record, WriteError>) {
         let Some(InFlight { sent, .. }) = self.complete_request(attempt) else { return };
         match result {
             Ok(record) => match self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned() {
-                Some(write) if !self.is_outdated(&record.version) => self.confirm(now, &write, record),
+                Some(write) if !self.is_outdated(&record.version) => self.confirm_write(now, &write, record),
                 // The write succeeded, but a newer version is already known. Read the current one.
                 Some(_) | None => self.needs_read = true,
             },
@@ -52,7 +53,7 @@ impl Elector {
             Err(WriteError::NotFound) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
                 self.retry_now(now, sent);
-                self.learn(now, None, None, Freshness::Consistent);
+                self.apply_stored_state(now, None, None, Freshness::Consistent);
             }
             // The write may still be applied, so it stays unconfirmed.
             Err(WriteError::Failed(_)) => {
@@ -96,7 +97,7 @@ impl Elector {
     }
 
     /// Applies an observed state of the Lease. `version` is `None` if a consistent read found no object.
-    pub(super) fn learn(
+    pub(super) fn apply_stored_state(
         &mut self,
         now: Instant,
         version: Option<Version>,
@@ -124,7 +125,7 @@ impl Elector {
         if let Some(record) = &record {
             self.highest_term = self.highest_term.max(record.term().unwrap_or(0));
             if let Some(write) = self.unconfirmed.iter().find(|write| record.is_write(&write.record)).cloned() {
-                self.confirm(now, &write, record.clone());
+                self.confirm_write(now, &write, record.clone());
                 return;
             }
         }
@@ -133,13 +134,13 @@ impl Elector {
         let version = version.unwrap_or_else(|| self.known_version());
         self.follow_overlap(now, record.as_ref());
         match record {
-            Some(record) => self.learn_record(now, record, is_rolled_back),
-            None => self.learn_absence(now, version),
+            Some(record) => self.apply_other_record(now, record, is_rolled_back),
+            None => self.apply_absence(now, version),
         }
     }
 
     /// Applies a record that is none of this process's unconfirmed writes.
-    fn learn_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
+    fn apply_other_record(&mut self, now: Instant, record: Record, is_rolled_back: bool) {
         if !is_rolled_back && self.adopt_sibling_renewal(now, &record) {
             return;
         }
@@ -160,7 +161,7 @@ impl Elector {
     }
 
     /// Applies the absence of the Lease. A deletion does not shorten the last holder's lease.
-    fn learn_absence(&mut self, now: Instant, version: Version) {
+    fn apply_absence(&mut self, now: Instant, version: Version) {
         let free_at = match self.view {
             View::Unknown => now,
             View::Absent { free_at, .. } | View::Theirs { free_at, .. } => free_at,
@@ -212,125 +213,8 @@ impl Elector {
     }
 
     /// Keeps only the write in flight, whose response is still to come.
-    fn forget_unconfirmed(&mut self) {
+    pub(super) fn forget_unconfirmed(&mut self) {
         let in_flight = self.in_flight.as_ref().map(|request| request.attempt);
         self.unconfirmed.retain(|write| Some(write.attempt) == in_flight);
-    }
-
-    /// Applies a write that is known to be stored as `record`.
-    fn confirm(&mut self, now: Instant, write: &Write, record: Record) {
-        // All other writes expected an earlier version, so they can no longer succeed.
-        self.forget_unconfirmed();
-        self.needs_read = false;
-        self.retries_left = IMMEDIATE_RETRIES;
-        self.not_before = now;
-
-        let was_entitled = self.session.is_entitled(now);
-        self.confirm_in_session(now, write);
-
-        let Some(term) = write.kind.term() else {
-            self.confirm_release(now, record);
-            return;
-        };
-
-        // If the watch confirmed this write before the response, keep the state, which may have advanced since.
-        if let View::Ours(held) = &mut self.view
-            && held.record.is_write(&write.record)
-        {
-            held.record = record;
-            self.update_failover(now);
-            return;
-        }
-
-        self.record_own_term(now, term, &write.kind);
-        self.confirm_in_fence(now, term, &record);
-        let held = self.holding(now, write, record, term, was_entitled);
-        let is_yielding = held.release_at.is_some();
-        self.view = View::Ours(held);
-        self.update_failover(now);
-
-        // A write that is confirmed too late, or while this node is fenced, confers no leadership.
-        let may_lead = self.session.is_entitled(now) && !self.shutdown.has_withdrawn() && !is_yielding;
-        if may_lead && !self.is_leader {
-            self.become_leader(term, &write.kind);
-        }
-    }
-
-    fn confirm_release(&mut self, now: Instant, record: Record) {
-        self.view = View::Theirs { record, free_at: now, provenance: Provenance::Regular };
-        if self.shutdown.has_withdrawn() {
-            self.finish_release(true);
-        } else {
-            self.finish_yielding();
-        }
-    }
-
-    /// Records that the stored holder is this process, after a write of this kind.
-    fn record_own_term(&mut self, now: Instant, term: u64, kind: &WriteKind) {
-        self.highest_term = self.highest_term.max(term);
-        self.last_holder = Some(self.author.identity.clone());
-        self.damping.record_holder(now, &self.author.identity);
-        self.last_duplicate = None;
-
-        match kind {
-            WriteKind::Renewal { offer: Some(to), .. } => self.record_offer(now, to),
-            // The lease may have returned to this node before its handover finished.
-            WriteKind::Claim { .. } => self.end_overlap(),
-            WriteKind::Renewal { offer: None, .. } | WriteKind::Release => {}
-        }
-    }
-
-    fn become_leader(&mut self, term: u64, kind: &WriteKind) {
-        self.is_leader = true;
-        self.report(Event::BecameHolder { term });
-        if let WriteKind::Claim { origin: Origin::Offer { instance, .. }, .. } = kind {
-            self.report(Event::TookOver { from: instance.clone() });
-        }
-    }
-
-    /// The leader state after a successful `write`. `was_entitled` is whether the entitlement lasted until then.
-    fn holding(&self, now: Instant, write: &Write, record: Record, term: u64, was_entitled: bool) -> Holding {
-        let mut held = Holding {
-            record,
-            term,
-            renew_at: write.sent + self.config.retry_period,
-            taken_at: now,
-            unbroken_since: now,
-            settled_at: overlap_end(now),
-            is_last_resort: false,
-            ack_pending: false,
-            announced: false,
-            offer: None,
-            release_at: None,
-        };
-
-        match (&write.kind, &self.view) {
-            (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
-                held.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
-                if matches!(origin, Origin::Offer { .. }) {
-                    held.ack_pending = true;
-                    held.settled_at = now + damping::MAX_SETTLE_TIME;
-                }
-            }
-            (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(before)) => {
-                held.taken_at = before.taken_at;
-                held.is_last_resort = before.is_last_resort;
-                held.announced = before.announced;
-                held.release_at = before.release_at;
-                held.offer.clone_from(offer);
-                if was_entitled {
-                    held.unbroken_since = before.unbroken_since;
-                }
-                if *acknowledges {
-                    // The predecessor withdraws one overlap after the acknowledgement.
-                    held.settled_at = held.settled_at.min(before.settled_at);
-                } else {
-                    held.settled_at = before.settled_at;
-                    held.ack_pending = before.ack_pending;
-                }
-            }
-            (WriteKind::Renewal { .. } | WriteKind::Release, _) => {}
-        }
-        held
     }
 }

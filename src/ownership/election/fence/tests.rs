@@ -223,7 +223,7 @@ fn unconfigured_fence_writes_no_annotations() {
 #[cfg(feature = "daemon")]
 fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
     let now = at(second);
-    nodes.0[node].engage(now);
+    nodes.0[node].enable_in_term(now);
     let mut record = record(&format!("n{node}"), i64::try_from(second).unwrap(), nodes.0[node].renewal(now));
     record.annotations.insert(crate::ownership::election::record::TERM.to_owned(), term.to_string());
     for (index, fence) in nodes.0.iter_mut().enumerate() {

@@ -458,12 +458,18 @@ fn a_killed_holder_resumes_its_lease_once_a_minute() {
 
 /// Sets healthy candidates with these priorities. Those named in `failback` request it after 20 s.
 fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str]) {
-    use crate::ownership::election::priority::Contender;
+    use crate::ownership::election::priority::HealthyCandidate;
     use crate::settings::Priority;
 
     let contenders = all.iter().map(|&(candidate, value)| {
         let failback = failback.contains(&candidate.node.as_str()).then_some(Duration::from_secs(20));
-        Contender { candidate, priority: Priority { value, failback }, sessions: 0, answers: true, written: None }
+        HealthyCandidate {
+            candidate,
+            priority: Priority { value, failback },
+            sessions: 0,
+            acknowledges_heartbeats: true,
+            lease_written_at: None,
+        }
     });
     e.ranking().update(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
     e.set_candidates(at(when), healthy_candidates(&all.iter().map(|(one, _)| (*one).clone()).collect::<Vec<_>>()));
