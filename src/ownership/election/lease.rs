@@ -1,8 +1,12 @@
-//! Drives the [`Participant`] for one lease: connects it to the lease store, the clocks and the failure detector, and
-//! logs its events.
+//! The task for one lease. It connects the [`Participant`], which makes all decisions, to the lease store, the clocks
+//! and the failure detector.
+//!
+//! Each turn of [`LeaseElection::run`] executes the participant's actions, publishes a [`Report`], and waits for the
+//! next response, watch event, input or deadline.
 
 mod convert;
 pub(super) mod failure;
+mod holder;
 mod inputs;
 mod log;
 mod observe;
@@ -18,17 +22,17 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::Grant;
 use crate::integrations::kube::{CallError, Endpoints};
+use crate::ownership::election::AnnounceRule;
 use crate::ownership::election::access::Access;
 use crate::ownership::election::elector::{Action, Elector, Event, Input, Moment};
 use crate::ownership::election::participant::{Observation, Participant, Policy};
-use crate::ownership::election::record::{MicroTime, Record};
+use crate::ownership::election::record::MicroTime;
 use crate::ownership::election::state::ElectionState;
 use crate::ownership::election::store::{RENEWALS, SharedStore};
-use crate::ownership::election::{AnnounceRule, Leadership};
-use crate::ownership::legacy::releases::Holder;
 use crate::ownership::liveness::{Client, Incident};
 use crate::settings::LeaseConfig;
 use failure::FailedCall;
+use holder::HolderTracker;
 pub(crate) use inputs::{ElectionInputs, FailoverInputs, Withdrawal};
 use requests::{Requests, Response};
 pub(crate) use shutdown::{Releaser, ShutdownCommand};
@@ -46,6 +50,7 @@ pub(crate) struct Report {
 #[derive(Debug)]
 pub(crate) struct LeaseElection {
     config: LeaseConfig,
+    /// This node's name in the Lease.
     identity: String,
     participant: Participant,
     store: SharedStore,
@@ -53,20 +58,16 @@ pub(crate) struct LeaseElection {
     endpoints: Endpoints,
     inputs: ElectionInputs,
     failover: FailoverInputs,
+    /// This election's connection to the failure detector.
     detector: Client,
     command: publish::Receiver<ShutdownCommand>,
     /// Signals that a requested handover has finished.
     handed_over: publish::Sender<bool>,
-    /// The last other holder, if it is not a vipcast and has not released the lease. Its routes carry no term.
-    foreign_holder: Option<String>,
     /// The last rejection, to log it only once.
     rejection: Option<String>,
     /// The last failed request, until the election recovers from it.
     failure: Option<FailedCall>,
-    /// The holder in the last record that had one, and its kind.
-    last_holder: Option<(String, Holder)>,
-    /// The kind of the last holder that the elector has accepted.
-    holder: Holder,
+    holder: HolderTracker,
 }
 
 impl LeaseElection {
@@ -96,11 +97,9 @@ impl LeaseElection {
             failover,
             command,
             handed_over,
-            foreign_holder: None,
             rejection: None,
             failure: None,
-            last_holder: None,
-            holder: Holder::Unknown,
+            holder: HolderTracker::default(),
         };
         (election, releaser)
     }
@@ -127,7 +126,8 @@ impl LeaseElection {
             let at = moment();
             self.participant.elector_mut().handle_timeout(at);
             let is_released = self.execute_actions(at.now, &mut requests);
-            // The fence comes before the grant, because it decides whether unbinding resets connections.
+            // The detector must know of a self-fencing before the grant changes, because that decides whether
+            // unbinding resets connections.
             self.update_detector(at.now);
             publish(self.report(at.now));
 
@@ -158,6 +158,7 @@ impl LeaseElection {
         }
     }
 
+    /// Passes the leader's protection and the heartbeats that the election needs to the failure detector.
     fn update_detector(&mut self, now: Instant) {
         let elector = self.participant.elector();
         self.detector.report(elector.protection(now));
@@ -172,29 +173,16 @@ impl LeaseElection {
 
     fn report(&mut self, now: Instant) -> Report {
         let leadership = self.participant.elector().leadership(now);
-        self.accept_holder(&leadership);
+        let holder = self.holder.update_kind(&leadership, &self.identity);
         let state = ElectionState {
             leadership,
             history: self.participant.history().clone(),
             candidates: self.inputs.others.get().healthy.clone(),
             failure: self.failure.clone(),
-            holder: self.holder,
+            holder,
             failback: self.participant.elector().failback(),
         };
         Report { grant: self.participant.grant(now), state, access: self.participant.access() }
-    }
-
-    /// Adopts the holder's kind once the elector has accepted its record, because watch events can be stale.
-    fn accept_holder(&mut self, leadership: &Leadership) {
-        let node = match leadership {
-            Leadership::Held { successor, .. } => Some(successor.as_ref().unwrap_or(&self.identity)),
-            Leadership::Follower { holder, .. } => holder.as_ref(),
-        };
-        if let Some((name, kind)) = &self.last_holder
-            && Some(name) == node
-        {
-            self.holder = *kind;
-        }
     }
 
     /// Passes the node's current state to the participant.
@@ -252,26 +240,14 @@ impl LeaseElection {
             tracing::debug!(lease = self.config.name, event = "lease_renewed", "lease renewed");
         }
         if let Some(record) = input.record() {
-            self.track_holder(record);
+            self.holder.observe(record, &self.identity);
         }
 
-        let renewed = self.participant.history().renewed.clone();
+        let last_renewal = self.participant.history().renewed.clone();
         self.participant.handle(moment(), input);
-        // A follower sends no further request that could clear its failure.
-        if self.participant.history().renewed != renewed {
+        // A new renewal shows that the store works. A follower sends no further request that could show it.
+        if self.participant.history().renewed != last_renewal {
             self.failure = None;
-        }
-    }
-
-    /// Updates what the status and the log know about the holder.
-    fn track_holder(&mut self, record: &Record) {
-        let Some(holder) = record.spec.holder() else {
-            self.foreign_holder = None;
-            return;
-        };
-        self.last_holder = Some((holder.to_owned(), Holder::of(record)));
-        if holder != self.identity {
-            self.foreign_holder = if record.is_of_vipcast() { None } else { Some(holder.to_owned()) };
         }
     }
 
@@ -280,14 +256,7 @@ impl LeaseElection {
         if let Some(reason) = &rejection
             && self.rejection != rejection
         {
-            let lease = format!("{}/{}", self.config.namespace, self.config.name);
-            tracing::warn!(
-                lease,
-                reason,
-                event = "lease_denied",
-                "lease request rejected; retrying. Check that the namespace exists and that the account may get, \
-                 list, watch, create and update leases in it"
-            );
+            log::request_rejected(&self.config.lease().to_string(), reason);
         }
         self.rejection = rejection;
     }
@@ -308,28 +277,37 @@ impl LeaseElection {
                     if matches!(event, Event::HandedOver { .. }) {
                         self.handed_over.send(true);
                     }
-                    self.log(now, &event);
+                    self.report_event(now, &event);
                 }
             }
         }
         is_released
     }
 
-    fn log(&mut self, now: Instant, event: &Event) {
+    /// Logs an event, with the reasons that the event itself does not carry.
+    fn report_event(&mut self, now: Instant, event: &Event) {
         let lease = self.config.lease().to_string();
-        match event {
-            Event::BecameHolder { .. } => {
-                if self.participant.elector_mut().take_early_takeover() {
-                    self.detector.record(Incident::EarlyTakeover, None);
-                }
-                log::event(&lease, event);
-                if let Some(holder) = self.foreign_holder.take() {
-                    log::foreign_predecessor(&lease, &holder);
-                }
-            }
-            Event::Lost(_) if self.participant.is_self_fencing(now, event) => log::self_fenced(&lease),
-            Event::Offered { to } if self.participant.elector().failback().is_some() => log::failback(&lease, to),
-            _ => log::event(&lease, event),
+        if let Event::BecameHolder { .. } = event {
+            self.report_acquisition(&lease, event);
+        } else if self.participant.is_self_fencing(now, event) {
+            log::self_fenced(&lease);
+        } else if let Event::Offered { to } = event
+            && self.participant.elector().failback().is_some()
+        {
+            log::failback_offered(&lease, to);
+        } else {
+            log::event(&lease, event);
+        }
+    }
+
+    fn report_acquisition(&mut self, lease: &str, event: &Event) {
+        let is_early_takeover = self.participant.elector_mut().take_early_takeover();
+        if is_early_takeover {
+            self.detector.record(Incident::EarlyTakeover, None);
+        }
+        log::event(lease, event);
+        if let Some(holder) = self.holder.take_foreign_predecessor() {
+            log::foreign_predecessor(lease, &holder);
         }
     }
 }

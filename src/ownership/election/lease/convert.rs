@@ -24,8 +24,8 @@ pub(super) fn record(mut lease: Lease) -> Record {
         spec: Spec {
             holder: spec.holder_identity,
             duration_seconds: spec.lease_duration_seconds,
-            acquire_time: spec.acquire_time.as_ref().map(micros),
-            renew_time: spec.renew_time.as_ref().map(micros),
+            acquire_time: spec.acquire_time.as_ref().map(to_record_time),
+            renew_time: spec.renew_time.as_ref().map(to_record_time),
             transitions: spec.lease_transitions,
             strategy: spec.strategy,
             preferred_holder: spec.preferred_holder,
@@ -50,8 +50,8 @@ pub(super) fn lease(record: &Record, config: &LeaseConfig) -> Lease {
         spec: Some(LeaseSpec {
             holder_identity: spec.holder,
             lease_duration_seconds: spec.duration_seconds,
-            acquire_time: spec.acquire_time.and_then(time),
-            renew_time: spec.renew_time.and_then(time),
+            acquire_time: spec.acquire_time.and_then(to_api_time),
+            renew_time: spec.renew_time.and_then(to_api_time),
             lease_transitions: spec.transitions,
             strategy: spec.strategy,
             preferred_holder: spec.preferred_holder,
@@ -59,23 +59,23 @@ pub(super) fn lease(record: &Record, config: &LeaseConfig) -> Lease {
     }
 }
 
-fn micros(time: &meta::MicroTime) -> MicroTime {
+fn to_record_time(time: &meta::MicroTime) -> MicroTime {
     MicroTime(time.0.as_microsecond())
 }
 
 /// `None` beyond the years that can be written (-9999 to 9999).
-fn time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
+fn to_api_time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
     Timestamp::from_microsecond(micros).ok().map(meta::MicroTime)
 }
 
-/// Why a write failed.
-pub(super) fn write_error(error: CallError, create: bool) -> WriteError {
+/// Classifies the error of a create or update request for the elector.
+pub(super) fn write_error(error: CallError, is_creation: bool) -> WriteError {
     match error {
         CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
         CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,
         CallError::Answer(Rejection::Doubled) => WriteError::HedgedConflict,
         // For a creation, "not found" means that the namespace is missing.
-        CallError::Answer(Rejection::NotFound(_)) if !create => WriteError::NotFound,
+        CallError::Answer(Rejection::NotFound(_)) if !is_creation => WriteError::NotFound,
         CallError::Answer(rejection) => WriteError::Failed(rejection.to_string()),
         CallError::Failed(text) | CallError::Denied(text) => WriteError::Failed(text),
     }

@@ -47,10 +47,13 @@ impl FailedCall {
 impl Outcome {
     /// Whether a read was forbidden. `None` for a write, or if the store did not decide.
     pub(super) fn is_read_denied(&self) -> Option<bool> {
-        match (self.operation, &self.error) {
-            (Operation::Get, None) => Some(false),
-            (Operation::Get, Some(CallError::Denied(_))) => Some(true),
-            _ => None,
+        if self.operation != Operation::Get {
+            return None;
+        }
+        match &self.error {
+            None => Some(false),
+            Some(CallError::Denied(_)) => Some(true),
+            Some(CallError::Answer(_) | CallError::Failed(_)) => None,
         }
     }
 

@@ -30,7 +30,9 @@ pub(crate) struct ElectionInputs {
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverInputs {
     pub(crate) liveness: Liveness,
+    /// The other candidates' heartbeat addresses, sessions and priorities.
     pub(crate) rivals: publish::Receiver<Rivals>,
+    /// This node's AS and those of its routers. `None` without BGP.
     pub(crate) peering: publish::Receiver<Option<Peering>>,
     /// The health check of the local API server, if the lease depends on it.
     pub(crate) api_health: Option<publish::Receiver<Health>>,
@@ -70,6 +72,7 @@ pub(crate) struct Withdrawal {
 }
 
 impl Withdrawal {
+    /// Whether no VIP of the lease is present. A VIP without a claim counts too, because it may have been the lease's.
     pub(super) fn is_complete(&mut self) -> bool {
         // A VIP that loses or regains its claim enters one channel before it leaves the other. Reading the shared one
         // before and after sees it in both directions.
@@ -87,6 +90,7 @@ impl Withdrawal {
         }
     }
 
+    /// Waits until the withdrawal is complete.
     pub(crate) async fn completed(&mut self) {
         while !self.is_complete() {
             self.changed().await;

@@ -1,23 +1,25 @@
-//! Log lines for the elector's events.
+//! Log lines for an election.
 
 use crate::ownership::election::elector::{Event, Loss};
 use crate::ownership::election::fence::Notice;
 use crate::ownership::election::participant::FENCED_REASON;
 
+/// Logs one of the elector's events.
 pub(super) fn event(lease: &str, event: &Event) {
     match event {
         Event::BecameHolder { term } => tracing::info!(lease, term, event = "lease_acquired", "lease acquired"),
-        Event::TookOver { .. } | Event::Offered { .. } | Event::HandingOver { .. } | Event::HandedOver { .. } => {
-            handover(lease, event)
+        Event::TookOver { from } => handover_accepted(lease, from),
+        Event::Offered { to } => {
+            tracing::info!(lease, to, event = "handover_offered", "offering the lease to a successor")
         }
-        Event::Lost(loss @ Loss::HandedOver { .. }) => {
-            tracing::info!(lease, reason = %loss, event = "handover_complete", "handover complete")
+        Event::HandingOver { to } => handover_taken(lease, to),
+        Event::HandedOver { to: None } => {
+            tracing::info!(lease, event = "handover_no_successor", "no successor is available for a handover")
         }
-        Event::Fence(notice) => fence(lease, *notice),
-        Event::Lost(loss @ (Loss::Released | Loss::Yielding)) => {
-            tracing::info!(lease, reason = %loss, event = "lease_leaving", "stepping down as leader")
-        }
-        Event::Lost(loss) => tracing::warn!(lease, reason = %loss, event = "lease_lost", "lease lost"),
+        // The preceding `Loss::HandedOver` has logged the outcome.
+        Event::HandedOver { to: Some(_) } => {}
+        Event::Fence(notice) => fence_notice(lease, *notice),
+        Event::Lost(loss) => leadership_lost(lease, loss),
         Event::DuplicateIdentity { instance } => tracing::error!(
             lease,
             instance,
@@ -54,15 +56,18 @@ pub(super) fn event(lease: &str, event: &Event) {
     }
 }
 
+/// Replaces the line for [`Loss::Expired`] if the leader has stopped because its successors may take over.
 pub(super) fn self_fenced(lease: &str) {
     tracing::warn!(lease, reason = FENCED_REASON, event = "lease_lost", "lease lost");
 }
 
-pub(super) fn failback(lease: &str, to: &str) {
+/// Replaces the line for [`Event::Offered`] if the reason is the successor's priority.
+pub(super) fn failback_offered(lease: &str, to: &str) {
     let reason = "fail-back to a higher priority";
     tracing::info!(lease, to, reason, event = "handover_offered", "offering the lease to a successor");
 }
 
+/// `node` is the candidate whose MED the routers cannot compare with this node's.
 pub(super) fn fence_enabled(lease: &str, node: &str) {
     tracing::info!(
         lease,
@@ -72,6 +77,7 @@ pub(super) fn fence_enabled(lease: &str, node: &str) {
     );
 }
 
+/// Warns a new leader that the previous `holder` was not a vipcast.
 pub(super) fn foreign_predecessor(lease: &str, holder: &str) {
     tracing::warn!(
         lease,
@@ -82,35 +88,51 @@ pub(super) fn foreign_predecessor(lease: &str, holder: &str) {
     );
 }
 
-fn handover(lease: &str, event: &Event) {
-    match event {
-        Event::TookOver { from } => {
-            tracing::info!(
-                lease,
-                from,
-                event = "handover_accepted",
-                "handover accepted; the previous leader keeps advertising until this node does"
-            );
+/// Logs that the lease store has rejected a request.
+pub(super) fn request_rejected(lease: &str, reason: &str) {
+    tracing::warn!(
+        lease,
+        reason,
+        event = "lease_denied",
+        "lease request rejected; retrying. Check that the namespace exists and that the account may get, \
+         list, watch, create and update leases in it"
+    );
+}
+
+fn handover_accepted(lease: &str, from: &str) {
+    tracing::info!(
+        lease,
+        from,
+        event = "handover_accepted",
+        "handover accepted; the previous leader keeps advertising until this node does"
+    );
+}
+
+fn handover_taken(lease: &str, to: &str) {
+    tracing::info!(
+        lease,
+        to,
+        event = "handover_taken",
+        "successor acquired the lease; advertising until its routes are sent"
+    );
+}
+
+/// Only an involuntary loss is a warning.
+fn leadership_lost(lease: &str, loss: &Loss) {
+    match loss {
+        Loss::HandedOver { .. } => {
+            tracing::info!(lease, reason = %loss, event = "handover_complete", "handover complete")
         }
-        Event::Offered { to } => {
-            tracing::info!(lease, to, event = "handover_offered", "offering the lease to a successor")
+        Loss::Released | Loss::Yielding => {
+            tracing::info!(lease, reason = %loss, event = "lease_leaving", "stepping down as leader")
         }
-        Event::HandingOver { to } => {
-            tracing::info!(
-                lease,
-                to,
-                event = "handover_taken",
-                "successor acquired the lease; advertising until its routes are sent"
-            )
+        Loss::Expired | Loss::Taken { .. } | Loss::Deleted | Loss::RolledBack | Loss::DuplicateIdentity => {
+            tracing::warn!(lease, reason = %loss, event = "lease_lost", "lease lost")
         }
-        Event::HandedOver { to: None } => {
-            tracing::info!(lease, event = "handover_no_successor", "no successor is available for a handover")
-        }
-        _ => {}
     }
 }
 
-fn fence(lease: &str, notice: Notice) {
+fn fence_notice(lease: &str, notice: Notice) {
     match notice {
         Notice::Exhausted { clear_in } => tracing::error!(
             lease,

@@ -14,7 +14,9 @@ use crate::settings::LeaseConfig;
 /// Runs one request at a time. Each may take a whole renew deadline, so that a slow store is not treated as down.
 pub(super) struct Requests {
     config: LeaseConfig,
+    /// The store, unless the request in flight owns it.
     idle: Option<Box<dyn LeaseStore>>,
+    /// Yields the store again, together with the response.
     in_flight: Option<BoxFuture<'static, (Box<dyn LeaseStore>, Response)>>,
 }
 
@@ -68,19 +70,20 @@ async fn write(
     attempt: Attempt,
     mut record: Record,
 ) -> (Input, Outcome) {
-    let create = record.version.0.is_empty();
-    if create {
+    let is_creation = record.version.0.is_empty();
+    if is_creation {
+        // No node has served a new Lease's VIPs, so their addresses may still belong to other hosts.
         record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
     }
 
     let stored = store.put(convert::lease(&record, config), config.renew_deadline).await;
     let error = stored.as_ref().err().cloned();
-    let result = stored.map(convert::record).map_err(|error| convert::write_error(error, create));
+    let result = stored.map(convert::record).map_err(|error| convert::write_error(error, is_creation));
 
     // A lost compare-and-swap is part of the election, and no error for the status.
     let has_failed = matches!(result, Err(WriteError::Failed(_)));
     let outcome = Outcome {
-        operation: if create { Operation::Create } else { Operation::Update },
+        operation: if is_creation { Operation::Create } else { Operation::Update },
         error: if has_failed { error } else { None },
     };
     (Input::Written { attempt, result }, outcome)

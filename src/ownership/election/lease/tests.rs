@@ -9,9 +9,9 @@ use super::*;
 use crate::base::vip::{Condition, NodeHealth};
 use crate::integrations::kube::Endpoint;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::ownership::election::OtherCandidates;
 use crate::ownership::election::fence::Fence;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
+use crate::ownership::election::{Leadership, OtherCandidates};
 
 /// The timeout of each wait. It is much shorter than the lease duration.
 const SOON: Duration = Duration::from_secs(8);
