@@ -8,7 +8,7 @@ use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Net, node_address};
+use crate::lab::{Net, node_address, node_address6};
 use crate::parts::dhcp::{Kind as Program, Server, wait_link_local};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::{Service, ready_on};
@@ -232,12 +232,11 @@ pub(super) fn on_data_network(spec: Spec) -> Spec {
     spec.without("interface=lo").flag("interface", Net::Data.device())
 }
 
-/// Fails unless the router has a route to `address`. An IPv4 route must also go through `node`.
+/// Fails unless the router has a route to `address` whose next hop is the node's own address of that family.
 fn expect_route(router: &Router, address: IpAddr, node: u8) -> Result<()> {
+    let next_hop = if address.is_ipv4() { node_address(node) } else { node_address6(node) };
     let paths = router.paths(&prefix(address))?;
-    let is_via_node = paths.iter().any(|path| path.next_hop == node_address(node));
-    let is_advertised = if address.is_ipv6() { !paths.is_empty() } else { is_via_node };
-    ensure!(is_advertised, "{address}: {paths:?}");
+    ensure!(paths.iter().any(|path| path.next_hop == next_hop), "no path to {address} via {next_hop}: {paths:?}");
     Ok(())
 }
 

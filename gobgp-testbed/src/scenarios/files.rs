@@ -231,10 +231,13 @@ fn native_format(site: &mut Site) -> Result<()> {
         expect_not_logged(vipcast, &[PASSWORD])?;
         vipcast.wait_log(&event("session_state").field("description", "leaf 1, rack 2; left"), TIMEOUT)?;
     }
-    ensure!(
-        !routers.iter().any(|router| router.paths(PREFIX).is_ok_and(|paths| paths.len() > 2)),
-        "node 3 has both VIPs"
-    );
+
+    // n3 is now known to be advertising, so this shows that its override replaced the default VIP.
+    for router in &routers {
+        let mut next_hops: Vec<_> = router.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
+        next_hops.sort();
+        ensure!(next_hops == [node_address(1), node_address(2)], "{} has {VIP} via {next_hops:?}", router.kind());
+    }
     Ok(())
 }
 
