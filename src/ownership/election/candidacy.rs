@@ -1,34 +1,30 @@
-//! Publishes this node's health in its candidate Lease and watches the other nodes' Leases. See [`candidates`].
+//! Publishes this node's health in its candidate Lease and watches the other nodes' Leases.
 //!
-//! It uses its own store sessions, so it never blocks the election or waits for it.
+//! [`super::candidates`] explains candidate Leases, and `document` has their format. The candidacy opens its own
+//! sessions on the lease store, so it never blocks the election or waits for it.
 
 mod annotations;
+mod document;
 mod writer;
 
 use std::io;
 
 use futures::StreamExt as _;
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
-use k8s_openapi::jiff::Timestamp;
-use kube::api::ObjectMeta;
+use k8s_openapi::api::coordination::v1::Lease;
 
 use crate::base::clock::{self, Timer};
 use crate::base::publish;
 use crate::base::vip::{Condition, Peering};
 use crate::integrations::kube::{Selector, WatchScope, WatchUpdate};
-use crate::ownership::election::candidates::{
-    self, CandidateRecord, GONE_AFTER, HEALTH, LEASE, PAGE, PERIOD, PERIOD_JITTER, REASON, SESSIONS,
-};
-use crate::ownership::election::directory::{CandidateReport, Directory, Rivals};
+use crate::ownership::election::candidates::{GONE_AFTER, LEASE, PERIOD, PERIOD_JITTER};
+use crate::ownership::election::directory::{Directory, Rivals};
 use crate::ownership::election::lease::moment;
-use crate::ownership::election::record::{INSTANCE, MicroTime, Version};
+use crate::ownership::election::record::Version;
 use crate::ownership::election::store::SharedStore;
-use crate::ownership::election::{Candidate, OtherCandidates, OtherNode, names};
+use crate::ownership::election::{OtherCandidates, OtherNode, names};
 use crate::ownership::legacy::Census;
 use crate::ownership::liveness::{Client, Contact, Liveness};
 use crate::settings::{LeaseConfig, Priority};
-use annotations::{HEARTBEAT, PEERING, PRIORITY, StoredPriority, decode_for, encode_for};
 use writer::Writer;
 
 /// What the candidacy for the Services lease shares with Service placement.
@@ -47,12 +43,16 @@ pub(crate) struct Candidacy {
     node: String,
     instance: String,
     store: SharedStore,
+    /// The URL of this node's status page.
     page: Option<String>,
     priority: Priority,
+    /// Whether an older vipcast is a candidate.
     census: publish::Sender<Census>,
     /// Whether to watch the other candidates.
-    observes: publish::Receiver<bool>,
+    watches_others: publish::Receiver<bool>,
+    /// The connection to the failure detector.
     heartbeats: Client,
+    /// This node's AS and those of its routers.
     peering: publish::Receiver<Option<Peering>>,
     rivals: publish::Sender<Rivals>,
 }
@@ -68,7 +68,7 @@ impl Candidacy {
             page: None,
             priority: Priority::default(),
             census: publish::Sender::default(),
-            observes: publish::constant(true),
+            watches_others: publish::constant(true),
             heartbeats: Liveness::default().client(String::new()),
             peering: publish::constant(None),
             rivals: publish::Sender::default(),
@@ -90,17 +90,19 @@ impl Candidacy {
         Self { priority, ..self }
     }
 
+    /// Subscribes to the other candidates' heartbeat addresses, sessions and priorities.
     pub(crate) fn rivals(&self) -> publish::Receiver<Rivals> {
         self.rivals.subscribe()
     }
 
+    /// Where this node receives heartbeats, if it does.
     fn contact(&self) -> Option<Contact> {
         self.heartbeats.liveness.evidence.get().own.clone()
     }
 
     /// Connects the candidacy to Service placement.
     pub(crate) fn with_census(self, channels: CensusChannels) -> Self {
-        Self { census: channels.census, observes: channels.observes, ..self }
+        Self { census: channels.census, watches_others: channels.observes, ..self }
     }
 
     /// Publishes the URL of this node's status page.
@@ -108,25 +110,29 @@ impl Candidacy {
         Self { page, ..self }
     }
 
-    /// Writes `own` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until
+    /// Writes `condition` on change and every 12 seconds, and publishes the other candidates to `outputs`. Runs until
     /// dropped.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(crate) async fn run(self, own: publish::Receiver<Condition>, outputs: CandidateOutputs) -> io::Result<()> {
+    pub(crate) async fn run(
+        self,
+        condition: publish::Receiver<Condition>,
+        outputs: CandidateOutputs,
+    ) -> io::Result<()> {
         let writer = Writer::new(self.store.session("candidate"));
-        tokio::try_join!(self.observe_on_demand(outputs), self.publish_health(writer, own)).map(drop)
+        tokio::try_join!(self.watch_while_enabled(outputs), self.publish_health(writer, condition)).map(drop)
     }
 
-    /// Watches the other candidates while `observes` is true.
-    async fn observe_on_demand(&self, outputs: CandidateOutputs) -> io::Result<()> {
-        let mut observes = self.observes.clone();
+    /// Watches the other candidates for as long as that is enabled. In a large cluster only the holder watches them.
+    async fn watch_while_enabled(&self, outputs: CandidateOutputs) -> io::Result<()> {
+        let mut is_enabled = self.watches_others.clone();
         loop {
-            let _ = observes.wait_for(|observes| *observes).await;
-            let paused = async { observes.wait_for(|observes| !*observes).await.is_ok() };
+            let _ = is_enabled.wait_for(|is_enabled| *is_enabled).await;
+            let disabled = async { is_enabled.wait_for(|is_enabled| !*is_enabled).await.is_ok() };
             tokio::select! {
-                result = self.observe(&outputs) => return result,
-                true = paused => {}
+                result = self.watch_candidates(&outputs) => return result,
+                true = disabled => {}
             }
 
             // Without the watch, what is known about the candidates would go stale.
@@ -136,17 +142,18 @@ impl Candidacy {
         }
     }
 
-    async fn observe(&self, outputs: &CandidateOutputs) -> io::Result<()> {
+    /// Publishes the other candidates whenever one of their Leases changes or expires.
+    async fn watch_candidates(&self, outputs: &CandidateOutputs) -> io::Result<()> {
         let store = self.store.session("candidates' watch");
         let select = Selector::Labels(format!("{LEASE}={}", names::label_value(&self.config.name)));
         let scope = WatchScope { namespace: self.config.namespace.clone(), select };
         let mut events = store.watch(scope, self.config.renew_deadline, publish::constant(GONE_AFTER));
         let mut directory = Directory::new(clock::now(), &self.node);
-        let mut due = Timer::new()?;
+        let mut timer = Timer::new()?;
         loop {
             tokio::select! {
                 Some(event) = events.next() => self.handle_event(&mut directory, event),
-                () = due.until(directory.table().next_deadline(clock::now())) => {}
+                () = timer.until(directory.table().next_deadline(clock::now())) => {}
             }
             outputs.publish(&directory);
             self.census.set(directory.table().census(moment()));
@@ -157,68 +164,37 @@ impl Candidacy {
         let now = clock::now();
         match event {
             WatchUpdate::All { version, items } => {
-                let reports = items.into_iter().filter_map(|lease| self.parse(lease)).collect();
+                let reports = items.into_iter().filter_map(|lease| self.parse_lease(lease)).collect();
                 directory.replace(now, &Version(version), reports);
             }
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => {
-                if let Some(report) = self.parse(lease) {
+                if let Some(report) = self.parse_lease(lease) {
                     directory.set(now, report);
                 }
             }
             WatchUpdate::Gone(lease) => {
-                if let Some(report) = self.parse(lease) {
+                if let Some(report) = self.parse_lease(lease) {
                     directory.remove(&report.record.candidate.node);
                 }
             }
         }
 
+        // Most writes are periodic and change nothing, so they must not wake the elections.
         if *self.rivals.get() != *directory.rivals() {
             self.rivals.send(directory.rivals().clone());
             self.heartbeats.set_interest(directory.interest());
         }
     }
 
-    /// The name of a node's own Lease.
-    fn name_of(&self, node: &str) -> String {
-        names::candidate_lease(&self.config.name, node)
-    }
-
-    /// Parses a candidate Lease. Returns `None` for any other Lease with the same label.
-    fn parse(&self, lease: Lease) -> Option<CandidateReport> {
-        let spec = lease.spec?;
-        let mut annotations = lease.metadata.annotations?;
-        let instance = annotations.remove(INSTANCE)?;
-        // The object name may be a digest, so the node name comes from the instance ID.
-        let (node, _) = instance.rsplit_once('/')?;
-        let node = node.to_owned();
-        if lease.metadata.name? != self.name_of(&node) {
-            return None;
-        }
-
-        let contact = decode_for(&instance, annotations.get(HEARTBEAT));
-        let peering = decode_for(&instance, annotations.get(PEERING));
-        let priority = annotations.get(PRIORITY).and_then(|text| StoredPriority::decode(&instance, text));
-        let record = CandidateRecord {
-            candidate: Candidate { node, instance },
-            health: candidates::parse_health(annotations.get(HEALTH)?),
-            reason: annotations.remove(REASON).unwrap_or_default(),
-            established_sessions: annotations.get(SESSIONS).and_then(|text| text.parse().ok()).unwrap_or_default(),
-            page: annotations.remove(PAGE),
-            renewed: spec.renew_time.map(|time| MicroTime(time.0.as_microsecond())),
-            version: Version(lease.metadata.resource_version.unwrap_or_default()),
-        };
-        Some(CandidateReport { record, contact, peering, priority: priority.unwrap_or_default() })
-    }
-
     /// Writes this node's candidate Lease periodically, and when its health, peering or heartbeat contact changes.
-    async fn publish_health(&self, mut writer: Writer, mut own: publish::Receiver<Condition>) -> io::Result<()> {
-        let mut due = Timer::new()?;
+    async fn publish_health(&self, mut writer: Writer, mut conditions: publish::Receiver<Condition>) -> io::Result<()> {
+        let mut timer = Timer::new()?;
         let mut evidence = self.heartbeats.liveness.evidence.clone();
         let mut peering = self.peering.clone();
         loop {
-            // This only marks the value as seen. `Self::lease` reads it.
+            // This only marks the value as seen. `Self::build_lease` reads it.
             peering.get_and_update();
-            let condition = own.get_and_update();
+            let condition = conditions.get_and_update();
             let contact = self.contact();
             let is_written = writer.write(self, &condition).await;
 
@@ -226,55 +202,14 @@ impl Candidacy {
             let pause =
                 if is_written { PERIOD.mul_f64(rand::random_range(PERIOD_JITTER)) } else { self.config.retry_period };
             let next = clock::now() + pause;
+            let contact_changed = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() };
             tokio::select! {
-                Ok(()) = own.changed() => {}
+                Ok(()) = conditions.changed() => {}
                 Ok(()) = peering.changed() => {}
-                true = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() } => {}
-                () = due.until(Some(next)) => {}
+                true = contact_changed => {}
+                () = timer.until(Some(next)) => {}
             }
         }
-    }
-
-    /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
-    fn lease(&self, stored: Option<&Lease>, condition: &Condition) -> Lease {
-        let mut lease = stored.cloned().unwrap_or_default();
-        let kept = lease.metadata;
-        let mut labels = kept.labels.unwrap_or_default();
-        labels.insert(LEASE.to_owned(), names::label_value(&self.config.name));
-
-        let mut annotations = kept.annotations.unwrap_or_default();
-        annotations.insert(INSTANCE.to_owned(), self.instance.clone());
-        annotations.insert(HEALTH.to_owned(), candidates::encode_health(condition.health).to_owned());
-        annotations.insert(REASON.to_owned(), condition.reason.clone());
-        annotations.insert(SESSIONS.to_owned(), condition.established_sessions.to_string());
-
-        let contact = encode_for(&self.instance, self.contact().as_ref());
-        let peering = encode_for(&self.instance, (*self.peering.get()).as_ref());
-        let priority = StoredPriority::encode(&self.instance, self.priority);
-        for (key, value) in [(PAGE, self.page.clone()), (HEARTBEAT, contact), (PEERING, peering), (PRIORITY, priority)]
-        {
-            match value {
-                Some(value) => annotations.insert(key.to_owned(), value),
-                None => annotations.remove(key),
-            };
-        }
-
-        lease.metadata = ObjectMeta {
-            name: Some(self.name_of(&self.node)),
-            namespace: Some(self.config.namespace.clone()),
-            labels: Some(labels),
-            annotations: Some(annotations),
-            managed_fields: None,
-            ..kept
-        };
-        lease.spec = Some(LeaseSpec {
-            // A holder here would look like a leader in `kubectl get leases`.
-            holder_identity: None,
-            lease_duration_seconds: i32::try_from(GONE_AFTER.as_secs()).ok(),
-            renew_time: Timestamp::from_microsecond(moment().wall.0).ok().map(meta::MicroTime),
-            ..LeaseSpec::default()
-        });
-        lease
     }
 }
 

@@ -1,4 +1,7 @@
 //! The annotations of a candidate Lease that are valid for one process only.
+//!
+//! An older release preserves annotations that it does not know. Each value therefore includes the instance ID of its
+//! writer, and is ignored if the Lease names another instance.
 
 use std::time::Duration;
 
@@ -7,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::Priority;
 
-/// The annotation with the candidate's instance ID and contact, as JSON. An older release preserves the annotation,
-/// but under another instance ID.
+/// The annotation with the candidate's instance ID and heartbeat addresses, as JSON.
 pub(super) const HEARTBEAT: &str = "vipcast.io/heartbeat";
 /// The annotation with the candidate's instance ID and peering, as JSON. It is absent without BGP.
 pub(super) const PEERING: &str = "vipcast.io/peering";
 /// The annotation with a [`StoredPriority`]. It is absent for the default priority without fail-back.
 pub(super) const PRIORITY: &str = "vipcast.io/priority";
 
+/// The JSON form of a [`Priority`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct StoredPriority {
-    /// The process that it applies to, because an older release preserves the annotation.
+    /// The process that it applies to.
     instance: String,
     priority: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]

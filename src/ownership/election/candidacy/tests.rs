@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::annotations::StoredPriority;
 use super::*;
 use crate::base::vip::NodeHealth;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
-use crate::ownership::election::instance;
+use crate::ownership::election::candidates::{HEALTH, REASON};
+use crate::ownership::election::record::INSTANCE;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
+use crate::ownership::election::{Candidate, instance};
 
 /// The timeout of each wait. It is shorter than the write period, so any observed write was caused by a change.
 const SOON: Duration = Duration::from_secs(7);

@@ -23,7 +23,7 @@ impl Writer {
 
     /// Returns whether the write succeeded.
     pub(super) async fn write(&mut self, candidacy: &Candidacy, condition: &Condition) -> bool {
-        match self.attempt(candidacy, condition).await {
+        match self.try_write(candidacy, condition).await {
             Ok(stored) => {
                 self.stored = Some(stored);
                 self.rejection = None;
@@ -37,14 +37,15 @@ impl Writer {
         }
     }
 
-    async fn attempt(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
+    /// Reads the Lease if its version is unknown, and then replaces or creates it.
+    async fn try_write(&mut self, candidacy: &Candidacy, condition: &Condition) -> Result<Lease, CallError> {
         let timeout = candidacy.config.renew_deadline;
-        let name = candidacy.name_of(&candidacy.node);
+        let name = candidacy.lease_name(&candidacy.node);
         let stored = match self.stored.take() {
             Some(stored) => Some(stored),
             None => self.store.get(ObjectName::new(&candidacy.config.namespace, &name), timeout).await?,
         };
-        self.store.put(candidacy.lease(stored.as_ref(), condition), timeout).await
+        self.store.put(candidacy.build_lease(stored.as_ref(), condition), timeout).await
     }
 
     /// Logs a new rejection. The store logs transport errors, and conflicts are expected.
@@ -52,7 +53,7 @@ impl Writer {
         let CallError::Answer(rejection) = error else { return };
         let is_conflict = matches!(rejection, Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled);
         if !is_conflict && self.rejection.as_ref() != Some(&rejection) {
-            let lease = format!("{}/{}", candidacy.config.namespace, candidacy.name_of(&candidacy.node));
+            let lease = format!("{}/{}", candidacy.config.namespace, candidacy.lease_name(&candidacy.node));
             tracing::warn!(
                 lease,
                 reason = %rejection,
