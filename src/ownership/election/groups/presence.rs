@@ -13,12 +13,16 @@ pub(super) struct Presences {
     facts: publish::Receiver<Facts>,
     announcer: publish::Receiver<AnnouncerState>,
     tracker: PresenceTracker,
+    /// Whether a VIP without a claim is bound or advertised. All elections share this channel.
     has_unclaimed: publish::Sender<bool>,
     subscribers: BTreeMap<ObjectName, Subscriber>,
 }
 
+/// The channels to one election.
 struct Subscriber {
+    /// Whether none of the lease's VIPs is bound or advertised.
     is_absent: publish::Sender<bool>,
+    /// The last term in which all of them were advertised.
     announced: publish::Sender<Option<u64>>,
 }
 
@@ -67,10 +71,12 @@ impl Presences {
         }
     }
 
+    /// Applies the current claims and announcer state, and notifies the affected elections.
     pub(super) fn update(&mut self) {
         let changes = self.tracker.update(&self.facts.get_and_update(), &self.announcer.get_and_update());
 
-        // A VIP that loses or regains its claim must be visible throughout: see `Withdrawal::is_complete`.
+        // A VIP that loses or regains its claim moves between two channels, and must never be missing from both. So
+        // the shared one is set before the leases' own, and cleared after them.
         let has_unclaimed = self.tracker.has_unclaimed();
         if has_unclaimed {
             self.has_unclaimed.set(true);

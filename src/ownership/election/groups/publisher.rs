@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{ElectionState, Outputs, publish_grant};
+use super::node::Outputs;
+use super::{ElectionState, publish_grant};
 use crate::base::time::Instant;
 use crate::base::vip::{Grant, Nodes, ObjectName};
 use crate::ownership::election::history::History;
@@ -31,6 +32,7 @@ impl Publisher {
         if self.state.as_ref() == Some(&state) {
             return;
         }
+        // Every change is stored, so that the status is current, but a mere renewal wakes no subscriber.
         let before = self.state.replace(state.clone());
         let is_significant = before.map(without_timestamps) != Some(without_timestamps(state.clone()));
         self.outputs.elections.update_if(|elections| {

@@ -1,0 +1,86 @@
+//! The settings and channels that all elections of this node share.
+
+use std::time::Duration;
+
+use super::{Elections, Subscriptions, instance};
+use crate::base::observed::AnnouncerState;
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::vip::{Facts, Peering};
+use crate::ownership::election::OtherNode;
+use crate::ownership::election::fence::{Fence, standby_prepend};
+use crate::ownership::election::store::SharedStore;
+use crate::ownership::liveness::{AnnounceMode, Liveness};
+use crate::ownership::peering::{watch_peering, watch_silent_sessions};
+use crate::ownership::stale_routes;
+use crate::ownership::status_page::status_page_url;
+use crate::settings::Config;
+
+/// Where the elections publish their results.
+#[derive(Clone)]
+pub(super) struct Outputs {
+    /// Receives each lease's grant, for the announcer.
+    pub(super) facts: publish::Sender<Facts>,
+    /// The state of each election, for the status and for Service placement.
+    pub(super) elections: publish::Sender<Elections>,
+    /// The health that the other candidates report.
+    pub(super) other_nodes: publish::Sender<Vec<OtherNode>>,
+}
+
+/// What all elections of this node share.
+#[derive(Clone)]
+pub(super) struct NodeContext {
+    pub(super) name: String,
+    /// This process's instance ID.
+    pub(super) instance: String,
+    pub(super) store: SharedStore,
+    /// The initial AS path fence, which each election copies.
+    pub(super) fence: Fence,
+    /// This node's AS and those of its routers. `None` without BGP.
+    pub(super) peering: publish::Receiver<Option<Peering>>,
+    /// The number of established sessions whose router has missed two KEEPALIVEs.
+    pub(super) silent_sessions: publish::Receiver<usize>,
+    /// The AS prepend count of standby routes, if they are enabled.
+    pub(super) standby: Option<u8>,
+    /// How long routers may keep this node's routes after it fails.
+    pub(super) stale: publish::Receiver<Duration>,
+    pub(super) announcer: publish::Receiver<AnnouncerState>,
+    pub(super) outputs: Outputs,
+    /// The URL of this node's status page.
+    pub(super) page: Option<String>,
+    pub(super) liveness: Liveness,
+    pub(super) announce_mode: AnnounceMode,
+}
+
+impl NodeContext {
+    /// Starts the tasks that derive the elections' inputs from the BGP sessions.
+    pub(super) fn new(
+        tasks: &mut Tasks,
+        config: &Config,
+        store: SharedStore,
+        outputs: Outputs,
+        inputs: Subscriptions,
+    ) -> Self {
+        let (bound, stale) = publish::channel(stale_routes::stale_bound(Some(config.bgp.hold_time)));
+        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), bound));
+
+        let bgp = &config.bgp;
+        let is_fence_off = bgp.as_path_fence.is_none() && !config.detects_path_fence;
+        let fence = if is_fence_off { Fence::off(bgp.local_as) } else { Fence::new(bgp.local_as, bgp.as_path_fence) };
+        Self {
+            name: config.node_name.clone(),
+            instance: instance::for_control_plane(config),
+            store,
+            fence,
+            peering: watch_peering(config, inputs.peers.clone()),
+            silent_sessions: watch_silent_sessions(inputs.peers),
+            standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
+            stale,
+            announcer: inputs.announcer,
+            outputs,
+            page: status_page_url(config),
+            liveness: inputs.liveness,
+            announce_mode: AnnounceMode::of(config),
+        }
+    }
+}

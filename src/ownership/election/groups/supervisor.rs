@@ -1,0 +1,249 @@
+//! Starts and stops the elections of a group as the set of required leases changes, and ends them at shutdown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::group::{Group, Leases, Purpose};
+use super::presence::Presences;
+use super::publisher::Publisher;
+use crate::base::clock::{now, timeout_at};
+use crate::base::publish;
+use crate::base::tasks::Error;
+use crate::base::time::Instant;
+use crate::base::vip::{Nodes, ObjectName};
+use crate::ownership::election::directory::Rivals;
+use crate::ownership::election::lease::FailoverInputs;
+use crate::ownership::election::{
+    ElectionInputs, Leadership, LeaseElection, OtherCandidates, Releaser, Report, ShutdownCommand, Withdrawal,
+};
+use crate::ownership::legacy::ServiceLease;
+use crate::settings::LeaseConfig;
+
+/// Bounds each step of releases an unused election: unbinding its addresses, and releasing the lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the task that runs the group's elections until `command` releases them. `others` and `rivals` describe the
+/// other candidates, and `handed_over` signals that all handovers have finished.
+pub(super) fn supervise(
+    group: Group,
+    others: publish::Receiver<OtherCandidates>,
+    rivals: publish::Receiver<Rivals>,
+    command: publish::Receiver<ShutdownCommand>,
+    handed_over: publish::Sender<bool>,
+) -> impl Future<Output = Result<(), Error>> + Send {
+    // The first failure ends the task, so the channel needs no more room.
+    let (failed, failures) = mpsc::channel(1);
+    let supervisor = Supervisor {
+        presences: Presences::new(group.node.outputs.facts.subscribe(), group.node.announcer.clone()),
+        group,
+        others,
+        rivals,
+        failed,
+        required: Leases::new(),
+        running: BTreeMap::new(),
+        being_released: BTreeSet::new(),
+        releases: FuturesUnordered::new(),
+    };
+    supervisor.run(command, handed_over, failures)
+}
+
+/// The task that keeps one election running for each lease of a group.
+struct Supervisor {
+    group: Group,
+    others: publish::Receiver<OtherCandidates>,
+    rivals: publish::Receiver<Rivals>,
+    /// Reports to each election whether its VIPs are bound and advertised.
+    presences: Presences,
+    /// Where an election reports that it cannot run.
+    failed: mpsc::Sender<io::Error>,
+    /// The leases as last applied.
+    required: Leases,
+    running: BTreeMap<ObjectName, RunningElection>,
+    /// A lease that is required again gets a new election only after the old one has released it.
+    being_released: BTreeSet<ObjectName>,
+    /// The releases of the leases in `being_released`. Each yields its lease's name.
+    releases: FuturesUnordered<BoxFuture<'static, ObjectName>>,
+}
+
+impl Supervisor {
+    async fn run(
+        mut self,
+        mut command: publish::Receiver<ShutdownCommand>,
+        handed_over: publish::Sender<bool>,
+        mut failures: mpsc::Receiver<io::Error>,
+    ) -> Result<(), Error> {
+        // Holds at most one future. The loop keeps running beside it, because the elections still need to learn whether
+        // their VIPs are advertised.
+        let mut handover = FuturesUnordered::new();
+        let mut is_handing_over = false;
+        loop {
+            self.presences.update();
+            let current = *command.get_and_update();
+            match current {
+                ShutdownCommand::Run => self.apply_leases(),
+                ShutdownCommand::HandOver if is_handing_over => {}
+                ShutdownCommand::HandOver => {
+                    is_handing_over = true;
+                    let releasers = self.running.values().map(|election| election.releaser.clone());
+                    handover.push(hand_over_all(releasers.collect()));
+                }
+                ShutdownCommand::Release(deadline) => {
+                    join_all(self.running.into_values().map(|election| election.release(deadline))).await;
+                    return Ok(());
+                }
+            }
+
+            tokio::select! {
+                () = self.presences.changed() => {}
+                Ok(()) = command.changed() => {}
+                Ok(()) = self.group.leases.changed(), if !is_handing_over => {}
+                Some(()) = handover.next() => handed_over.send(true),
+                Some(name) = self.releases.next() => self.remove_ended(&name),
+                Some(error) = failures.recv() => return Err(Error::Io(error)),
+            }
+        }
+    }
+
+    /// Starts, updates or ends the elections of the leases that have changed.
+    fn apply_leases(&mut self) {
+        let leases = self.group.leases.get_and_update();
+        let before = std::mem::replace(&mut self.required, Leases::clone(&leases));
+        for change in leases.changes_since(&before) {
+            let name = change.key;
+            match change.new {
+                // `remove_ended` makes it count as new once the release has finished.
+                Some(_) if self.being_released.contains(name) => {}
+                Some(eligible) => self.require_election(name, eligible.clone()),
+                None => self.end_election(name),
+            }
+        }
+    }
+
+    /// Starts the election for a lease, or updates its eligible nodes.
+    fn require_election(&mut self, name: &ObjectName, eligible: Option<BTreeSet<String>>) {
+        if let Some(election) = self.running.get(name) {
+            election.eligible.set(eligible);
+            return;
+        }
+        let election = self.start_election(name, publish::Sender::new(eligible));
+        self.running.insert(name.clone(), election);
+    }
+
+    fn start_election(
+        &mut self,
+        name: &ObjectName,
+        eligible: publish::Sender<Option<BTreeSet<String>>>,
+    ) -> RunningElection {
+        let group = &self.group;
+        let node = &group.node;
+        let (withdrawal, announced) = self.presences.subscribe(name);
+        let mut inputs = ElectionInputs {
+            condition: group.condition.clone(),
+            others: self.others.clone(),
+            withdrawal: withdrawal.clone(),
+            announced,
+            stale: node.stale.clone(),
+            fence: node.fence.clone(),
+        };
+
+        let mut tasks = JoinSet::new();
+        let is_held = publish::Sender::new(false);
+        if group.purpose == Purpose::Services && *name != group.main.lease() {
+            // A per-Service lease has its own eligible nodes and preferred holder, so it gets adapted inputs.
+            let lease = ServiceLease {
+                lease: name.clone(),
+                node: node.name.clone(),
+                eligible: eligible.subscribe(),
+                is_held: is_held.subscribe(),
+                condition: inputs.condition,
+                others: inputs.others,
+            };
+            (inputs.condition, inputs.others) = lease.spawn(&mut tasks);
+        }
+
+        let (namespace, short_name) = name.parts();
+        let config = LeaseConfig { name: short_name.to_owned(), namespace: namespace.to_owned(), ..group.main.clone() };
+        let failover = FailoverInputs {
+            liveness: node.liveness.clone(),
+            rivals: self.rivals.clone(),
+            peering: node.peering.clone(),
+            api_health: group.api_health.clone(),
+        };
+        let (election, releaser) =
+            LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
+        let election = election.with_failover(group.policy(name), failover);
+        let publisher = Publisher::new(name.clone(), node.outputs.clone());
+        tasks.spawn(run_election(election, publisher, is_held, self.failed.clone()));
+        RunningElection { releaser, withdrawal, eligible, tasks }
+    }
+
+    /// Starts to release a lease that is no longer required.
+    fn end_election(&mut self, name: &ObjectName) {
+        let Some((name, election)) = self.running.remove_entry(name) else { return };
+        self.being_released.insert(name.clone());
+        self.releases.push(election.end().map(|()| name).boxed());
+    }
+
+    /// Removes the published state of an ended election.
+    fn remove_ended(&mut self, name: &ObjectName) {
+        self.being_released.remove(name);
+        self.presences.unsubscribe(name);
+        // If the lease is required again, it then counts as new.
+        self.required.put(name.clone(), None);
+
+        let outputs = &self.group.node.outputs;
+        outputs.facts.update_if(|facts| facts.grants.put(Nodes::Holder(name.clone()), None));
+        outputs.elections.update_if(|elections| elections.all.put(name.clone(), None));
+    }
+}
+
+/// One election.
+struct RunningElection {
+    releaser: Releaser,
+    withdrawal: Withdrawal,
+    /// The nodes that can serve its VIPs.
+    eligible: publish::Sender<Option<BTreeSet<String>>>,
+    /// All its tasks end with it.
+    tasks: JoinSet<()>,
+}
+
+impl RunningElection {
+    /// Ends an unused election, releasing the lease once its VIPs are unbound.
+    async fn end(mut self) {
+        timeout_at(now() + RELEASE_TIMEOUT, self.withdrawal.completed()).await;
+        self.release(now() + RELEASE_TIMEOUT).await;
+    }
+
+    async fn release(mut self, deadline: Instant) {
+        self.releaser.release(deadline).await;
+        // The tasks must outlive the release, and none may publish the state afterwards.
+        self.tasks.shutdown().await;
+    }
+}
+
+/// Runs one election and publishes its reports.
+async fn run_election(
+    election: LeaseElection,
+    mut publisher: Publisher,
+    is_held: publish::Sender<bool>,
+    failed: mpsc::Sender<io::Error>,
+) {
+    let publish = |report: Report| {
+        is_held.set(matches!(report.state.leadership, Leadership::Held { .. }));
+        publisher.publish(report);
+    };
+    if let Err(error) = election.run(publish).await {
+        let _ = failed.send(error).await;
+    }
+}
+
+async fn hand_over_all(mut releasers: Vec<Releaser>) {
+    join_all(releasers.iter_mut().map(Releaser::hand_over)).await;
+}
