@@ -9,13 +9,26 @@ use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{Net, VIP, node_address, node_ipv4};
 use crate::parts::router::{Conf, Kind};
 use crate::site::PREFIX;
 use crate::wait;
 
 /// An address that the operator added next to the VIP.
 const OPERATOR_ADDRESS: &str = "10.99.99.99/32";
+
+/// An address as `ip` lists it.
+#[derive(Debug, PartialEq, Eq)]
+struct ScopedAddress {
+    cidr: String,
+    scope: String,
+}
+
+impl ScopedAddress {
+    fn new(cidr: &str, scope: &str) -> Self {
+        Self { cidr: cidr.to_owned(), scope: scope.to_owned() }
+    }
+}
 
 /// kube-vip left the VIP bound on both the leader and a follower.
 pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
@@ -33,15 +46,16 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
     // The leader rebinds the VIP with host scope, so that it is never chosen as a source. The follower removes it.
     wait::until("n1's VIP to have scope host", TIMEOUT, || {
         let scopes = scopes(cluster.site.node(1)?, "lo")?;
-        ensure!(scopes.contains(&(format!("{VIP}/32"), "host".to_owned())), "n1 has {scopes:?}");
+        ensure!(scopes.contains(&ScopedAddress::new(PREFIX, "host")), "n1 has {scopes:?}");
         Ok(())
     })?;
     wait::until("n2's VIP to go", TIMEOUT, || cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP)))?;
 
+    // Neither node has touched the operator's address.
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
         let scopes = scopes(node, "lo")?;
-        ensure!(scopes.contains(&(OPERATOR_ADDRESS.to_owned(), "global".to_owned())), "{} has {scopes:?}", node.name());
+        ensure!(scopes.contains(&ScopedAddress::new(OPERATOR_ADDRESS, "global")), "{} has {scopes:?}", node.name());
         node.ip(&format!("address del {OPERATOR_ADDRESS} dev lo"))?;
     }
     Ok(())
@@ -50,16 +64,16 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 /// A VIP that equals the node's own address is rejected, and the address is left untouched.
 pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let own = Net::Data.v4(13);
+    let node_ip = node_ipv4(3);
     let before = scopes(cluster.site.node(3)?, Net::Data.device())?;
-    let spec = cluster.spec(3, &[&gobgpd])?.flag("address", own).flag("interface", Net::Data.device());
+    let spec = cluster.spec(3, &[&gobgpd])?.flag("address", node_ip).flag("interface", Net::Data.device());
 
     let vipcast = cluster.site.vipcast(3, &spec)?;
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(1), "vipcast exited with {status}");
 
     let output = vipcast.output();
-    let expected = [&own.to_string(), "data0", "/24"];
+    let expected = [&node_ip.to_string(), "data0", "/24"];
     ensure!(
         output.lines().any(|line| expected.iter().all(|value| line.contains(value))),
         "unexpected output: {output:?}"
@@ -69,14 +83,14 @@ pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The addresses of a device with their scopes.
-fn scopes(host: &Host, device: &str) -> Result<Vec<(String, String)>> {
+fn scopes(host: &Host, device: &str) -> Result<Vec<ScopedAddress>> {
     let output: Value = serde_json::from_str(&host.ip(&format!("-j address show dev {device}"))?)?;
     let infos = output.pointer("/0/addr_info").and_then(Value::as_array).context("ip shows no addresses")?;
     let mut scopes = Vec::new();
     for info in infos {
         let address = info.text_at("/local");
         let length = info.u32_at("/prefixlen").unwrap_or_default();
-        scopes.push((format!("{address}/{length}"), info.text_at("/scope").to_owned()));
+        scopes.push(ScopedAddress::new(&format!("{address}/{length}"), info.text_at("/scope")));
     }
     Ok(scopes)
 }

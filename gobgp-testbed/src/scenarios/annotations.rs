@@ -8,11 +8,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 
 use super::control::Control;
-use super::expect::{PREFIX6, Watch, expect_not_logged, external, fence, timed, wait_paths};
+use super::expect::{PREFIX6, Watch, expect_not_logged, external, fence, print_timing, timed, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
-use crate::lab::{NODE_AS, Net, VIP, node_address, node_address6};
+use crate::lab::{NODE_AS, VIP, node_address, node_address6, node_ipv4};
 use crate::parts::api::NODES;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::parts::vipcast::Spec;
@@ -46,6 +46,7 @@ pub(super) const ANNOTATIONS: &[Scenario] = &[
     },
 ];
 
+/// The prefix of the annotations, as `--annotations` names it.
 const DOMAIN: &str = "metal.equinix.com";
 
 /// Two passwords, in plain text and in the base64 encoding that annotations use.
@@ -60,6 +61,7 @@ fn annotations(pairs: &[(&str, Value)]) -> Value {
     json!({"metadata": {"annotations": pairs.collect::<Map<_, _>>()}})
 }
 
+/// Creates a Node with this hostname label.
 fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
     let node = json!({
         "apiVersion": "v1", "kind": "Node",
@@ -68,6 +70,7 @@ fn create_node(cluster: &Cluster, name: &str, hostname: &str) -> Result<()> {
     cluster.api(2)?.create(NODES, &node)
 }
 
+/// Sets or removes annotations of the Node `name`.
 fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()> {
     let path = format!("{NODES}/{name}");
     let (code, body) = cluster.api(2)?.request("PATCH", &path, Some(&annotations(pairs)))?;
@@ -76,7 +79,7 @@ fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()
 }
 
 /// Starts a router that has node 1 as a neighbor at `address`.
-fn router(cluster: &mut Cluster, kind: Kind, address: IpAddr, password: Option<&str>) -> Result<Rc<Router>> {
+fn start_router(cluster: &mut Cluster, kind: Kind, address: IpAddr, password: Option<&str>) -> Result<Rc<Router>> {
     let neighbors = vec![Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) }];
     cluster.site.router(kind, Conf { neighbors, ..Conf::new(kind) })
 }
@@ -87,12 +90,12 @@ fn spec(cluster: &Cluster) -> Result<Spec> {
 }
 
 /// Like [`spec`], with leader election off.
-fn anycast(cluster: &Cluster) -> Result<Spec> {
+fn anycast_spec(cluster: &Cluster) -> Result<Spec> {
     Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
 }
 
 /// The error that vipcast reports for a missing annotation.
-fn missing(field: &str, index: &str) -> String {
+fn missing_error(field: &str, index: &str) -> String {
     format!("Node annotation {DOMAIN}/{field} (or {DOMAIN}/bgp-peers-{index}-{field}) is required")
 }
 
@@ -101,27 +104,30 @@ fn wait_startup_blocked(vipcast: &Process, expected: &str) -> Result<()> {
     wait::until(&format!("startup to wait because {expected:?}"), TIMEOUT, || {
         let lines = vipcast.logged(&event("startup_waiting"));
         let mut messages = lines.iter().filter_map(|line| field(line, "message"));
-        ensure!(messages.any(|message| message.ends_with(&format!(": {expected}"))), "{lines:#?}");
+        ensure!(messages.any(|message| message.ends_with(&format!(": {expected}"))), "the lines are {lines:#?}");
         Ok(())
     })
 }
 
+/// Checks the status of a node whose startup is blocked for `reason`: it has no peers, no lease and no VIP.
 fn expect_waiting_status(control: &Control, started: Duration, reason: &str) -> Result<()> {
     let document = control.wait(started, "/fitness/reason", &json!(reason))?;
-    let part = |pointer: &str| document.pointer(pointer).cloned().unwrap_or_default();
-    let found = json!([part("/fitness/state"), part("/peers"), part("/mode"), part("/leadership"), part("/vips/0")]);
+    let pointers = ["/fitness/state", "/peers", "/mode", "/leadership", "/vips/0"];
+    let actual = json!(pointers.map(|pointer| document.pointer(pointer)));
     let unbound = json!({
         "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
         "why_not": "this node is waiting to start",
     });
     let expected = json!(["waiting", [], "lease", null, unbound]);
-    ensure!(found == expected, "{found:#} instead of {expected:#}");
+    ensure!(actual == expected, "{actual:#} instead of {expected:#}");
     Ok(())
 }
 
+/// Startup waits while the Node is missing, has no annotations or has invalid ones, and continues once they are
+/// complete.
 fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
+    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) \
@@ -131,7 +137,12 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
 
     // The Node exists, but has no annotations.
     create_node(cluster, "n1", "n1")?;
-    let all = [missing("node-asn", "0"), missing("src-ip", "0"), missing("peer-ip", "N"), missing("peer-asn", "0")];
+    let all = [
+        missing_error("node-asn", "0"),
+        missing_error("src-ip", "0"),
+        missing_error("peer-ip", "N"),
+        missing_error("peer-asn", "0"),
+    ];
     wait_startup_blocked(&vipcast, &all.join("; "))?;
 
     // Some annotations are missing, and others are invalid.
@@ -143,23 +154,18 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     ];
     annotate(cluster, "n1", &partial)?;
     let errors = [
-        missing("peer-ip", "N"),
-        missing("peer-asn", "0"),
+        missing_error("peer-ip", "N"),
+        missing_error("peer-asn", "0"),
         format!("{DOMAIN}/bgp-pass: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"),
         format!("{DOMAIN}/peer-multi-hop: \"yes\" is neither \"true\" nor \"false\""),
     ];
     wait_startup_blocked(&vipcast, &errors.join("; "))?;
     ensure!(cluster.lease()?.is_none(), "there is a Lease");
 
-    timed(
-        "SIGTERM to exit while waiting for annotations",
-        || vipcast.term(),
-        || {
-            let status = vipcast.wait_exit(TIMEOUT)?;
-            ensure!(status.code() == Some(0), "{status}");
-            Ok(())
-        },
-    )?;
+    // SIGTERM ends the wait.
+    let terminated = clock::now();
+    vipcast.terminate(TIMEOUT)?;
+    print_timing("SIGTERM to exit while waiting for annotations", clock::since(terminated));
     vipcast.wait_log(&event("shutdown_before_start"), Duration::ZERO)?;
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
@@ -186,12 +192,12 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The sessions that must not be affected by a change to another peer.
-struct Baseline<'a> {
+struct OtherSessions<'a> {
     routers: [&'a Router; 2],
     watches: [Watch<'a>; 2],
 }
 
-impl<'a> Baseline<'a> {
+impl<'a> OtherSessions<'a> {
     fn of(vipcast: &'a Process, routers: [&'a Router; 2]) -> Self {
         Self { routers, watches: routers.map(|router| Watch::new(vipcast, router.kind().address())) }
     }
@@ -228,14 +234,15 @@ fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static st
     ]
 }
 
+/// Changes, breaks and removes the annotations of FRR. The sessions with gobgpd and BIRD must not notice.
 fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
-    let frr = router(cluster, Kind::Frr, node_address(1), Some(SECRET))?;
-    let bird = router(cluster, Kind::Bird, node_address(1), Some(OTHER_SECRET))?;
+    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
+    let frr = start_router(cluster, Kind::Frr, node_address(1), Some(SECRET))?;
+    let bird = start_router(cluster, Kind::Bird, node_address(1), Some(OTHER_SECRET))?;
     create_node(cluster, "n1", "n1")?;
     annotate(cluster, "n1", &three_peers(&gobgpd, &frr, &bird))?;
-    let spec = anycast(cluster)?;
+    let spec = anycast_spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
 
     let path = external(node_address(1), None);
@@ -243,7 +250,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
         wait_paths(router, PREFIX, std::slice::from_ref(&path))?;
     }
     let control = Control::of(cluster.site.node(1)?);
-    let baseline = Baseline::of(&vipcast, [&gobgpd, &bird]);
+    let other_sessions = OtherSessions::of(&vipcast, [&gobgpd, &bird]);
 
     // A valid change restarts only the affected session.
     let frr_watch = Watch::new(&vipcast, frr.kind().address());
@@ -254,7 +261,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
         || frr_watch.wait_change(&["to=Established"]).map(drop),
     )?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
-    baseline.expect_unchanged()?;
+    other_sessions.expect_unchanged()?;
 
     // An invalid change is rejected and restarts nothing.
     let frr_watch = Watch::new(&vipcast, frr.kind().address());
@@ -264,7 +271,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     control.wait(started, "/configuration/refused/mistakes", &json!([errors]))?;
     vipcast.wait_log(&event("reload_invalid").level("ERROR").field("mistake", &errors), TIMEOUT)?;
     frr_watch.expect_unchanged()?;
-    baseline.expect_unchanged()?;
+    other_sessions.expect_unchanged()?;
 
     // Removing a peer closes only its session.
     let removal = [("bgp-peers-1-node-asn", Value::Null), ("bgp-peers-1-peer-ip", Value::Null)];
@@ -273,13 +280,15 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let document = control.wait(started, "/configuration/refused", &Value::Null)?;
     let peers = document.pointer("/peers").and_then(Value::as_array).context("no peers")?;
     let names: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("peer")).collect();
-    ensure!(names == ["10.77.0.1:179", "10.77.0.2:179"], "{names:?}");
-    baseline.expect_unchanged()?;
+    ensure!(names == ["10.77.0.1:179", "10.77.0.2:179"], "the names are {names:?}");
+    other_sessions.expect_unchanged()?;
     expect_not_logged(&vipcast, &[SECRET, SECRET_BASE64, OTHER_SECRET, OTHER_SECRET_BASE64])
 }
 
+/// The Node has another name than the host, and its hostname label differs in case. The BGP Identifier cannot be the
+/// IPv6 `src-ip`, so it is the node's IPv4 address.
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
-    let bird = router(cluster, Kind::Bird, node_address6(1), None)?;
+    let bird = start_router(cluster, Kind::Bird, node_address6(1), None)?;
     create_node(cluster, "rack-7", "N1")?;
     create_node(cluster, "rack-8", "n2")?;
     let all = [
@@ -290,20 +299,21 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
     ];
     annotate(cluster, "rack-7", &all)?;
 
-    let spec = anycast(cluster)?.flag("address", "10.88.0.40,fd88::40");
+    let spec = anycast_spec(cluster)?.flag("address", "10.88.0.40,fd88::40");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let path = Path { prefix: PREFIX6.to_owned(), ..external(node_address6(1), None) };
     wait_paths(&bird, PREFIX6, &[path])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
 
     let session = bird.session(node_address6(1))?;
-    ensure!(session.established, "{session:?}");
+    ensure!(session.established, "the session is {session:?}");
     vipcast.wait_log(&event("node_found_by_hostname").field("node", "rack-7").field("host", "n1"), TIMEOUT)?;
-    vipcast.wait_log(&event("starting").field("router_id", Net::Data.v4(11)), TIMEOUT).map(drop)
+    vipcast.wait_log(&event("starting").field("router_id", node_ipv4(1)), TIMEOUT).map(drop)
 }
 
+/// vipcast waits for its API server to read the annotations. A process that is still waiting exits cleanly on SIGTERM.
 fn api_late(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = router(cluster, Kind::Gobgpd, node_address(1), None)?;
+    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), None)?;
     create_node(cluster, "n1", "n1")?;
     let all = [
         ("node-asn", json!(NODE_AS.to_string())),
@@ -313,8 +323,8 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     ];
     annotate(cluster, "n1", &all)?;
 
-    cluster.servers.get_mut(0).context("no API server")?.kill();
-    let spec = anycast(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
+    cluster.server(1)?.kill();
+    let spec = anycast_spec(cluster)?.flag("controlPlaneHealthCheckAddress", "off");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions("n1").mentions("Connection refused"), TIMEOUT)?;
 
@@ -322,6 +332,6 @@ fn api_late(cluster: &mut Cluster) -> Result<()> {
     unregistered.wait_log(&event("startup_waiting"), TIMEOUT)?;
     unregistered.terminate(TIMEOUT)?;
 
-    cluster.servers.get_mut(0).context("no API server")?.restart()?;
+    cluster.server(1)?.restart()?;
     wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
 }

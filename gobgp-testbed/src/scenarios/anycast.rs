@@ -14,13 +14,14 @@ use crate::cluster::Cluster;
 use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::process::Process;
 use crate::wait;
 
 /// Returns the next hops of the VIP's route in the router's kernel.
 fn kernel_hops(router: &Router) -> Result<BTreeSet<IpAddr>> {
     let json: Value = serde_json::from_str(&router.host().ip(&format!("-j route show {VIP}"))?)?;
     let route = json.get(0).with_context(|| format!("no route to {VIP} in the kernel"))?;
+
+    // A route with a single next hop has its gateway at the top level.
     let hops = route.get("nexthops").and_then(Value::as_array).cloned().unwrap_or_else(|| vec![route.clone()]);
     hops.iter().map(|hop| hop.text_at("/gateway").parse().context("no gateway")).collect()
 }
@@ -32,7 +33,7 @@ fn expect_nodes(router: &Router, nodes: &[u8]) -> Result<()> {
         let expected: BTreeSet<IpAddr> = nodes.iter().map(|number| node_address(*number)).collect();
         wait::until(&format!("{}'s kernel to use {nodes:?}", router.kind()), TIMEOUT, || {
             let hops = kernel_hops(router)?;
-            ensure!(hops == expected, "{hops:?}");
+            ensure!(hops == expected, "the next hops are {hops:?}");
             Ok(())
         })?;
     }
@@ -59,11 +60,7 @@ fn expect_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-fn start(cluster: &mut Cluster, number: u8, routers: &[&Router]) -> Result<Rc<Process>> {
-    let spec = cluster.site.spec(number, routers);
-    cluster.site.vipcast(number, &spec)
-}
-
+/// Three nodes advertise the VIP to four routers and share its traffic. After one has shut down, the other two do.
 pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
     for kind in Kind::ALL {
@@ -82,7 +79,8 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        vipcasts.push(start(cluster, number, &peers)?);
+        let spec = cluster.site.spec(number, &peers);
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
     for router in &routers {
@@ -91,18 +89,18 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     expect_responders_via_each(cluster, &[1, 2, 3])?;
 
     // One node shuts down. The sessions of the other two must not be affected.
-    let [one, two, three] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
+    let [n1, n2, n3] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
     let mut watches = Vec::new();
-    for vipcast in [two, three] {
+    for vipcast in [n2, n3] {
         watches.extend(Kind::ALL.map(|kind| Watch::new(vipcast, kind.address())));
     }
 
     timed(
         "SIGTERM of one of three to two paths in all four routers",
-        || one.term(),
+        || n1.term(),
         || routers.iter().try_for_each(|router| expect_nodes(router, &[2, 3])),
     )?;
-    let status = one.wait_exit(TIMEOUT)?;
+    let status = n1.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 

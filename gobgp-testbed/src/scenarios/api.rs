@@ -1,4 +1,6 @@
-//! Scenarios 6 and 11: shared helpers for API faults, which must not affect BGP sessions.
+//! Scenarios 6 and 11: faults of the Kubernetes API. They may move or withdraw the VIP, but never reset a BGP session.
+//!
+//! This module has the fixture that most of them share.
 
 mod lease;
 mod local_server;
@@ -20,13 +22,13 @@ pub(super) use outage::{dropped, etcd_frozen, frozen, refused};
 pub(super) use quorum::quorum;
 pub(super) use slow::{slow, slow_from_the_start};
 
-use super::expect::external;
+use super::expect::wait_only_route;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
+use crate::lab::{VIP, next_node, node_address};
 use crate::parts::probe::{Probe, Reply};
-use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::update_monitor::UpdateMonitor;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
@@ -79,16 +81,16 @@ struct Fixture {
     /// The offset of each vipcast's log at the end of the setup.
     marks: Vec<u64>,
     /// When the VIP first replied.
-    since: Duration,
+    serving_since: Duration,
 }
 
 /// Sets up a cluster led by `leader`. Health checks are off, so only the lease decides who owns the VIP.
 fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
-    fixture_of(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
+    fixture_with(cluster, leader, |spec| spec.flag("controlPlaneHealthCheckAddress", "off"))
 }
 
 /// Sets up a cluster led by `leader`, applying `configure` to each vipcast's configuration.
-fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) -> Result<Fixture> {
+fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) -> Result<Fixture> {
     cluster.wait_all_servers_listed()?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -96,7 +98,7 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) ->
 
     // The leader starts first, so that it acquires the lease.
     let mut vipcasts = Vec::new();
-    for number in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
+    for number in [leader, next_node(leader), next_node(next_node(leader))] {
         let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
         vipcasts.push((number, cluster.site.vipcast(number, &spec)?));
         cluster.wait_holder(cluster.site.node(leader)?.name(), TIMEOUT)?;
@@ -108,7 +110,7 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) ->
     let vipcasts: Vec<Rc<Process>> = vipcasts.into_iter().map(|(_, vipcast)| vipcast).collect();
 
     let probe = Probe::start(&cluster.site.lab.client, IpAddr::V4(VIP), PING_INTERVAL)?;
-    let since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
+    let serving_since = probe.wait_reply(leader, clock::now(), TIMEOUT)?;
 
     let mut knows_all_servers = event("api_endpoints");
     for endpoint in ["10.78.0.11", "10.78.0.12", "10.78.0.13"] {
@@ -119,7 +121,7 @@ fn fixture_of(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) ->
     }
 
     let marks = vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
-    Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, marks, since })
+    Ok(Fixture { gobgpd, bird, vipcasts, probe, monitor, leader, marks, serving_since })
 }
 
 impl Fixture {
@@ -162,10 +164,9 @@ impl Fixture {
     }
 
     /// Waits until both routers have only this node's route, and returns its MED.
-    fn expect_only(&self, node: u8) -> Result<u32> {
-        // BIRD gives external routes this LOCAL_PREF; gobgpd shows none.
-        let gobgpd = expect_only_route(&self.gobgpd, node, None)?;
-        let bird = expect_only_route(&self.bird, node, Some(100))?;
+    fn wait_only_route_via(&self, node: u8) -> Result<u32> {
+        let gobgpd = wait_only_route(&self.gobgpd, node)?;
+        let bird = wait_only_route(&self.bird, node)?;
         ensure!(gobgpd == bird, "gobgpd has MED {gobgpd}, BIRD {bird}");
         Ok(gobgpd)
     }
@@ -174,20 +175,4 @@ impl Fixture {
         let index = usize::from(number).checked_sub(1).context("nodes count from 1")?;
         self.vipcasts.get(index).with_context(|| format!("there is no node {number}"))
     }
-}
-
-/// Waits until a router's best path leads to `node`, checks that it has no other, and returns the MED.
-fn expect_only_route(router: &Router, node: u8, local_pref: Option<u32>) -> Result<u32> {
-    let next_hop = node_address(node);
-    router.wait_best(PREFIX, next_hop, TIMEOUT)?;
-
-    let paths = router.paths(PREFIX)?;
-    let med = paths.first().and_then(|path| path.med);
-    let expected = Path { local_pref, ..external(next_hop, med) };
-    ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-    med.context("the leader's route has no MED")
-}
-
-fn print_timing(what: &str, time: Duration) {
-    println!("    {what}: {:.2} s", time.as_secs_f64());
 }

@@ -14,7 +14,7 @@ use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::site::{PREFIX, Site};
 
 /// A second VIP without per-VIP options.
-const PLAIN: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 41);
+const PLAIN_VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 41);
 const PLAIN_PREFIX: &str = "10.88.0.41/32";
 
 /// Starts all four routers with node 1 as their peer. `asn` gives each router's AS number.
@@ -28,7 +28,7 @@ fn routers(site: &mut Site, asn: impl Fn(Kind) -> u32) -> Result<Vec<Rc<Router>>
 fn start(site: &mut Site, asn: impl Fn(Kind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
     let mut spec = site
         .spec(1, &[])
-        .flag("address", format!("{VIP},{PLAIN},{VIP6}"))
+        .flag("address", format!("{VIP},{PLAIN_VIP},{VIP6}"))
         .flag("bgpPeerOptions", peers.join(","))
         .flag("vipOptions", vips.join(","));
     for kind in Kind::ALL {
@@ -57,6 +57,7 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
     let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community=65535:65282")];
     start(site, Kind::asn, &peer_options, &vips)?;
 
+    // Routers show the well-known communities by number: `no-export` is 65535:65281, and `no-peer` 65535:65284.
     let ipv4_communities = [
         "65535:65281",
         "65535:65284",
@@ -83,7 +84,7 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
 }
 
 /// The router's number, used to give each peer different metrics.
-fn number(kind: Kind) -> u32 {
+fn router_number(kind: Kind) -> u32 {
     u32::from(kind.number())
 }
 
@@ -92,14 +93,14 @@ pub(super) fn metrics(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn)?;
     let peer_options = Kind::ALL.map(|kind| {
         let address = kind.address();
-        let number = number(kind);
+        let number = router_number(kind);
         format!("{address};med={};prepend={number};local-pref=500", 50 + number)
     });
     let vips = [format!("{VIP};med=7;prepend=2"), format!("{VIP6};med=0;prepend=0")];
     start(site, Kind::asn, &peer_options, &vips)?;
 
     for router in &routers {
-        let number = number(router.kind());
+        let number = router_number(router.kind());
         wait_paths(router, PREFIX, &[prepended(PREFIX, node_address(1), 7, 2)])?;
         wait_paths(router, PLAIN_PREFIX, &[prepended(PLAIN_PREFIX, node_address(1), 50 + number, number)])?;
         wait_paths(router, PREFIX6, &[prepended(PREFIX6, node_address6(1), 0, 0)])?;
@@ -116,7 +117,8 @@ fn prepended(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> Path {
 /// On iBGP, LOCAL_PREF is sent and prepends are ignored.
 pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
     let routers = routers(site, |_| NODE_AS)?;
-    let peer_options = Kind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + number(kind)));
+    let peer_options =
+        Kind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + router_number(kind)));
     let vips = [format!("{VIP};local-pref=7;med=9")];
     start(site, |_| NODE_AS, &peer_options, &vips)?;
 
@@ -125,7 +127,7 @@ pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, &[over_ibgp(with_options, 7)])?;
 
         let plain = Path { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
-        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, 200 + number(router.kind()))])?;
+        wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, 200 + router_number(router.kind()))])?;
     }
     Ok(())
 }

@@ -1,35 +1,29 @@
 //! Scenarios 21: malformed BGP input from published advisories, truncation and fragmentation.
 
 mod advisories;
+mod churn;
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use socket2::{Domain, Socket, Type};
+use anyhow::{Result, bail, ensure};
 
-pub(super) use advisories::{opens, updates};
+pub(super) use churn::churn;
 
+use self::advisories::{opens, updates};
 use super::conformance::errors::{
     BAD_LENGTH, HOLD_TIMER_EXPIRED, INVALID_NETWORK, MALFORMED_LIST, SHUTDOWN, UNSPECIFIC,
 };
-use super::conformance::opt_in::listen_address;
-use super::conformance::still_up;
 use super::conformance::update::{route, route6};
 use super::conformance::{
-    AS, Case, ConformanceFixture, Expected, FIRST_PORT, NUMBER, SessionState, good_open, open_with, peer, read_routes,
-    run_cases, spec,
+    AS, Case, ConformanceFixture, Expected, FIRST_PORT, SessionState, good_open, open_with, peer, read_routes,
+    run_cases, spec, still_up,
 };
-use super::expect::{Undo, print_timing};
+use super::expect::print_timing;
 use super::{Run, Scenario};
-use crate::lab::Net;
+use crate::clock;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities, header, route_refresh};
 use crate::parts::scripted::{End, Event, Session, TIMEOUT};
-use crate::process::Process;
 use crate::site::Site;
-use crate::{clock, wait};
 
 /// The scenarios of this module.
 pub(super) const BAD_INPUT: &[Scenario] = &[
@@ -84,6 +78,7 @@ fn messages() -> [(SessionState, Vec<u8>); 6] {
     ]
 }
 
+/// The peer sends the start of a message and closes its side. vipcast must close too, without a NOTIFICATION.
 fn cut_off(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for (state, message) in messages() {
@@ -140,6 +135,7 @@ fn reaction_to_shortened(message: &[u8], kind: u8, length: usize) -> Result<Expe
     Ok(Expected::Refused { error, data: Vec::new() })
 }
 
+/// One peer sends its messages one octet at a time, and another never completes a message.
 fn byte_by_byte(site: &mut Site) -> Result<()> {
     let fixture = ConformanceFixture::new(site, 2)?;
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
@@ -190,7 +186,7 @@ fn expect_hold_timer_expiry(stalled: &mut Session) -> Result<()> {
     };
 
     print_timing("incomplete message to NOTIFICATION 4/0 (hold time 3)", clock::since(start));
-    ensure!(last_message.bytes == HOLD_TIMER_EXPIRED.notification(&[]), "{last_message}");
+    ensure!(last_message.bytes == HOLD_TIMER_EXPIRED.notification(&[]), "the last message is {last_message}");
     let (_, end) = stalled.read_to_end(TIMEOUT)?;
     ensure!(end == End::Closed, "the connection was reset");
     Ok(())
@@ -207,105 +203,4 @@ fn read_until_ipv6_eor(session: &mut Session) -> Result<Vec<u8>> {
             _ => last = message.body,
         }
     }
-}
-
-/// Host numbers of the misbehaving peers. Each peer has its own backoff, so many connections get as far as an OPEN.
-const PEER_NUMBERS: Range<u8> = 100..200;
-
-/// Connects `count` times with malformed data, cycling through the passive peers' addresses, and checks for leaks.
-/// The session with a well-behaved peer must stay up.
-pub(super) fn churn(site: &mut Site, count: u32) -> Result<()> {
-    let fixture = ConformanceFixture::new(site, 1)?;
-    let host = site.host("scripted", NUMBER)?;
-    let mut spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4");
-    let mut addresses = Vec::new();
-    let mut options = Vec::new();
-    for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
-        let change = |verb: &str| format!("address {verb} {address}/24 dev {}", Net::Data.device());
-        addresses.push(Undo::ip(&host, &change("add"), &change("del"))?);
-        spec = spec.peer_text(format!("{address}:{AS}"));
-        options.push(format!("{address}:179;connect=passive"));
-    }
-
-    let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
-    let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
-    session.establish(&open_with(AS, 0, &capabilities(AS.into())))?;
-    let routes = read_routes(&mut session)?;
-    wait::until("vipcast to listen", TIMEOUT, || {
-        Session::dial(&host, (Net::Data.v4(NUMBER), 0).into(), listen_address()).map(drop)
-    })?;
-
-    // Warm up first, so that one-time allocations do not count as a leak.
-    let warm_up = host.in_namespace(|| connect_repeatedly(1000))?;
-    let fds_before = descriptors(&vipcast)?;
-    let memory_before = vipcast.memory_kib("VmRSS")?;
-
-    let start = clock::now();
-    let ConnectionCounts { opened, refused } = host.in_namespace(|| connect_repeatedly(count))?;
-    println!(
-        "    figure: {count} connections in {:.1} s: an OPEN came on {opened}, {refused} were refused or waited; of \
-         the first 1000 on {}",
-        clock::since(start).as_secs_f64(),
-        warm_up.opened
-    );
-    ensure!(warm_up.opened > 0 && refused > 0, "expected both accepted and refused connections");
-    still_up(&mut session, &routes)?;
-
-    // Some connections stay open until their peer's error backoff ends.
-    let fds_after = wait::until("vipcast's descriptors to be no more than before", super::TIMEOUT * 4, || {
-        let now = descriptors(&vipcast)?;
-        ensure!(now <= fds_before, "{now} descriptors, {fds_before} before");
-        Ok(now)
-    })?;
-    let memory = vipcast.memory_kib("VmRSS")?;
-    println!(
-        "    figure: descriptors {fds_before} before, {fds_after} after; memory {memory_before} KiB, {memory} KiB"
-    );
-    ensure!(memory < memory_before + 1024, "the memory grew from {memory_before} to {memory} KiB");
-    vipcast.alive()
-}
-
-/// Counts the open file descriptors of a process.
-fn descriptors(process: &Process) -> Result<usize> {
-    Ok(std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count())
-}
-
-struct ConnectionCounts {
-    /// Connections on which vipcast sent an OPEN.
-    opened: u32,
-    /// Connections on which it sent something else or nothing.
-    refused: u32,
-}
-
-/// Opens `count` connections and sends malformed data on each.
-fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
-    let payloads = [
-        vec![0; HEADER_LENGTH],
-        wire::message(0, &[]),
-        header(18, wire::OPEN, &[]),
-        wire::update(&[], &[], &[33]),
-        open_with(AS, 1, &[]),
-        good_open(1),
-        vec![0xff; 5],
-    ];
-
-    let mut opened = 0;
-    let mut refused = 0;
-    let from = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
-    for (bytes, from) in payloads.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-        socket.bind(&SocketAddr::from((*from, 0)).into())?;
-        socket.connect(&listen_address().into())?;
-        let mut stream = TcpStream::from(socket);
-
-        // The write fails if vipcast refuses the connection immediately.
-        let _ = stream.write_all(bytes);
-        stream.set_read_timeout(Some(Duration::from_millis(2)))?;
-        let mut reply = [0; 64];
-        match stream.read(&mut reply) {
-            Ok(HEADER_LENGTH..) if reply.get(TYPE_OFFSET) == Some(&wire::OPEN) => opened += 1,
-            _ => refused += 1,
-        }
-    }
-    Ok(ConnectionCounts { opened, refused })
 }

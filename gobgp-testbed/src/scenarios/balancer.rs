@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
+use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -15,8 +16,7 @@ use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind};
-use crate::scenarios::expect::print_timing;
+use crate::parts::router::{Conf, Kind, Router};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -42,20 +42,13 @@ const STATIC_PORT: u16 = 8443;
 /// How many connections are made to find out which backends respond.
 const CONNECTIONS: usize = 30;
 
+/// Freezes and kills API servers behind the load balancer on n1, while a client connects through the VIP.
 fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-
     // The server is frozen before vipcast starts, so vipcast has no history for it. Its kernel still accepts
     // connections.
-    cluster.servers.get(1).context("no API server")?.process()?.freeze()?;
-    let backends = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
-    let spec = cluster.spec(1, &[&bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
-    let spec = spec.flag("loadBalancers", format!("{STATIC_PORT};backends={backends}"));
-    default_deny(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    vipcast.wait_log(&event("balancer_listening"), TIMEOUT)?;
-
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    cluster.server(2)?.process()?.freeze()?;
+    start_balancer(cluster, &bird)?;
     wait_responders(cluster, &[1, 3])?;
 
     // The static backends are not declared as API servers, but the responsive ones identify themselves as such.
@@ -64,24 +57,39 @@ fn run(cluster: &mut Cluster) -> Result<()> {
         (0..CONNECTIONS).try_for_each(|_| cluster.https_at(static_address).map(drop))
     })?;
 
-    cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
+    cluster.server(2)?.process()?.thaw()?;
     wait_responders(cluster, &[1, 2, 3])?;
     let started_connect = clock::now();
     cluster.https(VIP.into())?;
     print_timing("connection latency", clock::since(started_connect));
 
     // A request right after a backend dies must not fail.
-    cluster.servers.first_mut().context("no API server")?.kill();
+    cluster.server(1)?.kill();
     let remaining = responders(cluster)?;
     ensure!(remaining == BTreeSet::from([2, 3]), "responses came from {remaining:?} after one backend was killed");
 
-    // A frozen backend delays clients only until it is detected.
-    let frozen = cluster.servers.get(1).context("no API server")?.process()?;
-    frozen.freeze()?;
+    expect_frozen_backend_skipped(cluster)
+}
+
+/// Starts vipcast on n1 with one load balancer for the discovered API servers, and one that lists them statically.
+fn start_balancer(cluster: &mut Cluster, bird: &Router) -> Result<()> {
+    let backends = [1, 2, 3].map(|number| SocketAddr::new(node_address(number), apiserver::PORT).to_string()).join(" ");
+    let spec = cluster.spec(1, &[bird])?.switch("enableLoadBalancer").flag("controlPlaneHealthCheckAddress", "off");
+    let spec = spec.flag("loadBalancers", format!("{STATIC_PORT};backends={backends}"));
+    default_deny(cluster.site.node(1)?, &[apiserver::PORT, STATIC_PORT])?;
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    vipcast.wait_log(&event("balancer_listening"), TIMEOUT).map(drop)
+}
+
+/// Freezes n2's API server. It delays clients only until it is detected, and is used again once it has thawed.
+fn expect_frozen_backend_skipped(cluster: &mut Cluster) -> Result<()> {
+    cluster.server(2)?.process()?.freeze()?;
     let started = clock::now();
     let mut longest = Duration::ZERO;
     while clock::since(started) < FROZEN_BOUND {
         let request_start = clock::now();
+        // A request that was sent to the frozen backend may fail. Only its duration counts.
         let _ = cluster.https(VIP.into());
         longest = longest.max(clock::since(request_start));
     }
@@ -90,7 +98,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let remaining = responders(cluster)?;
     ensure!(remaining == BTreeSet::from([3]), "responses came from {remaining:?} while one backend is frozen");
 
-    cluster.servers.get(1).context("no API server")?.process()?.thaw()?;
+    cluster.server(2)?.process()?.thaw()?;
     wait::until("the thawed API server to answer again", TIMEOUT, || {
         ensure!(responders(cluster)?.contains(&2), "not yet");
         Ok(())

@@ -1,22 +1,24 @@
-//! Scenarios 60: VIP binding under interface changes, RTNL contention and large numbers of VIPs.
+//! Scenarios 60: binding the VIP. This module covers interfaces that disappear, and nodes that cannot change their
+//! addresses.
 
-use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
-use std::path::Path;
+mod scale;
+mod sharing;
+
+use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use super::expect::{PREFIX6, Watch, print_timing};
-use super::neighbors::start_arp_and_bgp;
+use super::neighbors::ArpAndBgp;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Cut, Net, VIP, VIP6, node_address, node_address6};
+use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Conf, Kind};
 use crate::parts::rtnl;
 use crate::parts::vipcast::Spec;
 use crate::site::{PREFIX, Site};
@@ -48,40 +50,38 @@ pub(super) const BINDING: &[Scenario] = &[
     Scenario {
         name: "60-flushed",
         description: "a VIP removed by another program is rebound immediately and stays advertised",
-        run: Run::Site(flushed),
+        run: Run::Site(sharing::flushed),
     },
     Scenario {
         name: "60-two-vipcasts",
         description: "two instances on one node leave each other's VIPs alone and clean up after a dead instance",
-        run: Run::Site(two_vipcasts),
+        run: Run::Site(sharing::two_vipcasts),
     },
     Scenario {
         name: "60-other-copy",
         description: "connections of another program that shares the address survive removal of the VIP",
-        run: Run::Site(other_copy),
+        run: Run::Site(sharing::other_copy),
     },
     Scenario {
         name: "60-many",
         description: "10,000 VIPs under one lease are advertised without a session reset and withdrawn when the API is \
              unreachable",
-        run: Run::Cluster(many),
+        run: Run::Cluster(scale::many),
     },
     Scenario {
         name: "60-add-and-remove",
         description: "adding and removing 2,000 VIPs by reload affects neither sessions nor the existing route",
-        run: Run::Site(add_and_remove),
+        run: Run::Site(scale::add_and_remove),
     },
     Scenario {
         name: "60-two-leases",
         description: "VIPs with separate leases have different leaders and hand over independently",
-        run: Run::Cluster(two_leases),
+        run: Run::Cluster(sharing::two_leases),
     },
 ];
 
 /// The interface that the VIP is bound to.
 const DEVICE: &str = "vip0";
-/// The second vipcast's VIP.
-const OTHER_VIP: &str = "10.88.0.41";
 
 fn create_device(node: &Host) -> Result<()> {
     // A failed scenario may have left the device behind.
@@ -95,6 +95,7 @@ fn delete_device(node: &Host) -> Result<()> {
     node.ip(&format!("link del {DEVICE}")).map(drop)
 }
 
+/// Without an election, the route follows the existence of the interface.
 fn interface_recreated(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let node = site.node(1)?.clone();
@@ -117,6 +118,7 @@ fn interface_recreated(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// The leader's interface is deleted, so it cannot bind the VIP and hands over.
 fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let nodes = [cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone()];
@@ -149,14 +151,20 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
     nodes.iter().try_for_each(delete_device)
 }
 
-/// Modifies a vipcast's configuration.
-type Misconfigure = fn(Spec) -> Spec;
+/// A way to prevent a node from serving an IPv6 address.
+struct Misconfiguration {
+    apply: fn(Spec) -> Spec,
+    /// Part of the reason that the node must report in its candidate Lease.
+    reason: &'static str,
+}
 
-/// Ways to prevent a node from serving an IPv6 address, each with the reason that the node must report.
-const MISCONFIGURATIONS: [(Misconfigure, &str); 3] = [
-    (|spec| spec.flag("interface", DEVICE), "disable_ipv6)"),
-    (|spec| spec.drop_capability("net_admin"), "CAP_NET_ADMIN"),
-    (|spec| spec.flag("bgpPeerOptions", "*;families=ipv4"), "the peer did not negotiate this address family"),
+const MISCONFIGURATIONS: [Misconfiguration; 3] = [
+    Misconfiguration { apply: |spec| spec.flag("interface", DEVICE), reason: "disable_ipv6)" },
+    Misconfiguration { apply: |spec| spec.drop_capability("net_admin"), reason: "CAP_NET_ADMIN" },
+    Misconfiguration {
+        apply: |spec| spec.flag("bgpPeerOptions", "*;families=ipv4"),
+        reason: "the peer did not negotiate this address family",
+    },
 ];
 
 /// Each misconfigured node takes the lease from the previous one and fails too. The last hands over to a working node.
@@ -167,21 +175,22 @@ fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
     node.sysctl(&[&format!("net.ipv6.conf.{DEVICE}.disable_ipv6=1")])?;
 
     let mut vipcasts = Vec::new();
-    for (number, (misconfigure, expected_reason)) in (1..).zip(MISCONFIGURATIONS) {
-        let spec = misconfigure(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
+    for (number, misconfiguration) in (1..).zip(MISCONFIGURATIONS) {
+        let spec = (misconfiguration.apply)(cluster.spec(number, &[&gobgpd])?.flag("address", VIP6));
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
         cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
         wait::until(&format!("n{number} to report the failure"), TIMEOUT, || {
             let candidate = cluster.api(1)?.lease_at(&format!("{LEASE}.n{number}"))?.context("nothing was reported")?;
             let reason = candidate.annotation("vipcast.io/reason").unwrap_or_default();
-            ensure!(reason.contains(expected_reason), "unexpected reason: {reason:?}");
+            ensure!(reason.contains(misconfiguration.reason), "unexpected reason: {reason:?}");
             Ok(())
         })?;
     }
 
-    let first = vipcasts.first().context("no vipcast")?;
-    first.term()?;
-    first.wait_exit(TIMEOUT)?;
+    // n1 returns with a working configuration.
+    let n1 = vipcasts.first().context("no vipcast")?;
+    n1.term()?;
+    n1.wait_exit(TIMEOUT)?;
     let spec = cluster.spec(1, &[&gobgpd])?.flag("address", VIP6);
     cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
@@ -194,8 +203,9 @@ const LOCK_DURATION: Duration = Duration::from_secs(3);
 /// The address cannot be removed while the lock is held. If its lifetime ends meanwhile, it is rebound afterwards.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
+/// Another process holds the kernel's RTNL lock, which blocks every address change. The leader must keep serving.
 fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
-    let (gobgpd, vipcasts, probe) = start_arp_and_bgp(cluster)?;
+    let ArpAndBgp { gobgpd, vipcasts, probe } = ArpAndBgp::start(cluster)?;
     let leader = vipcasts.first().context("no vipcast")?;
     let route = gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
@@ -211,7 +221,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     };
     wait::holds("the lease and the route to stay during and after the lock", LOCK_DURATION * 2, || {
         let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
+        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
         ensure!(gobgpd.best(PREFIX)?.as_ref() == Some(&route), "the route changed");
         Ok(())
     })?;
@@ -222,178 +232,4 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     print_timing("longest LAN outage with RTNL locked for 3 s", outage);
     timing!(outage < MAX_GAP, "the outage lasted {outage:?}");
     Ok(())
-}
-
-/// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
-fn vips() -> Vec<String> {
-    (0..40).flat_map(|third| (0..250).map(move |last| format!("10.90.{third}.{}", last + 1))).collect()
-}
-
-fn many(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let node = cluster.site.node(1)?.clone();
-    let file = node.file("many.yaml");
-    write_vips(&file, &vips())?;
-    let spec = cluster.spec(1, &[&bird])?.without("address").env("config_file", file.display());
-    let start = clock::now();
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-
-    wait::until("all routes", TIMEOUT * 6, || expect_route_count(&bird, vips().len()))?;
-    print_timing("all VIPs are announced after", clock::since(start));
-
-    // Removing one address must not cost any route. The observation covers several renewals.
-    node.ip("address del 10.90.0.1/32 dev lo")?;
-    wait::holds("all routes to stay", Duration::from_secs(6), || expect_route_count(&bird, vips().len()))?;
-
-    // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
-    expect_one_session(&vipcast.output())?;
-
-    let cut = clock::now();
-    cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    wait::until("no routes", TIMEOUT * 6, || expect_route_count(&bird, 0))?;
-    print_timing("API partition to all VIPs withdrawn", clock::since(cut));
-    wait::until("all to be unbound", TIMEOUT * 2, || {
-        // 127.0.0.1 and ::1 stay.
-        let remaining = node.addresses("lo")?.len();
-        ensure!(remaining <= 2, "{remaining} addresses are still bound");
-        Ok(())
-    })?;
-    print_timing("API partition to all VIPs unbound", clock::since(cut));
-    Ok(())
-}
-
-fn expect_route_count(bird: &Router, count: usize) -> Result<()> {
-    let actual = bird.count()?;
-    ensure!(actual == count, "BIRD has {actual} routes");
-    Ok(())
-}
-
-/// Checks that the session was established once and is still up.
-fn expect_one_session(log: &str) -> Result<()> {
-    let times_established = log.matches("to=Established").count();
-    ensure!(times_established == 1 && !log.contains("from=Established"), "the session was reset");
-    Ok(())
-}
-
-fn write_vips(file: &Path, vips: &[String]) -> Result<()> {
-    let head = "apiVersion: vipcast.io/v1alpha1\nkind: Config\n";
-    Ok(std::fs::write(file, format!("{head}vips: [{}]\n", vips.join(", ")))?)
-}
-
-fn add_and_remove(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let file = site.node(1)?.file("vips.yaml");
-    let first = vec![VIP.to_string()];
-    write_vips(&file, &first)?;
-    let spec = site.spec(1, &[&bird]).without("address").env("config_file", file.display());
-    let vipcast = site.vipcast(1, &spec)?;
-    let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-
-    let mut all = first.clone();
-    all.extend(vips().into_iter().take(2000));
-    for _ in 0..2 {
-        write_vips(&file, &all)?;
-        wait::until("2001 routes", TIMEOUT, || expect_route_count(&bird, 2001))?;
-        write_vips(&file, &first)?;
-        wait::until("1 route", TIMEOUT, || expect_route_count(&bird, 1))?;
-    }
-
-    ensure!(bird.best(PREFIX)?.as_ref() == Some(&route), "the first VIP's route changed");
-    expect_one_session(&vipcast.output())?;
-    vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
-}
-
-fn two_leases(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let other = format!("{OTHER_VIP}/32");
-    let first = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-
-    let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
-    let second = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
-    let route = bird.wait_best(&other, node_address(2), TIMEOUT)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-    cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP))?;
-
-    second.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
-    first.term()?;
-    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
-    first.wait_exit(TIMEOUT)?;
-    cluster.wait_holder("n2", TIMEOUT)?;
-
-    ensure!(bird.best(&other)?.as_ref() == Some(&route), "the other lease's route changed");
-    second.never_logged(&event("route_withdrawn").field("prefix", &other))?;
-
-    // Both VIPs are withdrawn when their leader stops.
-    second.term()?;
-    second.wait_exit(TIMEOUT)?;
-    bird.wait_gone(PREFIX, None, TIMEOUT)?;
-    bird.wait_gone(&other, None, TIMEOUT)
-}
-
-fn flushed(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-
-    let node = site.node(1)?;
-
-    // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
-    let start = clock::now();
-    node.ip(&format!("address del {VIP}/32 dev lo"))?;
-    let is_bound = || node.expect_bound("lo", IpAddr::V4(VIP));
-    wait::promptly("the VIP to be bound again", Duration::from_secs(1), is_bound)?;
-    print_timing("the VIP was removed; bound again after", clock::since(start));
-    vipcast.never_logged(&event("route_withdrawn"))
-}
-
-fn two_vipcasts(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let node = site.node(1)?.clone();
-    let other_vip = OTHER_VIP.parse()?;
-    let first = site.spec(1, &[&gobgpd]);
-    let second = site.spec(1, &[&bird]).flag("address", OTHER_VIP);
-
-    let _first = first.start(&node)?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-
-    let other = second.start_as("second", &node)?;
-    bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(1), TIMEOUT)?;
-    node.expect_bound("lo", VIP.into())?;
-
-    // After a kill and a restart with another VIP, the stale VIP is removed and the first instance's VIP stays.
-    other.kill();
-    node.expect_bound("lo", other_vip)?;
-    let third = "10.88.0.42";
-    let _other = second.flag("address", third).start_as("second", &node)?;
-    bird.wait_best(&format!("{third}/32"), node_address(1), TIMEOUT)?;
-    wait::until("the stale VIP to be removed", TIMEOUT, || node.expect_unbound("lo", other_vip))?;
-    node.expect_bound("lo", VIP.into())
-}
-
-fn other_copy(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let node = site.node(1)?.clone();
-    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
-    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-
-    create_device(&node)?;
-    node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
-    let (mut client, mut server) = node.in_namespace(|| {
-        let listener = TcpListener::bind((VIP, 7000))?;
-        let client = TcpStream::connect((VIP, 7000))?;
-        Ok((client, listener.accept()?.0))
-    })?;
-
-    vipcast.term()?;
-    vipcast.wait_exit(TIMEOUT)?;
-    node.expect_unbound("lo", IpAddr::V4(VIP))?;
-
-    client.write_all(b"still here")?;
-    let mut received = [0; 10];
-    server.read_exact(&mut received).context("the connection was reset")?;
-    ensure!(&received == b"still here", "received {received:?}");
-    delete_device(&node)
 }

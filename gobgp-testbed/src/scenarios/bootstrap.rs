@@ -7,30 +7,25 @@ mod guides;
 mod machines;
 mod members;
 mod ordinary;
+mod packages;
 mod rbac;
+mod startup;
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use anyhow::{Result, ensure};
 
-use super::expect::print_timing;
-use super::{Run, Scenario, TIMEOUT};
+use super::{Run, Scenario};
 use crate::cluster::Cluster;
-use crate::events::{Pattern, event};
-use crate::lab::{VIP, node_address};
-use crate::parts::api::{Api, LEASE};
+use crate::lab::VIP;
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::pki::Pair;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::{Spec, socket};
-use crate::process::Process;
+use crate::parts::router::Router;
+use crate::parts::vipcast::Spec;
 use crate::site::PREFIX;
-use crate::{clock, paths, wait};
 
 /// The scenarios of this module.
 pub(super) const BOOTSTRAP: &[Scenario] = &[
@@ -38,7 +33,7 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         name: "56-before-the-api",
         description: "a static pod waits for its API server and a usable kubeconfig (missing, a directory, empty), \
              then advertises",
-        run: Run::Cluster(starts_before_api),
+        run: Run::Cluster(startup::starts_before_api),
     },
     Scenario {
         name: "56-rights-come-late",
@@ -89,12 +84,12 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
         name: "56-packages",
         description: "the guides install, upgrade and uninstall the chart, the kustomize base and the Services \
              DaemonSet on a kubeadm cluster",
-        run: Run::Site(machines::packages),
+        run: Run::Site(packages::run),
     },
     Scenario {
         name: "56-join",
         description: "an added node stays passive until it joins, then becomes a candidate",
-        run: Run::Cluster(join),
+        run: Run::Cluster(startup::join),
     },
     Scenario {
         name: "56-k3s-rke2",
@@ -105,14 +100,14 @@ pub(super) const BOOTSTRAP: &[Scenario] = &[
 
 /// The timeout for an API server to start.
 const API_START: Duration = Duration::from_secs(120);
-const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+/// The name of kubeadm's binding, and of the group to which it grants `cluster-admin`.
 const BINDING: &str = "kubeadm:cluster-admins";
 
 /// The files and credentials that kubeadm creates on a node.
 struct Kubeadm {
     /// `/etc/kubernetes`.
     dir: PathBuf,
-    /// A client in the group that [`BINDING`] grants permissions to.
+    /// A client in the group that [`BINDING`] names.
     admin: Pair,
     /// A client in `system:masters`.
     super_admin: Pair,
@@ -144,34 +139,12 @@ impl Kubeadm {
     }
 }
 
-/// Deletes the role binding, which an earlier scenario may have left behind.
-fn delete_binding(cluster: &Cluster) -> Result<()> {
-    cluster.api(1)?.delete(&format!("{BINDINGS}/{BINDING}"))
-}
-
-/// Creates the role binding as kubeadm does.
-fn create_binding(api: &Api) -> Result<()> {
-    let binding = json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
-        "metadata": {"name": BINDING},
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
-        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": BINDING}],
-    });
-    api.create(BINDINGS, &binding)
-}
-
-/// Returns a node's API server.
-fn server(cluster: &mut Cluster, number: u8) -> Result<&mut ApiServer> {
-    let server = cluster.servers.get_mut(usize::from(number) - 1);
-    server.with_context(|| format!("n{number} has no API server"))
-}
-
 /// Kills all API servers except that of node 1, and returns it.
 fn keep_first_server_only(cluster: &mut Cluster) -> Result<&mut ApiServer> {
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
-    server(cluster, 1)
+    cluster.server(1)
 }
 
 /// Fails if the node has the VIP bound or the router has a route to it.
@@ -180,128 +153,4 @@ fn expect_not_announced(cluster: &Cluster, router: &Router, number: u8) -> Resul
     let paths = router.paths(PREFIX)?;
     ensure!(paths.is_empty(), "{} has {paths:?}", router.kind());
     Ok(())
-}
-
-fn api_unavailable(reason: &str) -> Pattern {
-    event("api_unavailable").level("ERROR").field_has("reason", reason)
-}
-
-/// Counts the log lines of a level.
-fn count_lines(vipcast: &Process, level: &str) -> usize {
-    vipcast.log().since_last_start().lines().filter(|line| line.contains(level)).count()
-}
-
-/// The log must not fill up while vipcast waits for something that it cannot influence.
-const MAX_LOG_LINES: usize = 12;
-
-fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let kubeadm = Kubeadm::on(cluster, 1)?;
-    let masters = kubeadm.super_admin.clone();
-    keep_first_server_only(cluster)?.kill();
-    let vipcast = cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_established(node_address(1), TIMEOUT)?;
-
-    // The kubeconfig is missing, then a directory, then empty, and finally valid.
-    let path = kubeadm.admin_conf();
-    vipcast.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
-    fs::create_dir(&path)?;
-    vipcast.wait_log(&api_unavailable("it is a directory"), TIMEOUT)?;
-    fs::remove_dir(&path)?;
-    fs::write(&path, "")?;
-    vipcast.wait_log(&api_unavailable("it is empty"), TIMEOUT)?;
-    kubeadm.write(cluster, "admin.conf", &masters)?;
-    vipcast.wait_log(&event("api_endpoints").field_has("endpoints", "https://127.0.0.1:6443"), TIMEOUT)?;
-    vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
-    expect_not_announced(cluster, &bird, 1)?;
-
-    let first = server(cluster, 1)?;
-    first.restart()?;
-    let ready_watch = first.watch_ready()?;
-    first.wait_ready(API_START)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let routed = clock::now();
-    let ready =
-        wait::until("the API server to be ready", TIMEOUT, || ready_watch.ready_at().context("it is not ready"))?;
-    print_timing("first /readyz 200 to the route", routed.saturating_sub(ready));
-
-    vipcast.alive()?;
-    let warnings = count_lines(&vipcast, " WARN ");
-    let errors = count_lines(&vipcast, "ERROR");
-    ensure!(
-        warnings <= MAX_LOG_LINES && errors <= MAX_LOG_LINES,
-        "{warnings} warnings and {errors} errors: {}",
-        vipcast.output()
-    );
-
-    // On a single-node control plane, the route returns after a restart.
-    vipcast.terminate(TIMEOUT)?;
-    bird.wait_gone(PREFIX, None, TIMEOUT)?;
-    cluster.site.vipcast(1, &kubeadm.spec(cluster, 1, &bird)?)?;
-    bird.wait_best(PREFIX, node_address(1), TIMEOUT).map(drop)
-}
-
-/// n3 has the same manifest as n1 and n2, but no kubeconfig or API server yet.
-fn join(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let kubeadm = Kubeadm::on(cluster, 3)?;
-    let masters = kubeadm.super_admin.clone();
-    server(cluster, 3)?.kill();
-
-    let mut existing: Vec<Rc<Process>> = Vec::new();
-    for number in [1, 2] {
-        let spec = cluster.spec(number, &[&bird])?;
-        existing.push(cluster.site.vipcast(number, &spec)?);
-        bird.wait_established(node_address(number), TIMEOUT)?;
-    }
-    let leader = cluster.wait_leader(TIMEOUT)?;
-
-    let joining = cluster.site.vipcast(3, &kubeadm.spec(cluster, 3, &bird)?)?;
-    bird.wait_established(node_address(3), TIMEOUT)?;
-    joining.wait_log(&api_unavailable("there is no kubeconfig"), TIMEOUT)?;
-    let before: Vec<IpAddr> = bird.paths(PREFIX)?.iter().map(|path| path.next_hop).collect();
-    ensure!(before == [node_address(leader)], "BIRD has paths through {before:?}");
-
-    kubeadm.write(cluster, "admin.conf", &masters)?;
-    server(cluster, 3)?.restart()?;
-    server(cluster, 3)?.wait_ready(API_START)?;
-    wait_healthy(cluster, 3)?;
-    ensure!(cluster.wait_leader(TIMEOUT)? == leader, "the VIP moved when a node joined");
-
-    for vipcast in &existing {
-        vipcast.term()?;
-    }
-    cluster.wait_holder("n3", TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(3), TIMEOUT)?;
-    joining.alive()
-}
-
-/// Waits until a node reports in its own Lease that it is healthy.
-fn wait_healthy(cluster: &Cluster, number: u8) -> Result<()> {
-    let path = format!("{LEASE}.n{number}");
-    wait::until(&format!("n{number} to be a healthy candidate"), TIMEOUT, || {
-        let lease = cluster.api(1)?.lease_at(&path)?.context("nothing was reported")?;
-        let health = lease.annotation("vipcast.io/fitness").unwrap_or_default();
-        ensure!(health == "fit", "the reported health is {health:?}");
-        Ok(())
-    })
-}
-
-/// Creates an empty directory to replace `/etc`, where vipcast searches for default files.
-fn etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
-    let dir = cluster.site.node(number)?.file("etc");
-    let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(&dir)?;
-    Ok(dir)
-}
-
-/// Starts vipcast on a node with `etc` mounted over `/etc`.
-fn with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Process> {
-    let host = cluster.site.node(number)?;
-    let program = paths::vipcast()?;
-    host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {
-        command.args(["-m", "sh", "-c", "mount --bind \"$1\" /etc && shift && exec \"$@\"", "sh"]);
-        command.arg(etc).arg(program).args(spec.args());
-        command.env("control_socket", socket("vipcast", host));
-    })
 }

@@ -21,6 +21,8 @@ pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
     run: Run::Site(without_capabilities),
 }];
 
+/// Three peers: an ordinary one, an unnumbered one whose discovery needs a raw socket, and a passive one that needs
+/// port 179.
 fn without_capabilities(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let passive_peer = Kind::Frr.address();
@@ -37,21 +39,26 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
     wait_equal(&bird, &[1])?;
 
-    let unnumbered = Watch::on_interface(&vipcast, uplink).wait_failure()?;
+    // The log names the capability that each of the other two peers lacks.
+    let reason = Watch::on_interface(&vipcast, uplink).wait_failure()?;
     let net_raw = "NET_RAW";
-    ensure!(unnumbered.contains(net_raw), "{unnumbered:?}");
+    ensure!(reason.contains(net_raw), "the reason is {reason:?}");
 
     let net_bind = "CAP_NET_BIND_SERVICE";
     let failure = event("bgp_passive_failed").field("peer", format!("{passive_peer}:179"));
     vipcast.wait_log(&failure.mentions("0.0.0.0:179").mentions(net_bind), TIMEOUT)?;
 
+    // So does the status.
     let control = Control::of(site.node(1)?);
     wait::until("the status to report both errors", TIMEOUT, || {
         let status = control.status(started)?;
         let peers = status.items_at("/peers").iter();
         let errors: Vec<&str> = peers.filter_map(|peer| peer.get("last_error").and_then(Value::as_str)).collect();
         let count_errors = |fragment: &str| errors.iter().filter(|error| error.contains(fragment)).count();
-        ensure!(errors.len() == 2 && count_errors(net_raw) == 1 && count_errors(net_bind) == 1, "{errors:#?}");
+        ensure!(
+            errors.len() == 2 && count_errors(net_raw) == 1 && count_errors(net_bind) == 1,
+            "the errors are {errors:#?}"
+        );
         Ok(())
     })
 }

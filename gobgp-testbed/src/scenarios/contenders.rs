@@ -1,4 +1,7 @@
-//! Scenario 8: interoperability with current and old client-go leader election, and duplicate identities.
+//! Scenario 8: interoperability with client-go's leader election, which kube-vip uses.
+//!
+//! The *contender* is a small program built with a current or an old client-go. It competes with vipcast for a Lease.
+//! Timings such as 5/3/1 are the lease duration, the renew deadline and the retry period in seconds.
 
 mod contest;
 mod duplicate_identity;
@@ -8,19 +11,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
+pub(super) use duplicate_identity::{same_identity, second_vipcast};
+
+use self::contest::{Contest, IDENTITY, wait_takeovers};
 use super::TIMEOUT;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::api::LEASE;
+use crate::parts::api::{LEASE, LEASES};
 use crate::parts::client_go::{Timing, Version};
 use crate::parts::router::{Conf, Kind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
-use contest::{Contest, IDENTITY, wait_takeovers};
-
-pub(super) use duplicate_identity::{same_identity, second_vipcast};
 
 /// The bound for an immediate takeover on a busy machine.
 const PROMPT_BOUND: Duration = Duration::from_secs(2);
@@ -81,8 +84,8 @@ fn vipcast_shuts_down(cluster: &mut Cluster, contests: &mut [Contest]) -> Result
         let released = contest.wait_vipcast_exit()?;
         let acquired = contest.contender()?.wait_event("started leading", TIMEOUT)?;
         let took = acquired.saturating_sub(released);
-        let what = "vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)";
-        contest.print_timing(what, took);
+        let label = "vipcast releases the lease -> contender leads (polling every 1 to 2.2 retry periods)";
+        contest.print_timing(label, took);
         timing!(took < contest.timing.max_poll_interval() + PROMPT_BOUND, "the contender took {took:?}");
         contest.expect_no_route()?;
     }
@@ -151,17 +154,19 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     contest.start_vipcast_with(cluster, Timing::FAST)?;
     contest.wait_vipcast_follows()?;
 
+    // vipcast warns about the different durations.
     let warning = event("lease_duration_mismatch");
     let line = contest.vipcast_line(&warning)?;
     ensure!(line.get("level") == Some(&json!("WARN")), "unexpected level: {line}");
     ensure!(line.get("theirs") == Some(&json!(15)), "unexpected duration of the holder: {line}");
     ensure!(line.get("ours") == Some(&json!(5)), "unexpected local duration: {line}");
 
+    // It honors the holder's duration, not its own.
     contest.contender()?.process().freeze()?;
     let before = contest.lease(cluster)?;
     wait::holds("the frozen contender's lease", FREEZE, || {
         let current = contest.lease(cluster)?;
-        ensure!(current == before, "{:#}", current.0);
+        ensure!(current == before, "the Lease changed: {:#}", current.0);
         Ok(())
     })?;
 
@@ -174,6 +179,7 @@ pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     })?;
     contest.expect_no_route()?;
 
+    // A takeover waits for the holder's duration too.
     contest.kill_contender()?;
     let outages = wait_takeovers(cluster, std::slice::from_ref(&contest), Contest::node_name)?;
     let [outage] = outages[..] else { bail!("expected one takeover") };
@@ -198,13 +204,13 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Another client holds the Lease and then replaces its spec with `released_spec`.
-fn expect_takeover_after_release(cluster: &mut Cluster, what: &str, released_spec: Value) -> Result<()> {
+fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, released_spec: Value) -> Result<()> {
     cluster.reset()?;
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let now = "2026-01-01T00:00:00.000000Z";
     let held = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
         "leaseTransitions": 3});
-    put(cluster, held)?;
+    put_lease(cluster, held)?;
 
     let spec = cluster.spec(1, &[&gobgpd])?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -212,11 +218,11 @@ fn expect_takeover_after_release(cluster: &mut Cluster, what: &str, released_spe
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
     let released = clock::wall();
-    put(cluster, released_spec)?;
+    put_lease(cluster, released_spec)?;
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
     let took = lease.time("acquireTime")?.saturating_sub(released);
 
-    println!("    figure: released by {what} -> vipcast takes it: {:.3} s", took.as_secs_f64());
+    println!("    figure: released by {release_form} -> vipcast takes it: {:.3} s", took.as_secs_f64());
     timing!(took < PROMPT_BOUND, "the takeover took {took:?}");
     ensure!(lease.transitions() == 4, "transitions: {}", lease.transitions());
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -224,14 +230,13 @@ fn expect_takeover_after_release(cluster: &mut Cluster, what: &str, released_spe
 }
 
 /// Creates or replaces the control plane's Lease.
-fn put(cluster: &Cluster, spec: Value) -> Result<()> {
+fn put_lease(cluster: &Cluster, spec: Value) -> Result<()> {
     let api = cluster.api(1)?;
     let mut lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "plndr-cp-lock", "namespace": "kube-system"}, "spec": spec});
 
-    let (collection, _) = LEASE.rsplit_once('/').context("invalid Lease path")?;
     let (code, body) = match api.lease()? {
-        None => api.request("POST", collection, Some(&lease))?,
+        None => api.request("POST", LEASES, Some(&lease))?,
         Some(existing) => {
             let version = existing.0.pointer("/metadata/resourceVersion").cloned();
             if let Some(metadata) = lease.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -240,6 +245,6 @@ fn put(cluster: &Cluster, spec: Value) -> Result<()> {
             api.request("PUT", LEASE, Some(&lease))?
         }
     };
-    ensure!(matches!(code, 200 | 201), "{code} {body}");
+    ensure!(matches!(code, 200 | 201), "failed to write the Lease: {code} {body}");
     Ok(())
 }

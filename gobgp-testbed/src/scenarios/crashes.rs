@@ -35,6 +35,7 @@ const CRASHES_IN_A_ROW: u32 = 10;
 /// How long each process in the crash loop runs. Ten of them fit into a minute.
 const UPTIME: Duration = Duration::from_secs(2);
 
+/// A router and three nodes, of which n1 leads.
 struct Fixture {
     bird: Rc<Router>,
     n1: Rc<Process>,
@@ -73,6 +74,7 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, Spec::lease_timer_only)?;
     let before = current_lease(cluster)?.transitions();
 
+    // First crash: n1 resumes its lease.
     fixture.n1.kill();
     fixture.bird.wait_gone(PREFIX, None, TIMEOUT)?;
     let started = clock::now();
@@ -85,6 +87,7 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     let is_recorded = lease.annotation("vipcast.io/resumed").is_some();
     ensure!(is_recorded, "the Lease does not record the resumption: {:#}", lease.0);
 
+    // Second crash: another node takes over.
     n1.kill();
     let killed = clock::now();
     let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
@@ -118,6 +121,7 @@ fn crash_loop(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Waits for `uptime`, and fails if the process exits meanwhile.
 fn expect_running_for(vipcast: &Process, uptime: Duration) -> Result<()> {
     let deadline = clock::now() + uptime;
     wait::until("the process to reach its uptime", uptime + TIMEOUT, || {

@@ -1,7 +1,6 @@
 //! Scenario 24: checks vipcast's messages with ExaBGP and Wireshark.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::Path as FilePath;
 use std::process::Command;
 
@@ -10,7 +9,7 @@ use anyhow::{Result, ensure};
 use super::expect::{PREFIX6, Watch, external, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::capture;
-use crate::lab::{Net, VIP, VIP6, node_address};
+use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::Capture;
 use crate::parts::router::{Conf, Kind, Neighbor, Path};
@@ -33,18 +32,15 @@ pub(super) const DECODERS: &[Scenario] = &[
 
 const PASSWORD: &str = "correct-horse";
 
-fn address6(host: u8) -> IpAddr {
-    IpAddr::V6(Net::Data.v6(host))
-}
-
+/// n1 has the right password on an IPv4 and an IPv6 session, and n2 a wrong one.
 fn exabgp(site: &mut Site) -> Result<()> {
     let kind = Kind::Exabgp;
-    let neighbors = [node_address(1), address6(11), node_address(2)];
+    let neighbors = [node_address(1), node_address6(1), node_address(2)];
     let neighbors =
         neighbors.map(|peer| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(peer) }).to_vec();
     let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
 
-    let peers = [kind.address(), address6(kind.number())];
+    let peers = [kind.address(), kind.address6()];
     let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
     for peer in peers {
         spec = spec.md5_peer(peer, kind.asn(), PASSWORD);
@@ -53,7 +49,7 @@ fn exabgp(site: &mut Site) -> Result<()> {
 
     // The same route arrives over both sessions.
     let ipv4_path = external(node_address(1), None);
-    let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: address6(11), ..ipv4_path.clone() };
+    let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..ipv4_path.clone() };
     wait_paths(&router, PREFIX, &[ipv4_path.clone(), ipv4_path])?;
     wait_paths(&router, PREFIX6, &[ipv6_path.clone(), ipv6_path])?;
 
@@ -71,6 +67,8 @@ fn exabgp(site: &mut Site) -> Result<()> {
 const MALFORMED: &str =
     "(bgp || bfd) && (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
+/// Captures a session with FRR from OPEN to Cease, including a route refresh, and compares the decoded fields with the
+/// configuration.
 fn wireshark(site: &mut Site) -> Result<()> {
     let kind = Kind::Frr;
     let node = node_address(1);
@@ -86,26 +84,28 @@ fn wireshark(site: &mut Site) -> Result<()> {
     let vipcast = site.vipcast(1, &spec)?;
 
     router.wait_best(PREFIX, node, TIMEOUT)?;
-    router.wait_best(PREFIX6, address6(11), TIMEOUT)?;
+    router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
     router.wait_bfd(node, "up", TIMEOUT, |session| session.is_up())?;
     router.request_refresh(node)?;
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
+
+    // State 0 is AdminDown, which vipcast sends on shutdown.
     wait::until("the last BFD packet in the capture", TIMEOUT, || {
-        let output = read(capture.file(), "bfd.sta == 0", &["bfd.diag"])?;
+        let output = decode(capture.file(), "bfd.sta == 0", &["bfd.diag"])?;
         ensure!(!output.is_empty(), "none yet");
         Ok(())
     })?;
 
     let file = capture.file();
-    let malformed = read(file, &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
+    let malformed = decode(file, &format!("{MALFORMED} && ip.src == {node}"), &["frame.number", "_ws.expert.message"])?;
     ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     expect_fields(file, &format!("bgp && ip.src == {node}"), BGP_FIELDS)?;
     expect_fields(file, &format!("bfd && ip.src == {node}"), BFD_FIELDS)?;
 
-    let bgp_segments = read(file, "bgp", &["frame.number"])?.len();
-    let bfd_packets = read(file, "bfd", &["frame.number"])?.len();
+    let bgp_segments = decode(file, "bgp", &["frame.number"])?.len();
+    let bfd_packets = decode(file, "bfd", &["frame.number"])?.len();
     println!("    segments with BGP {bgp_segments}, BFD packets {bfd_packets}");
     Ok(())
 }
@@ -167,7 +167,7 @@ const BFD_FIELDS: &[Field] = &[
 /// Checks the fields of the packets that match `filter`.
 fn expect_fields(file: &FilePath, filter: &str, fields: &[Field]) -> Result<()> {
     let names: Vec<&str> = fields.iter().map(|field| field.name).collect();
-    let lines = read(file, filter, &names)?;
+    let lines = decode(file, filter, &names)?;
 
     for (column, field) in fields.iter().enumerate() {
         let cells = lines.iter().filter_map(|line| line.split('|').nth(column));
@@ -179,7 +179,7 @@ fn expect_fields(file: &FilePath, filter: &str, fields: &[Field]) -> Result<()> 
 }
 
 /// Returns one line for each packet that matches `filter`. `|` separates fields, and commas separate a field's values.
-pub(super) fn read(file: &FilePath, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
+pub(super) fn decode(file: &FilePath, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
     let mut tshark = Command::new("tshark");
     tshark.arg("-r").arg(file).args(["-Y", filter, "-T", "fields", "-E", "separator=|"]);
     tshark.args(fields.iter().flat_map(|field| ["-e", field]));

@@ -1,19 +1,18 @@
 //! Scenarios 62: DHCP addresses for the control plane and for Services.
 
+mod service;
+
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Run, Scenario, TIMEOUT, services};
-use crate::cluster::Cluster;
+use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6};
 use crate::parts::dhcp::{Kind as Program, Server, wait_link_local};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
-use crate::scenarios::expect::timed;
 use crate::site::Site;
 use crate::wait;
 
@@ -34,32 +33,36 @@ pub(super) const DHCP: &[Scenario] = &[
         name: "62-dhcp-service",
         description: "a Service requesting 0.0.0.0 gets one DHCP lease, which survives failover and is released on \
              deletion",
-        run: Run::Cluster(service),
+        run: Run::Cluster(service::run),
     },
 ];
 
+/// The DNS name of the VIP, under which the nodes request their lease.
 const NAME: &str = "api.cluster.example";
 /// The DHCP server's host number.
-const NUMBER: u8 = 60;
+const SERVER_HOST: u8 = 60;
 /// Address pools as the first and last host number: the initial one, and the one after a server restart.
 const FIRST_POOL: (u8, u8) = (200, 209);
 const SECOND_POOL: (u8, u8) = (210, 219);
 /// A pool whose first address, which Kea offers first, belongs to another host.
 const OCCUPIED_POOL: (u8, u8) = (OCCUPANT, 229);
+/// The host number of a host that uses an address of the pool.
 const OCCUPANT: u8 = 220;
 
 fn prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
+/// Runs an address change with each server implementation, then a simultaneous start.
 fn ddns(site: &mut Site) -> Result<()> {
-    let host = site.host("dhcp", NUMBER)?;
+    let host = site.host("dhcp", SERVER_HOST)?;
     for program in [Program::Dnsmasq, Program::Kea] {
         address_change(site, &host, program)?;
     }
     simultaneous_start(site, &host)
 }
 
+/// Two nodes advertise the same leased addresses, and both follow when a new server assigns another one.
 fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let server = Server::start(program, host, FIRST_POOL)?;
@@ -110,9 +113,9 @@ fn simultaneous_start(site: &mut Site, host: &Host) -> Result<()> {
         vipcasts.push(site.vipcast(number, &spec.flag("address", NAME).switch("ddns"))?);
     }
 
-    let first = wait_owner(site, &server, None)?;
-    vipcasts.get(usize::from(first) - 1).context("no such node")?.kill();
-    wait_owner(site, &server, Some(first))?;
+    let owner = wait_owner(site, &server, None)?;
+    vipcasts.get(usize::from(owner) - 1).context("no such node")?.kill();
+    wait_owner(site, &server, Some(owner))?;
 
     // Kea offers a different address for each request, even if all come from the same client identifier.
     let (lowest, highest) = FIRST_POOL;
@@ -137,18 +140,21 @@ fn wait_owner(site: &Site, server: &Server, previous: Option<u8>) -> Result<u8> 
     })
 }
 
+/// n1 declines the addresses of another host, n2 shares the ones that n1 leased instead, and both keep them through a
+/// restart of the server.
 fn conflict_and_restart(site: &mut Site) -> Result<()> {
-    let host = site.host("dhcp", NUMBER)?;
+    let host = site.host("dhcp", SERVER_HOST)?;
     site.host("occupant", OCCUPANT)?;
     let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPANT).into(), Net::Data.v6(OCCUPANT).into()];
     let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
 
+    // n1 declines the first offers and leases other addresses.
     wait_link_local(site.node(1)?)?;
-    let first = site.vipcast(1, &dual_stack_spec(site, 1, &bird))?;
+    let n1 = site.vipcast(1, &dual_stack_spec(site, 1, &bird))?;
     for address in occupied {
-        first.wait_log(&event("dhcp_declined").field("address", address), TIMEOUT)?;
+        n1.wait_log(&event("dhcp_declined").field("address", address), TIMEOUT)?;
     }
     wait_logged(&server, &["DHCP4_DECLINE_LEASE ", "DHCP6_DECLINE_LEASE "])?;
     let leased = wait::until("n1 to advertise two other addresses", TIMEOUT, || {
@@ -164,13 +170,13 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
 
     // n1 answers the probes of n2.
     wait_link_local(site.node(2)?)?;
-    let second = site.vipcast(2, &dual_stack_spec(site, 2, &bird))?;
+    let n2 = site.vipcast(2, &dual_stack_spec(site, 2, &bird))?;
     wait::until("n2 to bind the same addresses", TIMEOUT, || {
         let bound = site.node(2)?.addresses(Net::Data.device())?;
         ensure!(leased.iter().all(|address| bound.contains(address)), "n2 has {bound:?}");
         Ok(())
     })?;
-    second.never_logged(&event("dhcp_declined"))?;
+    n2.never_logged(&event("dhcp_declined"))?;
 
     // The server restarts without its leases.
     drop(server);
@@ -180,7 +186,7 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
         ensure!(leases == leased, "leases: {leases:?}");
         Ok(())
     })?;
-    for vipcast in [first, second] {
+    for vipcast in [n1, n2] {
         vipcast.never_logged(&event("route_withdrawn"))?;
         vipcast.terminate(TIMEOUT)?;
     }
@@ -208,12 +214,13 @@ fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, 
     vipcast.terminate(TIMEOUT)
 }
 
+/// Waits until the DHCP server receives a request that was sent to its own address from `vip`.
 fn wait_unicast_renewal(server: &Host, vip: IpAddr) -> Result<()> {
-    let rule = format!("ip saddr {vip} ip daddr {} udp dport 67 counter", Net::Data.v4(NUMBER));
+    let rule = format!("ip saddr {vip} ip daddr {} udp dport 67 counter", Net::Data.v4(SERVER_HOST));
     server.nft(&format!("table ip renewals {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"))?;
     wait::until("a unicast renewal from the VIP", TIMEOUT, || {
         let table = server.exec("nft", &["list table ip renewals"])?;
-        ensure!(!table.contains("packets 0 "), "{table}");
+        ensure!(!table.contains("packets 0 "), "the table is {table}");
         Ok(())
     })?;
     server.nft("delete table ip renewals")
@@ -238,68 +245,4 @@ fn expect_route(router: &Router, address: IpAddr, node: u8) -> Result<()> {
     let paths = router.paths(&prefix(address))?;
     ensure!(paths.iter().any(|path| path.next_hop == next_hop), "no path to {address} via {next_hop}: {paths:?}");
     Ok(())
-}
-
-fn service(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let host = cluster.site.host("dhcp", NUMBER)?;
-    let server = Server::start(Program::Dnsmasq, &host, FIRST_POOL)?;
-    let api = cluster.api(1)?;
-    api.grant_events()?;
-    let web = Service::at(&api, "web", "0.0.0.0")?;
-    web.set_endpoints("a", &[ready_on("n1")])?;
-
-    let mut vipcasts = Vec::new();
-    for number in 1..=3 {
-        let spec = on_data_network(services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
-    }
-
-    let address = wait::until("the Service's address to be announced", TIMEOUT, || {
-        let leases = server.leases()?;
-        let [address] = leases[..] else { bail!("the server's leases: {leases:?}") };
-        expect_route(&bird, address, 1)?;
-        Ok(address)
-    })?;
-    web.wait_status(&[&address.to_string()], TIMEOUT)?;
-    web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), TIMEOUT)?;
-
-    vipcasts.first().context("no vipcast")?.kill();
-    wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, 2))?;
-
-    // Wait until the new owner has renewed the lease at least once.
-    let before = server.record()?;
-    wait::until("the lease to be renewed", TIMEOUT, || {
-        ensure!(server.record()? != before, "not yet");
-        Ok(())
-    })?;
-
-    timed(
-        "Service deletion to DHCP release",
-        || web.delete(),
-        || {
-            wait::until("the lease to end", TIMEOUT * 2, || {
-                let leases = server.leases()?;
-                ensure!(leases.is_empty(), "remaining leases: {leases:?}");
-                Ok(())
-            })
-        },
-    )?;
-
-    // An offered address that another host uses is declined, and reported in an Event.
-    drop(server);
-    cluster.site.host("occupant", OCCUPANT)?;
-    let server = Server::start(Program::Kea, &host, OCCUPIED_POOL)?;
-    wait_logged(&server, &["DHCP4_STARTED"])?;
-
-    let conflicting = Service::at(&api, "conflicting", "0.0.0.0")?;
-    wait::until("an Event about the declined address", TIMEOUT, || {
-        let events = conflicting.events()?;
-        let address = Net::Data.v4(OCCUPANT).to_string();
-        let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
-        ensure!(events.iter().any(is_decline), "Events: {events:?}");
-        Ok(())
-    })?;
-    conflicting.delete()?;
-    wait_logged(&server, &["DHCP4_DECLINE_LEASE "])
 }

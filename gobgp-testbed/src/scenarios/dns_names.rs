@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::dhcp::on_data_network;
+use super::expect::{PREFIX6, hosts_with, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind};
-use crate::scenarios::expect::{PREFIX6, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -25,6 +25,8 @@ pub(super) const NAMES: Scenario = Scenario {
 const NAME: &str = "api.cluster.example";
 const NEW_PREFIX: &str = "10.88.0.41/32";
 
+/// With BGP, startup waits for the name, and a changed address is advertised before the old one is withdrawn. The same
+/// follows in ARP mode.
 fn run(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = site.node(1)?.clone();
@@ -37,6 +39,7 @@ fn run(site: &mut Site) -> Result<()> {
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     bird.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
 
+    // The IPv4 address changes.
     let moved = clock::now();
     node.names(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(NEW_PREFIX, node_address(1), TIMEOUT)?;
@@ -62,16 +65,16 @@ fn run(site: &mut Site) -> Result<()> {
 /// In ARP mode, neighbors reach both the old and the new address during the change.
 fn arp_mode(site: &mut Site) -> Result<()> {
     // Two probes on one host would write to the same log.
-    let neighbor = site.host("neighbour", 70)?;
-    let other = site.host("prober", 231)?;
-    let nodes = [(1, site.node(1)?.clone()), (2, site.node(2)?.clone())];
-    let resolve_to = |vip| nodes.iter().try_for_each(|(_, node)| node.names(&format!("{vip} {NAME}\n")));
+    let neighbor = neighbor_host(site)?;
+    let prober = site.host("prober", 231)?;
+    let nodes = [site.node(1)?.clone(), site.node(2)?.clone()];
+    let resolve_to = |vip| nodes.iter().try_for_each(|node| node.names(&format!("{vip} {NAME}\n")));
     let old = IpAddr::from(Net::Data.v4(75));
     let new = IpAddr::from(Net::Data.v4(76));
 
     let interval = Duration::from_millis(10);
-    let first = Probe::start(&neighbor, old, interval)?;
-    let second = Probe::start(&other, new, interval)?;
+    let old_probe = Probe::start(&neighbor, old, interval)?;
+    let new_probe = Probe::start(&prober, new, interval)?;
     resolve_to(old)?;
 
     // ARP mode always elects a leader, and two of the three members are a quorum.
@@ -80,19 +83,15 @@ fn arp_mode(site: &mut Site) -> Result<()> {
         site.vipcast(number, &spec.flag("address", NAME))?;
     }
     let leader = wait::until("a node to bind the VIP", TIMEOUT, || {
-        for (number, node) in &nodes {
-            if node.addresses(Net::Data.device())?.contains(&old) {
-                return Ok(*number);
-            }
-        }
-        bail!("no node has {old}")
+        hosts_with(&nodes, old)?.first().copied().with_context(|| format!("no node has {old}"))
     })?;
 
-    let first_reply = first.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
+    // The old address still answers after the new one has begun to.
+    let first_reply = old_probe.wait_reply(leader, Duration::ZERO, TIMEOUT)?;
     resolve_to(new)?;
-    let moved = second.wait_reply(leader, first_reply, TIMEOUT)?;
-    first.wait_reply(leader, moved, TIMEOUT)?;
-    let lost = first.lost(first_reply)?;
+    let moved = new_probe.wait_reply(leader, first_reply, TIMEOUT)?;
+    old_probe.wait_reply(leader, moved, TIMEOUT)?;
+    let lost = old_probe.lost(first_reply)?;
     ensure!(lost == 0, "{lost} pings to the old address were lost");
     Ok(())
 }

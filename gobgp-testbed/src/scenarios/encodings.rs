@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use anyhow::{Context, Result, ensure};
 
 use super::bfd::{direct_peer, multihop_peer};
-use super::conformance::{AS, NUMBER, open_with};
-use super::decoders::read;
+use super::conformance::{AS, SPEAKER_HOST, open_with};
+use super::decoders::decode;
 use super::unnumbered::link_local;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
@@ -28,10 +28,12 @@ pub(super) const ENCODINGS: Scenario = Scenario {
 
 /// Larger than 16 bits, so that a peer without four-octet AS numbers gets `AS_TRANS`.
 const LOCAL_AS: u32 = 4_200_000_001;
+/// The device at both ends of the unnumbered link.
 const CABLE: &str = "cable0";
-const VIPS: u32 = 1000;
+/// More IPv4 VIPs than fit into one UPDATE.
+const VIP_COUNT: u32 = 1000;
 /// As many standard communities as fit (3072 bytes of them).
-const COMMUNITIES: u16 = 767;
+const COMMUNITY_COUNT: u16 = 767;
 
 /// Slow timers, so that a busy machine does not look like a path failure.
 const SLOW_BFD: Bfd = Bfd { tx: 300, rx: 300, multiplier: 5 };
@@ -42,21 +44,22 @@ const CAPTURE_FILTER: &str = "tcp port 179 or udp port 3784 or udp port 4784 or 
 const MALFORMED: &str = "sll.pkttype == 4 && (bgp || bfd || icmpv6) && \
     (_ws.malformed || _ws.expert.severity == error || _ws.expert.group == malformed)";
 
+/// Gives n1 five peers that each need another encoding, and has Wireshark decode everything that n1 sends to them.
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let capture = Capture::on_all_devices(&node, CAPTURE_FILTER)?;
     let node_link_local = routers(site, &node)?;
     let (_middle, far) = site.lab.far_host()?;
     multihop_router(site, &far)?;
-    let host = site.host("scripted", NUMBER)?;
-    let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(NUMBER), 179)))?;
+    let host = site.host("scripted", SPEAKER_HOST)?;
+    let listener = Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), 179)))?;
 
     let vipcast = site.vipcast(1, &spec(site))?;
     let mut session = listener.accept(TIMEOUT)?;
     establish(&mut session)?;
 
-    for (what, filter) in expected_encodings(node_link_local) {
-        wait_sent(&capture, what, &filter)?;
+    for encoding in expected_encodings(node_link_local) {
+        wait_sent(&capture, encoding.name, &encoding.filter)?;
     }
     wait::until("all VIPs, packed", TIMEOUT, || expect_all_vips(&capture))?;
 
@@ -66,16 +69,16 @@ fn run(site: &mut Site) -> Result<()> {
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    let malformed = read(capture.file(), MALFORMED, &["frame.number", "_ws.expert.message"])?;
+    let malformed = decode(capture.file(), MALFORMED, &["frame.number", "_ws.expert.message"])?;
     ensure!(malformed.is_empty(), "Wireshark reports {malformed:?}");
     Ok(())
 }
 
 /// Waits until the node has sent a packet that matches the display filter.
-fn wait_sent(capture: &Capture, what: &str, filter: &str) -> Result<()> {
-    wait::until(&format!("{what} in the capture"), TIMEOUT, || {
-        let found = read(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
-        ensure!(!found.is_empty(), "no packet matches {filter}");
+fn wait_sent(capture: &Capture, name: &str, filter: &str) -> Result<()> {
+    wait::until(&format!("{name} in the capture"), TIMEOUT, || {
+        let frames = decode(capture.file(), &format!("sll.pkttype == 4 && {filter}"), &["frame.number"])?;
+        ensure!(!frames.is_empty(), "no packet matches {filter}");
         Ok(())
     })
 }
@@ -118,11 +121,11 @@ fn start_bird(site: &mut Site, host: &Host, neighbor: Neighbor) -> Result<()> {
 /// Consecutive addresses from 10.9.0.0.
 fn vips() -> Vec<Ipv4Addr> {
     let first = u32::from(Ipv4Addr::new(10, 9, 0, 0));
-    (first..first + VIPS).map(Ipv4Addr::from).collect()
+    (first..first + VIP_COUNT).map(Ipv4Addr::from).collect()
 }
 
 fn spec(site: &Site) -> Spec {
-    let communities: Vec<String> = (1..=COMMUNITIES).map(|number| format!("65000:{number}")).collect();
+    let communities: Vec<String> = (1..=COMMUNITY_COUNT).map(|number| format!("65000:{number}")).collect();
     let options = [
         format!("{};local-pref=200;community={}", Kind::Gobgpd.address(), communities.join(" ")),
         format!("{};extended-next-hop", Kind::Frr.address6()),
@@ -134,7 +137,7 @@ fn spec(site: &Site) -> Spec {
         .flag("address", addresses.join(","))
         .flag("bgpPeerOptions", options.join(","))
         .plain_peer(Kind::Gobgpd.address(), LOCAL_AS)
-        .plain_peer(IpAddr::V4(Net::Data.v4(NUMBER)), AS.into())
+        .plain_peer(IpAddr::V4(Net::Data.v4(SPEAKER_HOST)), AS.into())
         .peer_text(direct_peer(Kind::Frr.address6(), Kind::Frr.asn(), SLOW_BFD))
         .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), SLOW_BFD))
         .peer_text(format!("unnumbered:{CABLE}"))
@@ -146,40 +149,51 @@ fn establish(session: &mut Session) -> Result<()> {
     session.establish(&open_with(AS, 0, &families))
 }
 
-/// The encodings that must appear in the capture, each with its display filter.
-fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<(&'static str, String)> {
+/// An encoding that must appear in the capture.
+struct Encoding {
+    name: &'static str,
+    /// The Wireshark display filter that matches it.
+    filter: String,
+}
+
+fn encoding(name: &'static str, filter: String) -> Encoding {
+    Encoding { name, filter }
+}
+
+/// The filters use protocol numbers: AS 23456 is `AS_TRANS`, attribute 17 is `AS4_PATH`, and BFD state 3 is Up.
+fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
     let attribute = "bgp.update.path_attribute";
     let next_hop = format!("{attribute}.mp_reach_nlri.next_hop.ipv6");
     let ibgp = Kind::Gobgpd.address();
-    let scripted = Net::Data.v4(NUMBER);
+    let scripted = Net::Data.v4(SPEAKER_HOST);
     let ipv6_peer = Kind::Frr.address6();
     let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == 1");
     let via_link_local = format!("({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})");
 
     vec![
-        ("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == 200")),
-        ("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITIES}")),
-        (
+        encoding("LOCAL_PREF", format!("ip.dst == {ibgp} && {attribute}.local_pref == 200")),
+        encoding("the last community", format!("ip.dst == {ibgp} && {attribute}.community_value == {COMMUNITY_COUNT}")),
+        encoding(
             "AS_TRANS and AS4_PATH",
             format!("ip.dst == {scripted} && {attribute}.as_path_segment.as2 == 23456 && {attribute}.type_code == 17"),
         ),
-        (
+        encoding(
             "IPv4 routes over IPv6",
             format!("ipv6.dst == {ipv6_peer} && {ipv4_nlri} && {next_hop} == {}", node_address6(1)),
         ),
-        ("a link-local next hop", format!("ipv6.src == {node_link_local} && {ipv4_nlri} && {via_link_local}")),
-        ("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == 3784 && bfd.sta == 3")),
-        ("multihop BFD", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
-        ("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),
-        ("a router solicitation", format!("ipv6.src == {node_link_local} && icmpv6.type == 133")),
-        ("an echo request", format!("ipv6.src == {node_link_local} && icmpv6.type == 128")),
+        encoding("a link-local next hop", format!("ipv6.src == {node_link_local} && {ipv4_nlri} && {via_link_local}")),
+        encoding("BFD over IPv6", format!("ipv6.dst == {ipv6_peer} && udp.dstport == 3784 && bfd.sta == 3")),
+        encoding("multihop BFD", "udp.dstport == 4784 && bfd.sta == 3".to_owned()),
+        encoding("a router advertisement", format!("ipv6.src == {node_link_local} && icmpv6.type == 134")),
+        encoding("a router solicitation", format!("ipv6.src == {node_link_local} && icmpv6.type == 133")),
+        encoding("an echo request", format!("ipv6.src == {node_link_local} && icmpv6.type == 128")),
     ]
 }
 
 /// Checks that every VIP was advertised to the scripted peer.
 fn expect_all_vips(capture: &Capture) -> Result<()> {
-    let filter = format!("sll.pkttype == 4 && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(NUMBER));
-    let lines = read(capture.file(), &filter, &["bgp.nlri_prefix"])?;
+    let filter = format!("sll.pkttype == 4 && ip.dst == {} && bgp.nlri_prefix", Net::Data.v4(SPEAKER_HOST));
+    let lines = decode(capture.file(), &filter, &["bgp.nlri_prefix"])?;
     let prefixes = lines.iter().flat_map(|line| line.split(','));
     let advertised = prefixes.map(str::parse::<Ipv4Addr>).collect::<Result<BTreeSet<_>, _>>().context("no address")?;
     ensure!(advertised == BTreeSet::from_iter(vips()), "{} VIPs in {} segments", advertised.len(), lines.len());

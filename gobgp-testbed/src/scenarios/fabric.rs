@@ -1,4 +1,8 @@
-//! Scenario 45: the AS-path fence, where routes of several leaves meet and MED is not compared.
+//! Scenario 45: the AS-path fence.
+//!
+//! Routers compare MED only between routes from the same neighbor AS, so in a leaf-spine fabric a lower MED does not
+//! displace the stale route of a dead leader. With the fence, each leader prepends fewer ASes than its predecessor
+//! (docs/design/bgp.md).
 
 mod holders;
 mod reach;

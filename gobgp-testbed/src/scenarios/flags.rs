@@ -6,10 +6,12 @@ mod differential;
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use super::expect::external;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
+use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
 use crate::parts::router::{Conf, Kind};
 use crate::parts::vipcast::socket;
@@ -79,18 +81,24 @@ fn old_start(site: &mut Site) -> Result<()> {
     process.terminate(TIMEOUT)?;
 
     let output = process.output();
-    let mut warnings = Vec::new();
-    for line in output.lines() {
-        let line: serde_json::Value = serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}"))?;
-        if let (Some(option), Some(text)) = (line.get("option"), line.get("message")) {
-            warnings.push(format!("{}: {}", option.as_str().unwrap_or_default(), text.as_str().unwrap_or_default()));
-        }
-    }
+    let warnings = option_warnings(&output)?;
 
     // kube-vip's own generator wrote these variables, so none may cause a warning.
     ensure!(warnings.is_empty(), "the warnings are {warnings:#?}");
     println!("    figure: announced from {} old variables, {} warnings", OLD_ENVIRONMENT.len(), warnings.len());
     Ok(())
+}
+
+/// The lines of a JSON log that concern an option, each as `option: message`.
+fn option_warnings(log: &str) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    for line in log.lines() {
+        let line: Value = serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}"))?;
+        if line.get("option").is_some() && line.get("message").is_some() {
+            warnings.push(format!("{}: {}", line.text_at("/option"), line.text_at("/message")));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns the body and the status code of the response from the health port.
@@ -116,11 +124,12 @@ fn healthz(site: &mut Site) -> Result<()> {
 
     for address in ["127.0.0.1", "[::1]", "10.77.0.11"] {
         let output = query(&node, address, "/healthz")?;
-        ensure!(output == "OK\n 200", "{address}: {output:?}");
+        ensure!(output == "OK\n 200", "/healthz at {address} returned {output:?}");
     }
     let output = query(&node, "127.0.0.1", "/metrics")?;
-    ensure!(output.ends_with(" 404"), "{output:?}");
+    ensure!(output.ends_with(" 404"), "the output is {output:?}");
 
+    // A frozen process fails the probe.
     vipcast.freeze()?;
     ensure!(query(&node, "127.0.0.1", "/healthz").is_err(), "a frozen process answered");
     vipcast.thaw()?;

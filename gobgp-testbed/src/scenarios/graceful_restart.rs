@@ -5,14 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
 
 use super::control::Control;
-use super::expect::Undo;
+use super::expect::{MAIN_SLICE, Undo, dual_stack, wait_first_reply};
 use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, VIP, VIP6, node_address};
+use crate::host::Host;
+use crate::lab::{Lab, Net, VIP, VIP6, node_address};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
@@ -40,26 +40,28 @@ const LONG_RESTART_TIME: u16 = 120;
 /// A restart time in seconds that expires while the scenario waits.
 const SHORT_RESTART_TIME: u16 = 1;
 
+/// Whether a router's kernel has the routes to some addresses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Routes {
     Present,
     Absent,
 }
 
+/// BIRD and FRR as Graceful Restart helpers, and the flags of the only node.
 struct Fixture<'a> {
     cluster: &'a mut Cluster,
     routers: [Rc<Router>; 2],
     spec: Spec,
 }
 
+/// Kills, stops and drains the node while clients ping a dual-stack Service through both routers.
 fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
-    let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &families)?;
+    let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{VIP},{VIP6}"))], &dual_stack())?;
     web.set_endpoints("four", &[ready_on("n1")])?;
     web.set_endpoints6("six", &[ready_on("n1")])?;
     let obsolete = Service::at(&api, "old", DELETED)?;
-    obsolete.set_endpoints("a", &[ready_on("n1")])?;
+    obsolete.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let mut fixture = Fixture::new(cluster)?;
     let served = [IpAddr::V4(VIP), IpAddr::V6(VIP6)];
@@ -69,20 +71,9 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     fixture.wait_routes(&all, Routes::Present)?;
 
     // One client forwards through each router.
-    let site = &fixture.cluster.site;
-    let interval = Duration::from_millis(5);
-    let behind_frr = site.lab.host("client2", &[(Net::Client, 11)])?;
-    behind_frr.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
-    behind_frr.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
-    let mut probes = Vec::new();
-    for client in [&site.lab.client, &behind_frr] {
-        for vip in served {
-            probes.push(Probe::start(client, vip, interval)?);
-        }
-    }
-    for probe in &probes {
-        wait::until("a reply", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
-    }
+    let lab = &fixture.cluster.site.lab;
+    let behind_frr = client_behind_frr(lab)?;
+    let probes = start_probes([&lab.client, &behind_frr], served)?;
     let from = clock::now();
 
     // The routers keep the routes after a crash and after a shutdown.
@@ -118,6 +109,28 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
     web.delete()
 }
 
+/// Creates a second client, whose default router is FRR.
+fn client_behind_frr(lab: &Lab) -> Result<Host> {
+    let client = lab.host("client2", &[(Net::Client, 11)])?;
+    client.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
+    client.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
+    Ok(client)
+}
+
+/// Pings each VIP from each client, and waits for the first replies.
+fn start_probes(clients: [&Host; 2], vips: [IpAddr; 2]) -> Result<Vec<Probe>> {
+    let mut probes = Vec::new();
+    for client in clients {
+        for vip in vips {
+            probes.push(Probe::start(client, vip, Duration::from_millis(5))?);
+        }
+    }
+    for probe in &probes {
+        wait_first_reply(probe)?;
+    }
+    Ok(probes)
+}
+
 impl<'a> Fixture<'a> {
     /// Starts both routers with their documented configurations, which use dynamic neighbors.
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
@@ -134,7 +147,9 @@ impl<'a> Fixture<'a> {
     /// Starts vipcast and waits until both routers have its End-of-RIB.
     fn start(&mut self, restart_time: u16) -> Result<Rc<Process>> {
         let vipcast = self.spawn(restart_time)?;
-        self.wait_sent(&vipcast, "end_of_rib")?;
+        for router in &self.routers {
+            vipcast.wait_log(&event("end_of_rib").field("peer", peer(router)), TIMEOUT)?;
+        }
         Ok(vipcast)
     }
 
@@ -153,16 +168,10 @@ impl<'a> Fixture<'a> {
         Ok(vipcast)
     }
 
+    /// Starts vipcast at the debug level, at which it logs End-of-RIB.
     fn spawn(&mut self, restart_time: u16) -> Result<Rc<Process>> {
         let spec = self.spec.clone().flag("bgpGracefulRestart", restart_time).flag("log", -4);
         self.cluster.site.vipcast(1, &spec)
-    }
-
-    fn wait_sent(&self, vipcast: &Process, name: &'static str) -> Result<()> {
-        for router in &self.routers {
-            vipcast.wait_log(&event(name).field("peer", peer(router)), TIMEOUT)?;
-        }
-        Ok(())
     }
 
     /// Checks both routers' kernel routes.
@@ -187,6 +196,7 @@ impl<'a> Fixture<'a> {
         wait::until(&what, TIMEOUT, || self.check_routes(vips, expected))
     }
 
+    /// Checks that both routers keep the routes for [`PAUSE`].
     fn hold_routes(&self, when: &str, vips: &[IpAddr]) -> Result<()> {
         wait::holds(&format!("the routes {when}"), PAUSE, || self.check_routes(vips, Routes::Present))
     }

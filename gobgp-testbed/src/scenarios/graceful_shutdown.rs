@@ -46,7 +46,7 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
 ];
 
 /// How long routes stay advertised with the graceful-shutdown community.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts all four routers with `nodes` as their peers. `asn` gives each router's AS number.
 fn routers(site: &mut Site, asn: impl Fn(Kind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
@@ -65,7 +65,7 @@ fn spec(site: &Site, number: u8, asn: impl Fn(Kind) -> u32, options: impl Fn(Kin
     spec
 }
 
-fn wait_exit(vipcast: &Process) -> Result<()> {
+fn wait_clean_exit(vipcast: &Process) -> Result<()> {
     let status = vipcast.wait_exit(TIMEOUT)?;
     ensure!(status.code() == Some(0), "vipcast exited with {status}");
     Ok(())
@@ -98,7 +98,7 @@ fn shutdown_messages(site: &mut Site) -> Result<()> {
 
     let marks = log_marks(&routers)?;
     vipcast.term()?;
-    wait_exit(&vipcast)?;
+    wait_clean_exit(&vipcast)?;
     for (router, mark) in routers.iter().zip(marks) {
         let kind = router.kind();
         router.log()?.wait_line(mark, &[&cease_log_line(kind, &shutdown_text(kind))], TIMEOUT)?;
@@ -114,6 +114,7 @@ fn shutdown_messages(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// The message that each router must receive. gobgpd gets the default, and 255 octets is the limit (RFC 9003).
 fn shutdown_text(kind: Kind) -> String {
     match kind {
         Kind::Gobgpd => "vipcast is shutting down on this node".to_owned(),
@@ -138,49 +139,51 @@ fn drain(site: &mut Site) -> Result<()> {
     let routers = routers(site, Kind::asn, &[1, 2])?;
     let options = |kind: Kind| match kind {
         Kind::Openbgpd => "shutdown-text=bye".to_owned(),
-        _ => format!("graceful-shutdown={};shutdown-text=bye", DRAIN.as_millis()),
+        _ => format!("graceful-shutdown={};shutdown-text=bye", DRAIN_DELAY.as_millis()),
     };
 
     let n1 = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
-    let first = external(node_address(1), None);
-    let second = external(node_address(2), None);
-    wait_all(&routers, slice::from_ref(&first))?;
+    let n1_path = external(node_address(1), None);
+    let n2_path = external(node_address(2), None);
+    wait_all(&routers, slice::from_ref(&n1_path))?;
     site.vipcast(2, &spec(site, 2, Kind::asn, |_| "shutdown-text=bye".to_owned()))?;
-    let backup = Path { best: false, ..second.clone() };
-    wait_all(&routers, &[first.clone(), backup])?;
+    let backup = Path { best: false, ..n2_path.clone() };
+    wait_all(&routers, &[n1_path.clone(), backup])?;
 
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let marks = log_marks(&routers)?;
 
+    // On SIGTERM, the routers demote the route and the traffic moves while n1 still runs.
     let terminated = clock::now();
     n1.term()?;
     for router in &routers {
-        wait_draining(router, &first, &second)?;
+        wait_draining(router, &n1_path, &n2_path)?;
     }
     let elapsed = clock::since(terminated);
-    timing!(elapsed < DRAIN, "the routers were checked only after {elapsed:?}");
+    timing!(elapsed < DRAIN_DELAY, "the routers were checked only after {elapsed:?}");
     print_timing("SIGTERM to updated attributes on four routers", elapsed);
 
     let moved = probe.wait_reply(2, terminated, TIMEOUT)?;
-    timing!(moved < terminated + DRAIN, "the traffic moved only after the withdrawal");
+    timing!(moved < terminated + DRAIN_DELAY, "the traffic moved only after the withdrawal");
     print_timing("SIGTERM to the first answer of the other node", moved.saturating_sub(terminated));
 
+    // n1 exits only after the delay, with its shutdown message.
     n1.alive().context("vipcast exited before the drain ended")?;
-    wait_exit(&n1)?;
+    wait_clean_exit(&n1)?;
     let lifetime = clock::since(terminated);
-    ensure!(lifetime >= DRAIN, "vipcast exited after only {lifetime:?}");
+    ensure!(lifetime >= DRAIN_DELAY, "vipcast exited after only {lifetime:?}");
     print_timing("SIGTERM to exit, with a 2000 ms drain delay", lifetime);
 
     for (router, mark) in routers.iter().zip(marks) {
-        wait_paths(router, PREFIX, slice::from_ref(&second))?;
+        wait_paths(router, PREFIX, slice::from_ref(&n2_path))?;
         router.log()?.wait_line(mark, &[&cease_log_line(router.kind(), "bye")], TIMEOUT)?;
     }
 
     let outage = probe.longest_gap(terminated, clock::now())?;
     print_timing("longest outage", outage);
-    timing!(outage < DRAIN / 4, "the outage lasted {outage:?}");
+    timing!(outage < DRAIN_DELAY / 4, "the outage lasted {outage:?}");
     site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))
 }
 
@@ -216,23 +219,27 @@ fn wait_marked(router: &Router, route: &Path) -> Result<()> {
 fn drain_ibgp(site: &mut Site) -> Result<()> {
     let asn = |_| NODE_AS;
     let routers = routers(site, asn, &[1, 2])?;
-    let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN.as_millis())))?;
-    let first = Path { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
-    let second = Path { next_hop: node_address(2), ..first.clone() };
+    let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN_DELAY.as_millis())))?;
+    let n1_path = Path { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
+    let n2_path = Path { next_hop: node_address(2), ..n1_path.clone() };
 
-    wait_all(&routers, slice::from_ref(&first))?;
+    wait_all(&routers, slice::from_ref(&n1_path))?;
     site.vipcast(2, &spec(site, 2, asn, |kind| format!("description={kind}")))?;
-    let backup = Path { best: false, ..second.clone() };
-    wait_all(&routers, &[first.clone(), backup])?;
+    let backup = Path { best: false, ..n2_path.clone() };
+    wait_all(&routers, &[n1_path.clone(), backup])?;
 
     let terminated = clock::now();
     n1.term()?;
-    let demoted = Path { local_pref: Some(0), best: false, ..with_graceful_shutdown(first) };
-    wait_all(&routers, &[demoted, second.clone()])?;
-    timing!(clock::since(terminated) < DRAIN, "the routers were checked only after {:?}", clock::since(terminated));
+    let demoted = Path { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
+    wait_all(&routers, &[demoted, n2_path.clone()])?;
+    timing!(
+        clock::since(terminated) < DRAIN_DELAY,
+        "the routers were checked only after {:?}",
+        clock::since(terminated)
+    );
 
-    wait_exit(&n1)?;
-    wait_all(&routers, slice::from_ref(&second))
+    wait_clean_exit(&n1)?;
+    wait_all(&routers, slice::from_ref(&n2_path))
 }
 
 /// With an election, a follower exits immediately. The leader keeps renewing while it drains. If it cannot renew, the
@@ -258,12 +265,14 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
         router.wait_established(node_address(2), TIMEOUT)?;
     }
 
+    // The follower advertises nothing, so it has nothing to drain.
     let terminated = clock::now();
     follower.term()?;
-    wait_exit(follower)?;
+    wait_clean_exit(follower)?;
     print_timing("SIGTERM to follower exit", clock::since(terminated));
     ensure!(clock::since(terminated) < LONG_DRAIN / 2, "the follower drained although it advertised nothing");
 
+    // The leader marks its route and keeps it.
     let terminated = clock::now();
     holder.term()?;
     for router in [&gobgpd, &bird] {
@@ -281,6 +290,7 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
         watch.expect_unchanged()?;
     }
 
+    // Without the API, the renew deadline cuts the drain short.
     let node = cluster.site.node(1)?.clone();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let cut = clock::now();
@@ -289,5 +299,5 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
     }
     print_timing("API partition to withdrawal by a draining leader", clock::since(cut));
     ensure!(clock::since(terminated) < LONG_DRAIN, "the drain ended by itself");
-    wait_exit(holder)
+    wait_clean_exit(holder)
 }

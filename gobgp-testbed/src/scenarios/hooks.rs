@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::control::Control;
-use super::expect::print_timing;
+use super::expect::{neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::Net;
@@ -34,9 +34,10 @@ const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"
 /// A gap between replies that a busy machine can cause.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
+/// A member in ARP mode whose hooks append to `record`. The priorities rank n1 first and n3 second.
 fn spec(site: &Site, number: u8, record: &Path) -> Spec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
-    // The script records `$bgp_peerpass`, so `pids` finds no line if a hook inherits the password.
+    // The script records `$bgp_peerpass`, so `hook_pids` finds no line if a hook inherits the password.
     site.spec(number, &[])
         .without("bgp")
         .switch("arp")
@@ -52,6 +53,7 @@ fn spec(site: &Site, number: u8, record: &Path) -> Spec {
         .flag("hookTimeout", 3)
 }
 
+/// The preferred node n1 assigns a floating IP through an HTTPS hook. All other hooks run [`SCRIPT`].
 fn run(site: &mut Site) -> Result<()> {
     let vip = lan::vip();
     let api = Metal::start(site, &metal::state(0, &[(&vip.to_string(), 32)]))?;
@@ -61,7 +63,7 @@ fn run(site: &mut Site) -> Result<()> {
     fs::write(&record, "")?;
     fs::write(&headers, format!("X-Auth-Token: {TOKEN}\n"))?;
 
-    let first = spec(site, 1, &record)
+    let n1_spec = spec(site, 1, &record)
         .without("gainHookCommand")
         .switch("startAsLeader")
         .flag("failbackDelay", 0)
@@ -70,17 +72,17 @@ fn run(site: &mut Site) -> Result<()> {
         .flag("hookCA", api.ca.display())
         .flag("hookHeadersFile", headers.display());
     let mut nodes = Nodes::default();
-    nodes.start(site, 1, first)?;
+    nodes.start(site, 1, n1_spec)?;
     for number in [2, 3] {
         let spec = spec(site, number, &record);
         nodes.start(site, number, spec)?;
     }
 
-    let probe = Probe::start(&site.host("neighbour", 70)?, vip, Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor_host(site)?, vip, Duration::from_millis(10))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     expect_retries(site, &nodes, &api)?;
     expect_handovers(site, &nodes, &probe, &record)?;
-    lease_timer(site, &mut nodes, &record)
+    expect_priority_after_expiry(site, &mut nodes, &record)
 }
 
 /// Moves the VIP from n1 to n3, whose gain hook hangs, and then to n2.
@@ -90,11 +92,11 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) ->
     fs::write(record, "")?;
     let stopped = clock::now();
     nodes.vipcast(1)?.terminate(TIMEOUT)?;
-    pids(record, "n1 loss")?;
+    hook_pids(record, "n1 loss")?;
     probe.wait_reply(3, stopped, TIMEOUT)?;
     nodes.vipcast(3)?.wait_log(&event("hook_failed").mentions("timed out after 3 s"), TIMEOUT)?;
     wait::until("the retry of the gain hook", TIMEOUT, || {
-        let attempts = pids(record, "n3 gain")?;
+        let attempts = hook_pids(record, "n3 gain")?;
         ensure!(attempts.len() > 1, "none yet");
         Ok(())
     })?;
@@ -105,11 +107,11 @@ fn expect_handovers(site: &Site, nodes: &Nodes, probe: &Probe, record: &Path) ->
     n3_control.run_ok(&["drain"])?;
     probe.wait_reply(2, drained, TIMEOUT)?;
     wait::until("the loss hook to replace the gain hook", TIMEOUT, || {
-        pids(record, "n3 loss")?;
-        let mut running = pids(record, "n3 gain")?;
+        hook_pids(record, "n3 loss")?;
+        let mut running = hook_pids(record, "n3 gain")?;
         running.retain(|pid| Path::new("/proc").join(pid).exists());
         ensure!(running.is_empty(), "the processes {running:?} remain");
-        pids(record, "n2 gain")
+        hook_pids(record, "n2 gain")
     })?;
 
     let outage = probe.longest_gap(stopped, clock::now())?;
@@ -134,12 +136,14 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
     let outputs = [metrics, page("/")?, page("/status")?, control.run(&["status"])?.out];
     // The metrics only count failures. The other outputs show the reason.
     let [_metrics, reports @ ..] = &outputs;
-    ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "{outputs:#?}");
+    ensure!(reports.iter().all(|text| text.contains("HTTP 503")), "the outputs are {outputs:#?}");
 
+    // The hook succeeds once the provider recovers.
     api.set_faults(&[])?;
     control.wait(Duration::ZERO, "/hooks/attempts/gain/success", &json!(1))?;
     ensure!(api.holder(lan::vip())? == Some(1), "the floating IP is not assigned to n1");
 
+    // The token is masked in every output.
     nodes.vipcast(1)?.wait_log(&event("hook_output").mentions("***"), TIMEOUT)?;
     let log = nodes.vipcast(1)?.output();
     let leak = outputs.into_iter().chain([log]).find(|text| text.contains(TOKEN));
@@ -148,26 +152,28 @@ fn expect_retries(site: &Site, nodes: &Nodes, api: &Metal) -> Result<()> {
 }
 
 /// n1 fails back and is killed. Without heartbeats, n2 and n3 see its lease expire at the same time.
-fn lease_timer(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
-    let first = spec(site, 1, record).flag("failbackDelay", 0);
-    nodes.start(site, 1, first)?;
+fn expect_priority_after_expiry(site: &mut Site, nodes: &mut Nodes, record: &Path) -> Result<()> {
+    let n1_spec = spec(site, 1, record).flag("failbackDelay", 0);
+    nodes.start(site, 1, n1_spec)?;
     wait::until("n1 to gain the VIP again", TIMEOUT, || {
-        pids(record, "n1 gain")?;
-        pids(record, "n2 loss")
+        hook_pids(record, "n1 gain")?;
+        hook_pids(record, "n2 loss")
     })?;
     Control::of(site.node(2)?).wait(Duration::ZERO, "/leadership/fit_others", &json!(["n3"]))?;
 
     fs::write(record, "")?;
     nodes.inject(site, 1, Fault::Killed)?;
-    wait::until("a successor's gain hook", TIMEOUT, || pids(record, "n3 gain").or_else(|_| pids(record, "n2 gain")))?;
-    timing!(pids(record, "n3 gain").is_ok(), "n2 claimed the lease before n3");
+    wait::until("a successor's gain hook", TIMEOUT, || {
+        hook_pids(record, "n3 gain").or_else(|_| hook_pids(record, "n2 gain"))
+    })?;
+    timing!(hook_pids(record, "n3 gain").is_ok(), "n2 claimed the lease before n3");
     Ok(())
 }
 
-/// The processes that have run the script for a node and an event. Fails if there is none.
-fn pids(record: &Path, what: &str) -> Result<Vec<String>> {
+/// The processes that have run the script for `node_and_event`, such as "n1 loss". Fails if there is none.
+fn hook_pids(record: &Path, node_and_event: &str) -> Result<Vec<String>> {
     let text = fs::read_to_string(record)?;
-    let prefix = format!("{what} {} ", lan::vip());
+    let prefix = format!("{node_and_event} {} ", lan::vip());
     let pids: Vec<String> = text.lines().filter_map(|line| line.strip_prefix(&prefix)).map(str::to_owned).collect();
     ensure!(!pids.is_empty(), "no {prefix:?} in {text:?}");
     Ok(pids)

@@ -5,10 +5,11 @@ use std::fs;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
+use super::expect::management_address;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{VIP, node_address};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::router::{Conf, Kind, Router};
@@ -48,6 +49,7 @@ enum ServerTrust {
     SkipVerification,
 }
 
+/// Starts a mock health endpoint and a pod that checks it. Dropping either stops it.
 fn start_with_health_check(cluster: &Cluster, number: u8, router: &Router) -> Result<(Healthz, Process)> {
     let check = Healthz::start(cluster.site.node(number)?, Response::Healthy)?;
 
@@ -58,33 +60,39 @@ fn start_with_health_check(cluster: &Cluster, number: u8, router: &Router) -> Re
     Ok((check, vipcast))
 }
 
+/// n1 leads and hands over to n2 on SIGTERM. Neither needs a file outside its mounts.
 fn lifecycle(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let (_first_check, first) = start_with_health_check(cluster, 1, &bird)?;
+    let (_n1_check, n1) = start_with_health_check(cluster, 1, &bird)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    let (_second_check, second) = start_with_health_check(cluster, 2, &bird)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    let (_n2_check, n2) = start_with_health_check(cluster, 2, &bird)?;
+    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
 
-    first.terminate(TIMEOUT)?;
-    first.wait_log(&event("handover_complete"), TIMEOUT)?;
-    ensure!(event("shutdown_complete").matches(&first.log().tail(1)), "{}", first.output());
+    n1.terminate(TIMEOUT)?;
+    n1.wait_log(&event("handover_complete"), TIMEOUT)?;
+    ensure!(event("shutdown_complete").matches(&n1.log().tail(1)), "{}", n1.output());
     cluster.wait_holder("n2", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
-    second.alive()
+    n2.alive()
 }
 
+/// A health check without a configured CA does not trust the API server, although the kubeconfig has the cluster's CA.
 fn https(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let local_url = format!("https://{}:6443/readyz", Net::Management.v4(11));
+    let local_url = format!("https://{}:6443/readyz", management_address(1));
     let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url);
     let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
 
     let line = vipcast.wait_log(&event("health_check_invalid"), TIMEOUT)?;
-    ensure!(line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"), "{line}");
+    ensure!(
+        line.contains("UnknownIssuer") && line.contains("--controlPlaneHealthCheckCAPath"),
+        "the log line is {line}"
+    );
     Ok(())
 }
 
+/// A health check through the VIP would test the leader instead of this node, so vipcast reports it as invalid.
 fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
 

@@ -1,21 +1,23 @@
 //! Scenarios 25 and 26: incoming connections and connection collisions.
 
+mod collision;
+
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 
-use super::expect::{Undo, Watch, expect_not_logged, timed, wait_equal};
+use super::conformance::errors::{COLLISION, REJECTED};
+use super::expect::{Watch, expect_not_logged, print_timing, wait_equal};
 use super::md5_diagnosis::{Counters, counters};
 use super::{Run, Scenario, TIMEOUT};
-use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::scripted::{End, Event, Session, wire};
+use crate::parts::scripted::{End, Event, Session};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::site::{PREFIX, Site};
-use crate::wait;
+use crate::site::Site;
+use crate::{clock, wait};
 
 /// Scenarios for passive and bidirectional connection modes.
 pub(super) const INCOMING: &[Scenario] = &[
@@ -37,19 +39,19 @@ pub(super) const INCOMING: &[Scenario] = &[
     Scenario {
         name: "26-collision",
         description: "ten connection collisions with BIRD and FRR each leave the one session that RFC 4271 requires",
-        run: Run::Site(collision),
+        run: Run::Site(collision::run),
     },
 ];
 
 const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
 
+/// The host number of a host that is not a configured peer.
+const UNKNOWN_HOST: u8 = 60;
+
 /// Non-default BGP ports.
 const VIPCAST_PORT: u16 = 1790;
 const ROUTER_PORT: u16 = 1791;
-
-/// Number of collisions. Each side has the higher BGP Identifier in half of them.
-const ROUNDS: u32 = 10;
 
 /// Configures a router that actively connects to node 1.
 fn active_conf(kind: Kind) -> Conf {
@@ -113,9 +115,10 @@ fn passive(site: &mut Site) -> Result<()> {
 
 /// An unknown host receives Cease / Connection Rejected.
 fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()> {
-    let unknown = site.host("stranger", 60)?;
-    let mut session = Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(60)), 0), node_port(179))?;
-    session.expect(&wire::notification(6, 5, &[]))?;
+    let unknown = site.host("stranger", UNKNOWN_HOST)?;
+    let mut session =
+        Session::dial(&unknown, SocketAddr::new(IpAddr::V4(Net::Data.v4(UNKNOWN_HOST)), 0), node_port(179))?;
+    session.expect(&REJECTED.notification(&[]))?;
     let end = session.next(TIMEOUT)?;
     ensure!(end == Event::End(End::Closed), "the unknown peer's connection ended with {end:?}");
     vipcast.alive()
@@ -127,7 +130,7 @@ fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[Watch<'_
     for (router, session) in routers.iter().zip(sessions) {
         let from = SocketAddr::new(router.kind().address(), 0);
         let mut second = Session::dial(router.host(), from, node_port(179))?;
-        second.expect(&wire::notification(6, 7, &[]))?;
+        second.expect(&COLLISION.notification(&[]))?;
         let lost = session.changes().into_iter().find(|line| line.contains("from=Established"));
         ensure!(lost.is_none(), "a second connection reset the session: {lost:?}");
     }
@@ -139,8 +142,10 @@ fn restart_router(router: &Router, session: &Watch<'_>) -> Result<()> {
     router.stop()?;
     session.wait_change(&["from=Established"])?;
     router.restart()?;
-    let what = format!("{} restarted and reconnected: route restored", router.kind());
-    timed(&what, || Ok(()), || wait_equal(router, &[1])).map(drop)
+    let restarted = clock::now();
+    wait_equal(router, &[1])?;
+    print_timing(&format!("{} restarted and reconnected: route restored", router.kind()), clock::since(restarted));
+    Ok(())
 }
 
 /// Only routers with the correct password connect. The others connect once their password is fixed.
@@ -210,133 +215,4 @@ fn other_ports(site: &mut Site) -> Result<()> {
 fn passive_options(kinds: &[Kind]) -> String {
     let entries = kinds.iter().map(|kind| format!("{};connect=passive", kind.address()));
     entries.collect::<Vec<_>>().join(",")
-}
-
-/// Both ends connect simultaneously. Each round must leave one session, on the connection that RFC 4271 selects.
-fn collision(site: &mut Site) -> Result<()> {
-    let mut routers = Vec::new();
-    for kind in COLLIDING {
-        routers.push(site.router(kind, active_conf(kind))?);
-    }
-
-    let mut by_identifier = 0;
-    let mut by_session = 0;
-    for round in 0..ROUNDS {
-        let preferred = if round % 2 == 0 { Side::Outgoing } else { Side::Incoming };
-        for resolution in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
-            match resolution {
-                Resolution::ByIdentifier => by_identifier += 1,
-                Resolution::ByEstablishedSession => by_session += 1,
-            }
-        }
-    }
-
-    println!("    {by_identifier} decided by Identifier, {by_session} by a session that was up already");
-    ensure!(by_identifier > 0, "no collision was decided by Identifier");
-    Ok(())
-}
-
-/// Routers that keep connecting while an incoming connection is in progress.
-const COLLIDING: [Kind; 2] = [Kind::Bird, Kind::Frr];
-
-/// The direction of a connection, as vipcast logs it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Side {
-    Outgoing,
-    Incoming,
-}
-
-impl Side {
-    fn of(line: &str) -> Option<Self> {
-        if line.contains("connection=\"outgoing\"") {
-            Some(Self::Outgoing)
-        } else if line.contains("connection=\"incoming\"") {
-            Some(Self::Incoming)
-        } else {
-            None
-        }
-    }
-}
-
-/// What decided a collision (RFC 4271 §6.8).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Resolution {
-    ByIdentifier,
-    ByEstablishedSession,
-}
-
-fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Resolution>> {
-    // The routers have 10.77.0.2 and 10.77.0.3.
-    let id = if preferred == Side::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
-    let node = site.node(1)?.clone();
-
-    // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
-    let chains = ["input", "output"].map(|hook| {
-        format!(
-            "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
-             tcp sport 179 tcp flags & psh == psh drop; }}"
-        )
-    });
-    let drop_payload = Undo::table(&node, &chains.join("; "))?;
-
-    let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
-    let sessions: Vec<Watch<'_>> =
-        routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
-    for session in &sessions {
-        for connection in ["outgoing", "incoming"] {
-            session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
-        }
-    }
-
-    drop(drop_payload);
-    let mut resolutions = Vec::new();
-    for (router, session) in routers.iter().zip(&sessions) {
-        router.wait_established(node_address(1), TIMEOUT)?;
-        wait_equal(router, &[1])?;
-        wait_single_connection(&node, router.kind())?;
-        resolutions.push(check_collision(&session.changes(), preferred)?);
-    }
-
-    vipcast.term()?;
-    vipcast.wait_exit(TIMEOUT)?;
-    for router in routers {
-        router.wait_gone(PREFIX, None, TIMEOUT)?;
-    }
-
-    Ok(resolutions)
-}
-
-/// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
-/// established when the OPEN arrived.
-fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
-    let mut up = vec![Side::Outgoing, Side::Incoming];
-    up.retain(|side| {
-        let last_change = changes.iter().rfind(|line| Side::of(line) == Some(*side));
-        last_change.is_some_and(|line| line.contains("to=Established"))
-    });
-    let &[kept] = up.as_slice() else { bail!("expected one established connection, got {up:?}: {changes:#?}") };
-    if kept == preferred {
-        return Ok(Resolution::ByIdentifier);
-    }
-
-    let was_up = position(changes, kept, "to=Established") < position(changes, preferred, "from=OpenSent");
-    ensure!(was_up, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
-    Ok(Resolution::ByEstablishedSession)
-}
-
-/// The index of the connection's first state change that contains `fragment`.
-fn position(changes: &[String], side: Side, fragment: &str) -> Option<usize> {
-    changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment))
-}
-
-/// Waits until exactly one TCP connection with the router is left on the node.
-fn wait_single_connection(node: &Host, kind: Kind) -> Result<()> {
-    wait::until(&format!("one connection with {kind}"), TIMEOUT, || {
-        let address = kind.address().to_string();
-        let text = node.exec("ss", &["-Htn", "state", "established", "dst", &address])?;
-        match text.lines().count() {
-            1 => Ok(()),
-            count => bail!("{count}: {text}"),
-        }
-    })
 }

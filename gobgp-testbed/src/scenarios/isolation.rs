@@ -5,8 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::offset::{Offset, log_time};
-use super::pair::{LO, Pair, VIP_ADDRESS};
+use super::expect::{LO, VIP_ADDRESS};
+use super::offset::{Offset, Tolerance, log_time};
+use super::pair::Pair;
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
 use crate::lab::{Cut, Net};
@@ -16,10 +17,18 @@ use crate::{clock, wait};
 
 /// A hold time long enough for a stale route to outlast any of these scenarios.
 const LONG_HOLD: u16 = 60;
+
+/// The lab's usual hold time, for a scenario in which the sessions stay up.
+const DEFAULT_HOLD: u16 = 9;
 /// Timing tolerance for a loaded machine.
 const SLACK: Duration = Duration::from_secs(1);
 /// A renewal whose response is lost extends the stored lease, but not the holder's own deadline.
 const RETRY: Duration = Duration::from_secs(1);
+
+/// For events whose time is taken from n1's log.
+const LOG_TOLERANCE: Tolerance = Tolerance { early: RETRY, late: SLACK };
+/// For withdrawals, which are observed by polling the routers.
+const WITHDRAWAL_TOLERANCE: Tolerance = Tolerance { early: RETRY.saturating_add(SLACK), late: SLACK };
 
 /// A session was reset at the lease deadline, by its own task or by the watchdog.
 fn session_reset() -> Pattern {
@@ -32,7 +41,7 @@ pub(super) fn expect_reset_by_session(line: &str) -> Result<()> {
     const BY_SESSION: &str = "the lease expired before the withdrawal was delivered: connection reset";
     const BY_WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
     let reason = field(line, "reason").unwrap_or_default();
-    ensure!(reason.ends_with(BY_SESSION) || reason.ends_with(BY_WATCHDOG), "{line}");
+    ensure!(reason.ends_with(BY_SESSION) || reason.ends_with(BY_WATCHDOG), "the log line is {line}");
     timing!(reason.ends_with(BY_SESSION), "the watchdog had to reset the session: {line}");
     Ok(())
 }
@@ -40,37 +49,39 @@ pub(super) fn expect_reset_by_session(line: &str) -> Result<()> {
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::with_lease_timer(cluster, &Kind::ALL, LONG_HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &Kind::ALL, LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Data, Cut::Both)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    let deadline = Pair::grant_deadline(cluster)?;
+    let deadline = Pair::wait_grant_deadline(cluster)?;
 
+    // At its deadline, n1 resets every session, gives up the lease and unbinds the VIP.
     for kind in Kind::ALL {
         let line =
             pair.n1.wait_log_since(mark, &session_reset().field("peer", format!("{}:179", kind.address())), TIMEOUT)?;
-        Offset::of(log_time(&line)?, deadline).expect("a connection was reset", RETRY, SLACK)?;
+        Offset::of(log_time(&line)?, deadline).expect_within(LOG_TOLERANCE, "a connection was reset")?;
         expect_reset_by_session(&line)?;
     }
 
-    for (pattern, what) in [(event("lease_lost"), "lease lost"), (event("address_unbound"), "address unbound")] {
+    for (pattern, step) in [(event("lease_lost"), "lease lost"), (event("address_unbound"), "address unbound")] {
         let line = pair.n1.wait_log_since(mark, &pattern, TIMEOUT)?;
         let offset = Offset::of(log_time(&line)?, deadline);
-        println!("    figure: {what} {offset} the grant deadline");
-        offset.expect(what, RETRY, SLACK)?;
+        println!("    figure: {step} {offset} the grant deadline");
+        offset.expect_within(LOG_TOLERANCE, step)?;
     }
 
     node.expect_unbound(LO, VIP_ADDRESS)?;
 
     let takeover = pair.wait_takeover(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_reply)?);
 
     // All four routers still have the former leader's route, but the MED fence makes it lose.
-    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
+    pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
+    // After the partition, n1 becomes a follower.
     let mark = pair.n1.log().mark();
     cluster.site.lab.heal_all()?;
     pair.n1.wait_log_since(mark, &event("leader_changed").field("holder", "n2"), TIMEOUT)?;
@@ -79,22 +90,22 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
 pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], 9)?;
+    let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], DEFAULT_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
     let cut = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    let deadline = Pair::grant_deadline(cluster)?;
+    let deadline = Pair::wait_grant_deadline(cluster)?;
 
     for offset in pair.wait_withdrawn(deadline)? {
-        offset.expect("a route was gone", RETRY + SLACK, SLACK)?;
+        offset.expect_within(WITHDRAWAL_TOLERANCE, "a route was gone")?;
     }
 
     wait::until("n1 to unbind the VIP", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
     let takeover = pair.wait_takeover(cluster)?;
-    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_answer)?);
+    println!("    figure: outage {:.2?}", pair.probe.longest_gap(cut, takeover.first_reply)?);
 
     let healed = pair.n1.log().mark();
     cluster.site.lab.heal_all()?;
@@ -106,16 +117,16 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 /// Partitions the leader from the API and drops traffic from the routers. They receive the withdrawal but cannot
 /// acknowledge it.
 pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
     cluster.site.lab.cut(&node, Net::Data, Cut::ToHost)?;
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
-    let deadline = Pair::grant_deadline(cluster)?;
+    let deadline = Pair::wait_grant_deadline(cluster)?;
 
     for offset in pair.wait_withdrawn(deadline)? {
-        offset.expect("a route was gone", RETRY + SLACK, SLACK)?;
+        offset.expect_within(WITHDRAWAL_TOLERANCE, "a route was gone")?;
     }
 
     // An unacknowledged withdrawal does not count, so the address stays bound until the connections are reset.
@@ -144,7 +155,7 @@ pub(super) fn one_way_in(cluster: &mut Cluster) -> Result<()> {
 /// A hold timer closes the sessions, and the leader then hands over to the node that still has sessions.
 fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     const HOLD: u16 = 3;
-    let pair = Pair::with_lease_timer(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
@@ -153,7 +164,7 @@ fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
 
     pair.n1.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no BGP session"), TIMEOUT)?;
     let takeover = pair.wait_takeover(cluster)?;
-    println!("    figure: {cut:?}: outage {:.2?}", pair.probe.longest_gap(start, takeover.first_answer)?);
+    println!("    figure: {cut:?}: outage {:.2?}", pair.probe.longest_gap(start, takeover.first_reply)?);
 
     cluster.site.lab.heal_all()?;
     pair.n1.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;

@@ -83,6 +83,7 @@ fn run(cluster: &mut Cluster, failure: Failure, max_outage: Duration, times: usi
         let Impact { near, far, lost, dual_owned, stale_replies } = impact;
         timing!(near < max_outage && far < max_outage, "the outage exceeded {max_outage:?}");
 
+        // A leader that still runs hands over, which overlaps briefly. No ping is lost if it also still has its link.
         let is_lossless = matches!(failure, Failure::Stopped | Failure::ServerDead | Failure::ServerKilled);
         let is_handover = is_lossless || failure == Failure::NoCarrier;
         let overlap = if is_handover { MAX_HANDOVER_OVERLAP } else { Duration::ZERO };
@@ -101,16 +102,19 @@ fn resumed(cluster: &mut Cluster) -> Result<()> {
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
     let from = clock::now();
 
+    // A freeze that is shorter than the lease.
     lan.speaker(holder)?.freeze()?;
     sleep(Duration::from_secs(2));
     lan.speaker(holder)?.thaw()?;
     expect_serving(&probe, holder, from)?;
 
+    // A crash and an immediate restart.
     let killed = clock::now();
     lan.speaker(holder)?.kill();
     lan.start_speaker(holder)?;
     expect_serving(&probe, holder, killed)?;
 
+    // The VIP has never left the leader.
     let next = lan.settle(Duration::ZERO)?;
     let outage = probe.longest_gap(from, clock::now())?;
     print_timing("longest LAN outage", outage);

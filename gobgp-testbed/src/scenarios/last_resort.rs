@@ -1,20 +1,23 @@
 //! Scenario 60: an unhealthy or drained node serves the VIP if there is no better candidate.
 
 use std::fs;
+use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::expect::management_address;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
-use crate::lab::{Net, node_address};
+use crate::lab::{next_node, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::SERVICE_ADDRESS;
 use crate::parts::router::{Conf, Kind};
+use crate::parts::service::SLICES;
 use crate::parts::vipcast::socket;
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
@@ -39,24 +42,24 @@ const ALONE_AFTER: Duration = Duration::from_secs(27);
 /// Longer than an unhealthy leader keeps the lease when other candidates exist.
 const OBSERVATION: Duration = Duration::from_secs(15);
 
+/// Sleeps until a node that started at `started` has concluded that it is the only candidate.
+pub(super) fn wait_until_alone(started: Duration) {
+    sleep(ALONE_AFTER.saturating_sub(clock::since(started)));
+}
+
+/// An unhealthy leader that has seen no other candidate would yield to a possible kube-vip. With a single API server,
+/// it keeps the VIP instead.
 fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
 
-    wait::until("the EndpointSlice to list only the surviving API server", TIMEOUT * 3, || {
-        let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-        let (_, slice) = cluster.api(1)?.request("GET", path, None)?;
-        let endpoints = slice.items_at("/endpoints").iter();
-        let endpoints: Vec<Value> = endpoints.filter_map(|endpoint| endpoint.get("addresses").cloned()).collect();
-        ensure!(endpoints == [json!([Net::Management.v4(11).to_string()])], "{endpoints:?}");
-        Ok(())
-    })?;
+    wait_single_api_endpoint(cluster)?;
 
     // Emulate kube-proxy's DNAT for the API Service, and connect through it as a pod would.
     let node = cluster.site.node(1)?.clone();
-    let local_server = format!("{}:{PORT}", Net::Management.v4(11));
+    let local_server = format!("{}:{PORT}", management_address(1));
     node.nft(&format!(
         "table ip service {{ chain out {{ type nat hook output priority -100; \
          ip daddr {SERVICE_ADDRESS} tcp dport 443 dnat to {local_server}; }}; }}"
@@ -76,22 +79,35 @@ fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
     let before = cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     vipcast.wait_log(&event("api_endpoints").field_has("endpoints", SERVICE_ADDRESS), TIMEOUT)?;
-    wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
-        ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
-        Ok(())
-    })?;
+    wait_until_alone(started);
 
+    // The health check fails, but the API server still accepts writes.
     check.set(Response::Unhealthy)?;
     vipcast.wait_log(&event("unhealthy"), TIMEOUT * 2)?;
     wait::holds("n1 to keep the VIP and the lease", OBSERVATION, || {
         let paths = bird.paths(PREFIX)?;
-        ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
+        ensure!(
+            paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)),
+            "the paths are {paths:?}"
+        );
         let lease = cluster.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
+        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
         Ok(())
     })
 }
 
+/// Waits until the `kubernetes` Service lists only n1's API server.
+fn wait_single_api_endpoint(cluster: &Cluster) -> Result<()> {
+    wait::until("the EndpointSlice to list only the surviving API server", TIMEOUT * 3, || {
+        let (_, slice) = cluster.api(1)?.request("GET", &format!("{SLICES}/kubernetes"), None)?;
+        let endpoints = slice.items_at("/endpoints").iter();
+        let endpoints: Vec<Value> = endpoints.filter_map(|endpoint| endpoint.get("addresses").cloned()).collect();
+        ensure!(endpoints == [json!([management_address(1).to_string()])], "it lists {endpoints:?}");
+        Ok(())
+    })
+}
+
+/// A drained node is a better owner than none. It hands over as soon as another node is undrained.
 fn all_drained(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let mut vipcasts = Vec::new();
@@ -102,14 +118,14 @@ fn all_drained(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
-    let first = cluster.wait_leader(TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(first), TIMEOUT)?;
+    let leader = cluster.wait_leader(TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
 
-    let next = first % 3 + 1;
-    let node = cluster.site.node(next)?;
+    let undrained = next_node(leader);
+    let node = cluster.site.node(undrained)?;
     let socket = socket("vipcast", node).display().to_string();
     node.exec(paths::vipcast()?, &["undrain", "--controlSocket", &socket])?;
     cluster.wait_holder(node.name(), TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(next), TIMEOUT)?;
+    bird.wait_best(PREFIX, node_address(undrained), TIMEOUT)?;
     vipcasts.iter().try_for_each(|vipcast| vipcast.alive())
 }

@@ -1,25 +1,21 @@
 //! Scenarios 1 to 3: lease acquisition, graceful shutdown and crashes.
 
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
 use super::TIMEOUT;
-use super::expect::external;
+use super::expect::{LO, VIP_ADDRESS, wait_only_route};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{VIP, node_address};
+use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
-
-const LO: &str = "lo";
-const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
 
 /// gobgpd, BIRD and one vipcast per requested node. The first vipcast is the leader.
 struct Fixture {
@@ -32,6 +28,7 @@ fn fixture(cluster: &mut Cluster, nodes: &[u8], bird: Conf) -> Result<Fixture> {
     fixture_with(cluster, nodes, bird, |spec| spec)
 }
 
+/// Starts the nodes in order, each with `configure` applied, and waits for their sessions.
 fn fixture_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(Spec) -> Spec) -> Result<Fixture> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let bird = cluster.site.router(Kind::Bird, bird)?;
@@ -50,24 +47,11 @@ fn fixture_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(S
     Ok(Fixture { gobgpd, bird, vipcasts })
 }
 
-/// Checks that the router has exactly one path, through `node`, and returns its MED.
-fn expect_only(router: &Router, node: u8, local_pref: Option<u32>) -> Result<u32> {
-    let next_hop = node_address(node);
-    router.wait_best(PREFIX, next_hop, TIMEOUT)?;
-    let paths = router.paths(PREFIX)?;
-    let med = paths.first().and_then(|path| path.med).context("the leader's route has no MED")?;
-    let expected = Path { local_pref, ..external(next_hop, Some(med)) };
-    ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-    Ok(med)
-}
-
-/// BIRD gives external routes this LOCAL_PREF; gobgpd shows none.
-const BIRD_PREF: Option<u32> = Some(100);
-
+/// Of three nodes, only the leader binds and advertises the VIP, and the client reaches its API server.
 pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
-    let med = expect_only(&fixture.gobgpd, 1, None)?;
-    ensure!(expect_only(&fixture.bird, 1, BIRD_PREF)? == med, "BIRD and gobgpd got different MEDs");
+    let med = wait_only_route(&fixture.gobgpd, 1)?;
+    ensure!(wait_only_route(&fixture.bird, 1)? == med, "BIRD and gobgpd got different MEDs");
 
     cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
     cluster.site.node(2)?.expect_unbound(LO, VIP_ADDRESS)?;
@@ -89,6 +73,7 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
     fixture.gobgpd.wait_gone(PREFIX, Some(peer), TIMEOUT)?;
     fixture.bird.wait_gone(PREFIX, Some(peer), TIMEOUT)?;
 
+    // Both routers received Cease / Administrative Shutdown.
     let address = peer.to_string();
     gobgpd.wait_line(mark, &[&address, "notification", "\"Code\":6", "\"Subcode\":2"], TIMEOUT)?;
     let last_error = fixture.bird.session(peer)?.last_error;
@@ -96,38 +81,41 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
     Ok(())
 }
 
+/// Both nodes shut down, the leader first.
 pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2], Conf::new(Kind::Bird))?;
-    let first = expect_only(&fixture.gobgpd, 1, None)?;
-    shut_down_in_turn(cluster, &fixture, first)
+    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
+    shut_down_in_turn(cluster, &fixture, first_med)
 }
 
-fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first: u32) -> Result<()> {
-    let [one, two] = fixture.vipcasts.as_slice() else { bail!("two vipcasts are needed") };
-    shut_down(cluster, fixture, one, 1)?;
-    let second = expect_only(&fixture.gobgpd, 2, None)?;
-    expect_only(&fixture.bird, 2, BIRD_PREF)?;
-    ensure!(second < first, "the later term's MED {second} is not below {first}");
+/// Shuts down n1, checks that n2's route beats `first_med`, and shuts down n2.
+fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Result<()> {
+    let [n1, n2] = fixture.vipcasts.as_slice() else { bail!("two vipcasts are needed") };
+    shut_down(cluster, fixture, n1, 1)?;
+    let second_med = wait_only_route(&fixture.gobgpd, 2)?;
+    wait_only_route(&fixture.bird, 2)?;
+    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
     cluster.site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
 
     // No candidate remains, so the Lease stays released.
-    shut_down(cluster, fixture, two, 2)?;
+    shut_down(cluster, fixture, n2, 2)?;
     cluster.wait_holder("", Duration::ZERO)?;
     Ok(())
 }
 
+/// Like [`sigterm`], while BIRD sends the nodes 20,000 routes.
 pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
     let mut conf = Conf::new(Kind::Bird);
     conf.flood = 20_000;
     let fixture = fixture(cluster, &[1, 2], conf)?;
-    let first = expect_only(&fixture.gobgpd, 1, None)?;
+    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     // Flap the whole table so that the leader's socket has unread input throughout the shutdown.
     for announced in [false, true, false, true] {
         fixture.bird.flap(announced)?;
     }
 
-    shut_down_in_turn(cluster, &fixture, first)
+    shut_down_in_turn(cluster, &fixture, first_med)
 }
 
 /// Waits for n1's route to disappear with its TCP connection, well before the hold timer expires.
@@ -137,52 +125,49 @@ fn wait_session_closed(router: &Router) -> Result<()> {
     })
 }
 
+/// After SIGKILL the kernel closes the leader's sessions, but its address stays until vipcast runs there again.
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
-    let first = expect_only(&fixture.gobgpd, 1, None)?;
+    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
-    let one = fixture.vipcasts.first().context("no vipcast")?;
-    one.kill();
+    let n1 = fixture.vipcasts.first().context("no vipcast")?;
+    n1.kill();
     wait_session_closed(&fixture.gobgpd)?;
     cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
 
-    let next = wait::until("another node to hold the Lease", TIMEOUT, || {
-        let leader = cluster.wait_leader(Duration::ZERO)?;
-        ensure!(leader != 1, "n1 still holds the Lease");
-        Ok(leader)
-    })?;
-    let second = expect_only(&fixture.gobgpd, next, None)?;
-    expect_only(&fixture.bird, next, BIRD_PREF)?;
-    ensure!(second < first, "the later term's MED {second} is not below {first}");
+    let next = cluster.wait_holder_other_than(1, TIMEOUT)?;
+    let second_med = wait_only_route(&fixture.gobgpd, next)?;
+    wait_only_route(&fixture.bird, next)?;
+    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
 
     // The killed leader's address stays bound until vipcast restarts there as a follower.
     cluster.site.node(1)?.expect_bound(LO, VIP_ADDRESS)?;
     cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?)?;
     wait::until("the old address to be cleaned", TIMEOUT, || cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS))?;
     fixture.gobgpd.wait_established(node_address(1), TIMEOUT)?;
-    expect_only(&fixture.gobgpd, next, None)?;
+    wait_only_route(&fixture.gobgpd, next)?;
     Ok(())
 }
 
 /// Without heartbeats, a killed leader that is back within its lease resumes at once, in a later term.
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture_with(cluster, &[1, 2, 3], Conf::new(Kind::Bird), Spec::lease_timer_only)?;
-    let first = expect_only(&fixture.gobgpd, 1, None)?;
+    let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     fixture.vipcasts.first().context("no vipcast")?.kill();
     wait_session_closed(&fixture.gobgpd)?;
 
     let started = clock::now();
     cluster.site.vipcast(1, &cluster.spec(1, &[&fixture.gobgpd, &fixture.bird])?.lease_timer_only())?;
-    let second = expect_only(&fixture.bird, 1, BIRD_PREF)?;
+    let second_med = wait_only_route(&fixture.bird, 1)?;
     let elapsed = clock::since(started);
     println!("    figure: restart to the route's return in BIRD {} ms", elapsed.as_millis());
 
     // Another node would have to wait for the lease to expire. Measure on BIRD, because gobgpd refuses a peer for 5 s
     // after a lost session.
     timing!(elapsed < Duration::from_secs(3), "the route took {elapsed:?} to return");
-    ensure!(expect_only(&fixture.gobgpd, 1, None)? == second, "BIRD and gobgpd got different MEDs");
-    ensure!(second < first, "the later term's MED {second} is not below {first}");
+    ensure!(wait_only_route(&fixture.gobgpd, 1)? == second_med, "BIRD and gobgpd got different MEDs");
+    ensure!(second_med < first_med, "the later term's MED {second_med} is not below {first_med}");
     cluster.wait_holder("n1", Duration::ZERO)?;
     Ok(())
 }

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::expect::management_address;
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::kubelet::{Account, Kubelet};
 use crate::paths;
@@ -89,6 +89,7 @@ pub(super) fn collection(object: &Value) -> Result<String> {
     })
 }
 
+/// An object's name.
 fn name(object: &Value) -> &str {
     object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default()
 }
@@ -103,10 +104,11 @@ pub(super) fn account(cluster: &Cluster, name: &str, number: u8) -> Result<Accou
     let (code, response) = api.request("POST", &path, Some(&request))?;
     let token = response.pointer("/status/token").and_then(Value::as_str);
     let token = token.with_context(|| format!("no token for {name}: {code} {response}"))?.to_owned();
-    let server = Net::Management.v4(10 + number).to_string();
+    let server = management_address(number).to_string();
     Ok(Account { token, ca: cluster.pki.ca.clone(), server })
 }
 
+/// Creates a service account in kube-system, unless it exists.
 pub(super) fn make_account(api: &Api, name: &str) -> Result<()> {
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name, "namespace": "kube-system"}});

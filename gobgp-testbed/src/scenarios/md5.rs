@@ -70,15 +70,17 @@ fn start(site: &mut Site, number: u8, v4: &str, v6: Option<&str>) -> Result<Rc<P
     site.vipcast(number, &spec)
 }
 
+/// n1 has the right password over IPv4, and one over IPv6 where the routers have none. n2 has a wrong one over IPv4 and
+/// the right one over IPv6. n3 has none.
 pub(super) fn passwords(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for kind in Kind::ALL {
         routers.push(site.router(kind, conf(kind))?);
     }
 
-    let correct = start(site, 1, PASSWORD, Some(PASSWORD))?;
-    let wrong = start(site, 2, WRONG_PASSWORD, Some(PASSWORD))?;
-    let no_password = start(site, 3, "", None)?;
+    let n1 = start(site, 1, PASSWORD, Some(PASSWORD))?;
+    let n2 = start(site, 2, WRONG_PASSWORD, Some(PASSWORD))?;
+    let n3 = start(site, 3, "", None)?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         router.wait_established(node_address6(2), TIMEOUT)?;
@@ -86,9 +88,9 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
 
     for kind in Kind::ALL {
         // Each kind of misconfiguration has its own diagnosis.
-        let local_only = Watch::from_start(&correct, kind.address6());
-        let mismatch = Watch::from_start(&wrong, kind.address());
-        let router_only = Watch::from_start(&no_password, kind.address());
+        let local_only = Watch::from_start(&n1, kind.address6());
+        let mismatch = Watch::from_start(&n2, kind.address());
+        let router_only = Watch::from_start(&n3, kind.address());
         expect_reason("set only in vipcast", kind, &local_only, PEER_HAS_NO_PASSWORD)?;
         expect_reason("mismatch", kind, &mismatch, PASSWORD_MISMATCH)?;
         expect_reason("set only on the router", kind, &router_only, NO_LOCAL_PASSWORD)?;
@@ -98,13 +100,14 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
         expect_only_matching_sessions(router)?;
     }
 
+    // None of the misconfigured sessions was ever up.
     for kind in Kind::ALL {
-        Watch::from_start(&correct, kind.address6()).never_up()?;
-        Watch::from_start(&wrong, kind.address()).never_up()?;
-        Watch::from_start(&no_password, kind.address()).never_up()?;
+        Watch::from_start(&n1, kind.address6()).never_up()?;
+        Watch::from_start(&n2, kind.address()).never_up()?;
+        Watch::from_start(&n3, kind.address()).never_up()?;
     }
 
-    expect_passwords_not_logged(&[&correct, &wrong, &no_password])
+    expect_passwords_not_logged(&[&n1, &n2, &n3])
 }
 
 fn expect_reason(case: &str, kind: Kind, session: &Watch<'_>, expected: &str) -> Result<()> {

@@ -16,6 +16,7 @@ const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
 /// Every case runs against both routers and expects the same diagnosis.
 const ROUTERS: [Kind; 2] = [Kind::Bird, Kind::Frr];
+/// A host number that no host has.
 const UNUSED_HOST: u8 = 250;
 /// Host number of the first case. Later cases use consecutive numbers.
 const FIRST_HOST: u8 = 101;
@@ -155,6 +156,7 @@ struct Trial<'a> {
     host: Host,
 }
 
+/// Runs all [`CASES`] at once, each from its own host.
 pub(super) fn md5(site: &mut Site) -> Result<()> {
     let mut neighbors = Vec::new();
     let mut firewall_rules = Vec::new();
@@ -181,6 +183,7 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
     trials.iter().try_for_each(check_trial)
 }
 
+/// Starts the vipcast of a case on a new host with this number.
 fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>> {
     let host = site.lab.host(&format!("m{number}"), &[(Net::Data, number)])?;
     let mut spec = site.spec(number - NODE_HOST_OFFSET, &[]);
@@ -202,6 +205,7 @@ fn start_trial<'a>(site: &Site, number: u8, case: &'a Case) -> Result<Trial<'a>>
     Ok(Trial { case, vipcast, before, host })
 }
 
+/// Checks the logged diagnosis, and which counters have increased.
 fn check_trial(trial: &Trial<'_>) -> Result<()> {
     let Trial { case, vipcast, before, host } = trial;
     match case.wrong_target {
@@ -264,8 +268,8 @@ pub(super) fn counters(host: &Host) -> Result<Counters<u64>> {
 }
 
 /// Looks a counter up in a line of names and the line of values that follows it.
-fn counter(names: &str, values: &str, wanted: &str) -> Result<u64> {
+fn counter(names: &str, values: &str, counter_name: &str) -> Result<u64> {
     let mut pairs = names.split_whitespace().zip(values.split_whitespace());
-    let (_, value) = pairs.find(|(name, _)| *name == wanted).with_context(|| format!("no {wanted}"))?;
+    let (_, value) = pairs.find(|(name, _)| *name == counter_name).with_context(|| format!("no {counter_name}"))?;
     Ok(value.parse()?)
 }

@@ -5,7 +5,6 @@ mod eip;
 mod faults;
 
 use super::{Run, Scenario};
-use crate::lab::VIP;
 use crate::parts::metal::{Metal, PROJECT, TOKEN};
 use crate::parts::vipcast::Spec;
 
@@ -37,6 +36,9 @@ pub(super) const METAL: &[Scenario] = &[
 /// A token that the API does not know.
 const WRONG_TOKEN: &str = "battery-staple-token";
 
+/// The prefix length of the IP reservation that contains the VIP.
+const RESERVATION_LENGTH: u8 = 32;
+
 /// Replaces the BGP flags of `spec` with those for discovery through the Metal API.
 fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
     let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), Spec::without);
@@ -45,9 +47,4 @@ fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
         .flag("metalCA", metal.ca.display())
         .flag("metalProjectID", PROJECT)
         .env("PACKET_AUTH_TOKEN", TOKEN)
-}
-
-/// The IP reservation that contains the VIP, as address and prefix length.
-fn block() -> (String, u8) {
-    (VIP.to_string(), 32)
 }

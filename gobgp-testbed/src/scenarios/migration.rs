@@ -1,19 +1,20 @@
 //! Scenarios 58: rolling migration from kube-vip to vipcast, and rollback.
 
+mod leftovers;
+
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::expect::print_timing;
-use super::neighbors::of_vip;
+use self::leftovers::{leftover_on_other_node, leftover_on_same_node};
+use super::expect::{hosts_with, neighbor_host, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
-use crate::lan::AddressMonitor;
+use crate::lan::{self, AddressMonitor};
 use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
@@ -21,7 +22,7 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::paths::cached;
 use crate::process::Process;
 use crate::site::PREFIX;
-use crate::{clock, lan, wait};
+use crate::{clock, wait};
 
 /// Scenarios for migrating from kube-vip.
 pub(super) const MIGRATION: &[Scenario] = &[
@@ -96,14 +97,7 @@ impl Mode<'_> {
 
 /// The addresses of the nodes that have the ARP VIP bound.
 fn bound_nodes(cluster: &Cluster) -> Result<Vec<IpAddr>> {
-    let mut owners = Vec::new();
-    for number in 1..=3 {
-        let addresses = cluster.site.node(number)?.addresses(Net::Data.device())?;
-        if addresses.contains(&lan::vip()) {
-            owners.push(node_address(number));
-        }
-    }
-    Ok(owners)
+    Ok(hosts_with(&cluster.site.lab.nodes, lan::vip())?.into_iter().map(node_address).collect())
 }
 
 fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result<Rc<Process>> {
@@ -120,7 +114,7 @@ fn rolling(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn rolling_arp(cluster: &mut Cluster) -> Result<()> {
-    let neighbor = cluster.site.host("neighbour", 70)?;
+    let neighbor = neighbor_host(&mut cluster.site)?;
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
     let start = clock::now();
     roll(cluster, &neighbor, lan::vip(), Mode::Arp)?;
@@ -156,6 +150,7 @@ fn roll(cluster: &mut Cluster, client: &Host, vip: IpAddr, mode: Mode<'_>) -> Re
     processes.iter().try_for_each(|process| process.alive())
 }
 
+/// Waits until the holder of the Lease is the only node that serves the VIP.
 fn wait_settled(cluster: &Cluster, mode: Mode<'_>) -> Result<()> {
     wait::until("only the leader to have the address", TIMEOUT, || {
         let holder = cluster.wait_leader(Duration::ZERO)?;
@@ -165,89 +160,7 @@ fn wait_settled(cluster: &Cluster, mode: Mode<'_>) -> Result<()> {
     })
 }
 
-/// Starts kube-vip in ARP mode and waits for it to lead.
-fn start_kube_vip_arp(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
-    let kube_vip = kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
-    cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
-    Ok(kube_vip)
-}
-
 fn start_vipcast_arp(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     let spec = cluster.lan_spec(number, Net::Data.device())?.flag("address", lan::vip());
     cluster.site.vipcast(number, &spec)
-}
-
-/// Pings the VIP from a new host on the LAN.
-fn start_probe(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
-    let host = cluster.site.host(name, number)?;
-    Probe::start(&host, lan::vip(), Duration::from_millis(10))
-}
-
-fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
-    let kube_vip = start_kube_vip_arp(cluster, 3)?;
-    let vipcast = start_vipcast_arp(cluster, 2)?;
-    let first = cluster.site.node(3)?.clone();
-    let second = cluster.site.node(2)?.clone();
-
-    // Populate n2's neighbor table, so that it can report n3's IP address.
-    second.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
-    let neighbor = start_probe(cluster, "neighbour", 70)?;
-    neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
-
-    kube_vip.kill();
-    let killed = clock::now();
-    let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
-    print_timing("kube-vip exit to first reply from vipcast", moved - killed);
-
-    let other = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node \
-         where kube-vip crashed); remove the address from that host";
-    wait::until("the status to name the other machine", TIMEOUT, || {
-        let output = of_vip(&second, "why_not")?;
-        ensure!(output == other, "{output}");
-        Ok(())
-    })?;
-    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
-
-    // Both nodes answer the ARP request of a host that has no cached entry.
-    let newcomer = start_probe(cluster, "newcomer", 71)?;
-    let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
-    start_vipcast_arp(cluster, 3)?;
-    wait::until("the address to be removed from n3", TIMEOUT, || first.expect_unbound(Net::Data.device(), lan::vip()))?;
-    for (probe, from) in [(neighbor, moved), (newcomer, newcomer_reply)] {
-        let replies = probe.replies_by_node(from)?;
-        ensure!(replies.keys().eq([&Some(2)]), "answers came from {replies:?}");
-    }
-
-    let mut environment = kubevip::arp_environment(cluster, 1)?;
-    environment.push(("vip_leasename", "another-lock".to_owned()));
-    let _other = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
-    wait::until("the status to name a live kube-vip", TIMEOUT, || {
-        let output = of_vip(&second, "why_not")?;
-        let text = output.as_str().unwrap_or_default();
-        ensure!(text.contains("02:00:00:00:4d:0b") && text.contains("appears to run kube-vip"), "{output}");
-        Ok(())
-    })
-}
-
-fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
-    let kube_vip = start_kube_vip_arp(cluster, 1)?;
-    let neighbor = start_probe(cluster, "neighbour", 70)?;
-    neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-
-    kube_vip.kill();
-    let killed = clock::now();
-    start_vipcast_arp(cluster, 1)?;
-    let node = cluster.site.node(1)?;
-    wait::until("the address to have a lifetime", TIMEOUT, || {
-        let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
-        let is_rebound = output.contains("scope global") && output.contains("metric");
-        ensure!(is_rebound && !output.contains("valid_lft forever"), "{output}");
-        Ok(())
-    })?;
-
-    neighbor.wait_reply(1, clock::now(), TIMEOUT)?;
-    let outage = neighbor.longest_gap(killed, clock::now())?;
-    print_timing("longest outage", outage);
-    timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
-    Ok(())
 }

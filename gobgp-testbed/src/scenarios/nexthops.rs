@@ -98,7 +98,7 @@ fn peer_option(router: &Router, option: &str) -> String {
 }
 
 /// Each peer has a different setting: `self`, a fixed IPv4 next hop, a fixed IPv6 next hop, or both.
-pub(super) fn fixed(site: &mut Site) -> Result<()> {
+fn fixed(site: &mut Site) -> Result<()> {
     let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
     let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
     let frr = router_with(site, Kind::Frr, &Family::BOTH)?;
@@ -123,14 +123,10 @@ pub(super) fn fixed(site: &mut Site) -> Result<()> {
 }
 
 /// kube-vip's `mpbgp_nexthop` fixes the other family's next hop, or derives it from the source address or interface.
-pub(super) fn mpbgp(site: &mut Site) -> Result<()> {
+fn mpbgp(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let device = Net::Data.device();
-    let _other = Undo::ip(
-        &node,
-        &format!("address add {SECONDARY}/24 dev {device}"),
-        &format!("address del {SECONDARY}/24 dev {device}"),
-    )?;
+    let _secondary = Undo::address(&node, &format!("{SECONDARY}/24"), device)?;
 
     let neighbors = vec![Neighbor::new(node_address(1)), Neighbor::new(SECONDARY.into())];
     let mut routers = Vec::new();
@@ -162,10 +158,9 @@ pub(super) fn mpbgp(site: &mut Site) -> Result<()> {
 fn renumbered(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let device = Net::Data.device();
-    let address = |action: &str, address: &str| format!("address {action} {address} dev {device}");
 
     // Add a /128 as keepalived would. The kernel lists the newest address first.
-    let _floating = Undo::ip(&node, &address("add", "fd77::99/128"), &address("del", "fd77::99/128"))?;
+    let _floating = Undo::address(&node, "fd77::99/128", device)?;
     let mut routers = Vec::new();
     for kind in Kind::ALL {
         routers.push(site.router(kind, Conf::new(kind))?);
@@ -175,11 +170,14 @@ fn renumbered(site: &mut Site) -> Result<()> {
     wait_next_hops(&routers, node_address6(1))?;
     let sessions: Vec<Watch<'_>> = Kind::ALL.into_iter().map(|kind| Watch::new(&vipcast, kind.address())).collect();
 
-    let former = format!("{}/64", node_address6(1));
-    let new = Undo::ip(&node, &format!("{} nodad", address("add", "fd77::111/64")), &address("del", "fd77::111/64"))?;
-    let removed = Undo::ip(&node, &address("del", &former), &format!("{} nodad", address("add", &former)))?;
+    // Replace the node's IPv6 address.
+    let old_address = format!("{}/64 dev {device}", node_address6(1));
+    let new_address = format!("fd77::111/64 dev {device}");
+    let new = Undo::ip(&node, &format!("address add {new_address} nodad"), &format!("address del {new_address}"))?;
+    let removed = Undo::ip(&node, &format!("address del {old_address}"), &format!("address add {old_address} nodad"))?;
     wait_next_hops(&routers, "fd77::111".parse()?)?;
 
+    // Change it back.
     drop(removed);
     drop(new);
     wait_next_hops(&routers, node_address6(1))?;
@@ -196,7 +194,7 @@ fn wait_next_hops(routers: &[Rc<Router>], next_hop6: IpAddr) -> Result<()> {
 }
 
 /// Limits each session to one family, either in vipcast or in the router.
-pub(super) fn one_family(site: &mut Site) -> Result<()> {
+fn one_family(site: &mut Site) -> Result<()> {
     let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
     let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
     let frr = router_with(site, Kind::Frr, &[Family::V4])?;
@@ -235,7 +233,7 @@ fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Re
 }
 
 /// A router that lacks a required family receives a NOTIFICATION that names it (RFC 5492 §5). Others are accepted.
-pub(super) fn required_families(site: &mut Site) -> Result<()> {
+fn required_families(site: &mut Site) -> Result<()> {
     let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
     let frr = router_with(site, Kind::Frr, &[Family::V4])?;
     let openbgpd = router_with(site, Kind::Openbgpd, &[Family::V6])?;
@@ -253,13 +251,16 @@ pub(super) fn required_families(site: &mut Site) -> Result<()> {
 fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> {
     let session = Watch::from_start(vipcast, router.kind().address());
     let reason = session.wait_failure()?;
-    ensure!(reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"), "{reason:?}");
+    ensure!(
+        reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"),
+        "the reason is {reason:?}"
+    );
     router.log()?.wait_line(0, &[line], TIMEOUT)?;
     session.never_up()
 }
 
 /// Over IPv6-only sessions, the IPv4 VIP has an IPv6 next hop if the router supports it, and traffic reaches the node.
-pub(super) fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
+fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
     let extended = |kind| kind != Kind::Openbgpd;
     let mut routers = Vec::new();
     for kind in Kind::ALL {

@@ -32,6 +32,9 @@ pub(super) const NODE_FAILURE: &[Scenario] = &[
 ];
 
 const ROUTERS: [Kind; 3] = [Kind::Gobgpd, Kind::Bird, Kind::Frr];
+
+/// The row for both failures in the outage table of `vipcast check`.
+const NODE_FAILURE_ROW: &str = "node isolated or powered off";
 /// The stale route outlives the takeover, and routers detect a rebooted node within one keepalive interval of 4 s.
 const HOLD: u16 = 12;
 /// Time for an API server to start on a loaded machine.
@@ -39,11 +42,12 @@ const API_START: Duration = Duration::from_secs(60);
 /// Margin added to predicted outages for a loaded machine.
 pub(super) const NOISE: Duration = Duration::from_millis(700);
 
+/// n1 loses power, and later boots with a new API server process and a new vipcast.
 fn power_loss(cluster: &mut Cluster) -> Result<()> {
     let mut pair = Pair::start(cluster, &ROUTERS, HOLD)?;
-    let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
+    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = estimate(&node, &spec, "node isolated or powered off")?;
+    let predicted = estimate(&node, &spec, NODE_FAILURE_ROW)?;
 
     let failed_at = clock::now();
 
@@ -51,39 +55,40 @@ fn power_loss(cluster: &mut Cluster) -> Result<()> {
     pair.n1.freeze()?;
     cluster.site.lab.power_off(&node)?;
     pair.n1.kill();
-    cluster.servers.first_mut().context("no API server")?.kill();
+    cluster.server(1)?.kill();
     let takeover = pair.wait_takeover(cluster)?;
     expect_outage_within("power lost", &pair, failed_at, &takeover, predicted)?;
-    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
+    pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
+    // The node boots again.
     cluster.site.lab.power_on(&node, 1)?;
-    let server = cluster.servers.first_mut().context("no API server")?;
+    let server = cluster.server(1)?;
     server.restart()?;
     server.wait_ready(API_START)?;
     pair.n1 = cluster.site.vipcast(1, &spec)?;
     pair.expect_settled(cluster, &takeover)
 }
 
+/// n1 is paused like a virtual machine: its processes stop and its links drop all frames. It resumes with its old
+/// state.
 fn node_frozen(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &ROUTERS, HOLD)?;
-    let spec = pair::spec(cluster, 1, &pair.routers, HOLD)?;
+    let spec = pair::node_spec(cluster, 1, &pair.routers, HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let predicted = estimate(&node, &spec, "node isolated or powered off")?;
-    let server = cluster.servers.first().context("no API server")?;
-
+    let predicted = estimate(&node, &spec, NODE_FAILURE_ROW)?;
     let frozen = clock::now();
     pair.n1.freeze()?;
-    server.process()?.freeze()?;
+    cluster.server(1)?.process()?.freeze()?;
     for net in [Net::Data, Net::Management] {
         cluster.site.lab.cut(&node, net, Cut::Both)?;
     }
 
     let takeover = pair.wait_takeover(cluster)?;
     expect_outage_within("node frozen", &pair, frozen, &takeover, predicted)?;
-    pair.expect_tables(&[pair.stale_route(), takeover.route()])?;
+    pair.wait_tables(&[pair.stale_route(), takeover.route()])?;
 
     cluster.site.lab.heal_all()?;
-    cluster.servers.first().context("no API server")?.process()?.thaw()?;
+    cluster.server(1)?.process()?.thaw()?;
     pair.n1.thaw()?;
     pair.expect_settled(cluster, &takeover)
 }
@@ -106,7 +111,7 @@ fn estimate(node: &Host, spec: &Spec, failure: &str) -> Result<Duration> {
 
 /// Checks the outage since `from` against the prediction.
 pub(super) fn expect_outage_within(
-    what: &str,
+    failure: &str,
     pair: &Pair,
     from: Duration,
     takeover: &Takeover,
@@ -115,11 +120,11 @@ pub(super) fn expect_outage_within(
     // Keep measuring after the move, so that later losses count too.
     wait::until("answers after the move", TIMEOUT, || {
         let last = pair.probe.replies()?.last().map(|reply| reply.received);
-        ensure!(last > Some(takeover.first_answer + Duration::from_millis(500)), "the last reply was at {last:?}");
+        ensure!(last > Some(takeover.first_reply + Duration::from_millis(500)), "the last reply was at {last:?}");
         Ok(())
     })?;
     let outage = pair.probe.longest_gap(from, clock::now())?;
-    println!("    figure: {what}: outage {} ms, predicted {} ms", outage.as_millis(), predicted.as_millis());
-    timing!(outage <= predicted + NOISE, "{what}: outage {outage:?}, predicted {predicted:?}");
+    println!("    figure: {failure}: outage {} ms, predicted {} ms", outage.as_millis(), predicted.as_millis());
+    timing!(outage <= predicted + NOISE, "{failure}: outage {outage:?}, predicted {predicted:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Compares the time of an event with the deadline of a grant.
+//! Compares the time of an event with a leader's grant deadline, after which it must no longer advertise.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +12,13 @@ pub(super) fn log_time(line: &str) -> Result<Duration> {
     clock::from_text(line.split_whitespace().next().unwrap_or_default())
 }
 
+/// How far an event may lie from the deadline.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Tolerance {
+    pub(super) early: Duration,
+    pub(super) late: Duration,
+}
+
 /// The signed distance between two points in time.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Offset {
@@ -20,20 +27,21 @@ pub(super) enum Offset {
 }
 
 impl Offset {
-    pub(super) fn of(moment: Duration, from: Duration) -> Self {
-        match moment.checked_sub(from) {
+    /// The distance of `moment` from `deadline`.
+    pub(super) fn of(moment: Duration, deadline: Duration) -> Self {
+        match moment.checked_sub(deadline) {
             Some(after) => Self::After(after),
-            None => Self::Before(from.saturating_sub(moment)),
+            None => Self::Before(deadline.saturating_sub(moment)),
         }
     }
 
-    /// Checks that the offset is at most `before` early and at most `after` late.
-    pub(super) fn expect(self, what: &str, before: Duration, after: Duration) -> Result<()> {
+    /// Checks that the offset is within `tolerance`. `event` starts the error message.
+    pub(super) fn expect_within(self, tolerance: Tolerance, event: &str) -> Result<()> {
         let is_within_bounds = match self {
-            Self::Before(amount) => amount <= before,
-            Self::After(amount) => amount <= after,
+            Self::Before(amount) => amount <= tolerance.early,
+            Self::After(amount) => amount <= tolerance.late,
         };
-        ensure!(is_within_bounds, "{what} {self} the grant deadline");
+        ensure!(is_within_bounds, "{event} {self} the grant deadline");
         Ok(())
     }
 }

@@ -28,11 +28,13 @@ pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
     },
 ];
 
+/// The BGP hold time in seconds.
 const HOLD: u16 = 12;
 
 /// A command line and the expected result of `vipcast check`.
 struct Case {
     spec: Spec,
+    /// 0 if all is well, 1 for errors, and 2 for warnings only.
     exit_code: i32,
     /// Must appear in the output.
     fragment: &'static str,
@@ -78,6 +80,8 @@ fn check(site: &mut Site) -> Result<()> {
         let output = process.output();
         ensure!(status.code() == Some(exit_code), "{:?} ended with {status}:\n{output}", spec.args());
         ensure!(output.contains(fragment), "{:?} printed\n{output}\nwithout {fragment:?}", spec.args());
+
+        // A configuration with errors gets no table of outages.
         let has_table = output.contains("max outage");
         ensure!(has_table == (exit_code != 1), "{:?} printed\n{output}", spec.args());
     }
@@ -100,19 +104,22 @@ fn valid() -> Spec {
         .flag("bgppeers", "10.77.0.1:65001")
 }
 
+/// Partitions a leader from the API, then kills the leader of a fresh pair. Neither outage may exceed its prediction.
 fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
-    let outages = outages(&node, &pair::spec(cluster, 1, &pair.routers, HOLD)?)?;
+    let outages = outages(&node, &pair::node_spec(cluster, 1, &pair.routers, HOLD)?)?;
     let predicted = |failure: &str| -> Result<Duration> {
         outages.get(failure).copied().flatten().with_context(|| format!("no {failure:?} in {outages:?}"))
     };
 
+    // The leader loses the API.
     let cut_at = clock::now();
     cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
     let takeover = pair.wait_takeover(cluster)?;
     expect_outage_within("API lost", &pair, cut_at, &takeover, predicted("API unreachable from the leader")?)?;
 
+    // The leader is killed.
     drop(pair);
     cluster.reset()?;
     let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
@@ -120,5 +127,5 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     pair.n1.kill();
     let takeover = pair.wait_takeover(cluster)?;
     expect_outage_within("killed", &pair, killed, &takeover, predicted("vipcast killed")?)?;
-    pair.expect_no_return(&takeover)
+    pair.expect_no_failback(&takeover)
 }

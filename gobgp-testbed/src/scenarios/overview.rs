@@ -10,12 +10,12 @@ use std::process::Output;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::expect::{Undo, print_timing};
+use super::expect::{MAIN_SLICE, STATUS_PORT, Undo, management_address, print_timing};
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
-use crate::lab::{Net, VIP};
+use crate::lab::VIP;
 use crate::parts::router::{Conf, Kind};
 use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};
@@ -28,13 +28,16 @@ pub(super) const OVERVIEW: Scenario = Scenario {
 };
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
-const ACCOUNT: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
+const SERVICE_ACCOUNTS: &str = "/api/v1/namespaces/kube-system/serviceaccounts";
 
 /// A host with kubectl, the plugin and a kubeconfig.
 struct Workstation {
     host: Host,
+    /// The directory in which kubectl finds the plugin.
     plugins: PathBuf,
+    /// The viewer's kubeconfig.
     kubeconfig: PathBuf,
+    /// An administrator's kubeconfig.
     admin: PathBuf,
 }
 
@@ -48,7 +51,7 @@ impl Workstation {
         symlink(paths::vipcast()?, plugins.join("kubectl-vipcast"))?;
 
         let user = cluster.pki.client("viewer", Some("vipcast-viewer"))?;
-        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
+        cluster.pki.kubeconfig(&kubeconfig, &format!("https://{}:6443", management_address(1)), &user)?;
         Ok(Self { host, plugins, kubeconfig, admin: cluster.admin_kubeconfig(1)? })
     }
 
@@ -60,7 +63,7 @@ impl Workstation {
     }
 
     /// Applies or deletes the output of `vipcast manifest viewer` as an administrator.
-    fn permissions(&self, verb: &str, flags: &[&str]) -> Result<()> {
+    fn kubectl_viewer_manifest(&self, verb: &str, flags: &[&str]) -> Result<()> {
         let file = self.host.file("viewer.yaml");
         let args = [&["manifest", "viewer"], flags].concat();
         let manifest = self.host.exec(paths::vipcast()?, &args)?;
@@ -72,23 +75,27 @@ impl Workstation {
     }
 
     /// Waits until the JSON document has these values, and returns it.
-    fn wait(&self, args: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
+    fn wait_overview(&self, args: &[&str], expected: &[(&str, Value)]) -> Result<Value> {
         wait::until(&format!("the overview to have {expected:?}"), TIMEOUT, || {
             let output = self.run(&[&["-o", "json", "--timeout", "2"], args].concat())?;
             let document: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
-            ensure!(expected.iter().all(|(pointer, value)| document.pointer(pointer) == Some(value)), "{document:#}");
+            ensure!(
+                expected.iter().all(|(pointer, value)| document.pointer(pointer) == Some(value)),
+                "the document is {document:#}"
+            );
             Ok(document)
         })
     }
 }
 
+/// Three nodes serve the control-plane VIP, a Service from a pool, and a Service without endpoints.
 fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let api = cluster.api(1)?;
     let workstation = Workstation::new(cluster)?;
     api.grant_events()?;
     make_pool(&api)?;
-    Service::create(&api, "web", &[], &json!({}))?.set_endpoints("a", &[ready_on("n3")])?;
+    Service::create(&api, "web", &[], &json!({}))?.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Service::at(&api, "empty", "10.90.2.1")?;
     for number in 1..=3 {
         let spec = cluster
@@ -96,26 +103,28 @@ fn run(cluster: &mut Cluster) -> Result<()> {
             .switch("services")
             .switch("servicesElection")
             .switch("bgpStandby")
-            .flag("prometheusHTTPServer", format!("{}:2112", Net::Management.v4(10 + number)))
+            .flag("prometheusHTTPServer", format!("{}:{STATUS_PORT}", management_address(number)))
             .flag("servicesPool", "kubevip");
         cluster.site.vipcast(number, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
     }
 
+    // Without permissions, the error says how to get them.
     let denied = workstation.run(&[])?;
     let is_explained = String::from_utf8_lossy(&denied.stderr).contains("forbidden; `vipcast manifest viewer");
     ensure!(denied.status.code() == Some(1) && is_explained, "without permissions: {denied:?}");
 
-    workstation.permissions("apply", &["--proxy"])?;
+    workstation.kubectl_viewer_manifest("apply", &["--proxy"])?;
     let result = expect_direct_access(&workstation).and_then(|()| expect_proxy_fallback(cluster, &workstation));
 
     // A reset of the cluster keeps these objects.
-    workstation.permissions("delete", &[])?;
+    workstation.kubectl_viewer_manifest("delete", &[])?;
     api.delete(&format!("{POOL}/kubevip"))?;
     api.delete(&format!("{PODS}/kube-vip-n1?gracePeriodSeconds=0"))?;
     result
 }
 
+/// The plugin reaches the status port of every node.
 fn expect_direct_access(workstation: &Workstation) -> Result<()> {
     let pool = json!({
         "config_map": "kube-system/kubevip",
@@ -146,32 +155,37 @@ fn expect_direct_access(workstation: &Workstation) -> Result<()> {
         ("/pools", json!([pool])),
         ("/warnings", json!([])),
     ];
-    let document = workstation.wait(&[], &expected)?;
+    let document = workstation.wait_overview(&[], &expected)?;
     for (pointer, length) in [("/vips", 3), ("/vips/1/owners", 1), ("/nodes", 3)] {
         let items = document.pointer(pointer).and_then(Value::as_array);
-        ensure!(items.map(Vec::len) == Some(length), "{document:#}");
+        ensure!(items.map(Vec::len) == Some(length), "{pointer} does not have {length} items in {document:#}");
     }
 
+    // `--ready` fails because of the Service without endpoints, and the table says so.
     let started = clock::now();
     let output = workstation.run(&["status", "--ready"])?;
     print_timing("kubectl vipcast status with three nodes", clock::since(started));
     let table = String::from_utf8_lossy(&output.stdout);
     println!("{table}");
     let is_explained = table.lines().any(|line| line.starts_with("  10.90.2.1: ") && line.contains("endpoint"));
-    ensure!(output.status.code() == Some(1) && is_explained, "{output:?}");
+    ensure!(output.status.code() == Some(1) && is_explained, "the output is {output:?}");
 
     expect_watch(workstation)?;
     expect_https_proxy(workstation)?;
 
     // Without the API, the plugin discovers the other nodes through one seed node.
-    let down = workstation.run(&["--server", &format!("https://{}:1", Net::Management.v4(11))])?;
-    ensure!(String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"), "{down:?}");
-    let seed = Net::Management.v4(12).to_string();
+    let down = workstation.run(&["--server", &format!("https://{}:1", management_address(1))])?;
+    ensure!(
+        String::from_utf8_lossy(&down.stderr).contains("or --node NODE without the API"),
+        "the error does not suggest --node: {down:?}"
+    );
+    let seed = management_address(2).to_string();
     workstation
-        .wait(&["--node", &seed], &[("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))])
+        .wait_overview(&["--node", &seed], &[("/vips/0/owners", json!(["n1"])), ("/nodes/2/reachable", json!(true))])
         .map(drop)
 }
 
+/// `--watch` prints the overview repeatedly.
 fn expect_watch(workstation: &Workstation) -> Result<()> {
     let watch = workstation.host.spawn("watch", &paths::vipcast()?, |command| {
         command.env("KUBECONFIG", &workstation.kubeconfig).args(["status", "--cluster", "--watch", "-o", "json"]);
@@ -179,7 +193,7 @@ fn expect_watch(workstation: &Workstation) -> Result<()> {
     wait::until("the second view", TIMEOUT, || {
         let output = watch.output();
         let views = serde_json::Deserializer::from_str(&output).into_iter::<Value>().map_while(Result::ok);
-        ensure!(views.filter(|view| view.get("vips").is_some()).count() >= 2, "{output}");
+        ensure!(views.filter(|view| view.get("vips").is_some()).count() >= 2, "the output is {output}");
         Ok(())
     })
 }
@@ -198,7 +212,7 @@ fn expect_https_proxy(workstation: &Workstation) -> Result<()> {
     connection.set_read_timeout(Some(TIMEOUT))?;
     let mut request = String::new();
     BufReader::new(connection).read_line(&mut request)?;
-    ensure!(request == format!("CONNECT {}:6443 HTTP/1.1\r\n", Net::Management.v4(11)), "the proxy got {request:?}");
+    ensure!(request == format!("CONNECT {}:6443 HTTP/1.1\r\n", management_address(1)), "the proxy got {request:?}");
     Ok(())
 }
 
@@ -206,22 +220,22 @@ fn expect_https_proxy(workstation: &Workstation) -> Result<()> {
 /// proxy.
 fn expect_proxy_fallback(cluster: &Cluster, workstation: &Workstation) -> Result<()> {
     let api = cluster.api(1)?;
-    let address = Net::Management.v4(11);
-    let rule = format!("ip daddr {address} tcp dport 2112 drop");
+    let address = management_address(1);
+    let rule = format!("ip daddr {address} tcp dport {STATUS_PORT} drop");
     let _filter =
         Undo::table(&workstation.host, &format!("chain output {{ type filter hook output priority 0; {rule}; }}"))?;
     let expected = [
         ("/leases/0/holder", json!("n1")),
         ("/nodes/0/reachable", json!(false)),
-        ("/nodes/0/reason", json!(format!("{address}:2112: timed out after 2 s"))),
+        ("/nodes/0/reason", json!(format!("{address}:{STATUS_PORT}: timed out after 2 s"))),
         ("/nodes/0/last_report/state", json!("fit")),
         ("/vips/0/state", json!("unknown")),
         ("/vips/0/owners", json!(["n1"])),
     ];
-    workstation.wait(&[], &expected)?;
+    workstation.wait_overview(&[], &expected)?;
 
     // These nodes have no kubelet, which would create the mirror pod and its status.
-    api.create(ACCOUNT, &json!({"metadata": {"name": "default"}}))?;
+    api.create(SERVICE_ACCOUNTS, &json!({"metadata": {"name": "default"}}))?;
     let spec = json!({"hostNetwork": true, "nodeName": "n1", "containers": [{"name": "kube-vip", "image": "vipcast"}]});
     api.create(PODS, &json!({"metadata": {"name": "kube-vip-n1"}, "spec": spec}))?;
     api.merge(
@@ -230,7 +244,7 @@ fn expect_proxy_fallback(cluster: &Cluster, workstation: &Workstation) -> Result
     )?;
 
     let started = clock::now();
-    workstation.wait(&[], &[("/nodes/0/reachable", json!(true)), ("/vips/0/state", json!("up"))])?;
+    workstation.wait_overview(&[], &[("/nodes/0/reachable", json!(true)), ("/vips/0/state", json!("up"))])?;
     print_timing("through the API server's proxy", clock::since(started));
     Ok(())
 }

@@ -4,12 +4,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::external;
+use super::expect::{PREFIX6, external, wait_first_reply};
 use crate::cluster::Cluster;
-use crate::lab::{Cut, NODE_AS, Net, VIP, VIP6, node_address};
+use crate::lab::{Cut, NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Path};
 use crate::site::PREFIX;
@@ -17,7 +17,9 @@ use crate::{clock, wait};
 
 /// gobgpd takes 5 to 14 s to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
-const PREFIX6: &str = "fd88::40/128";
+
+/// An arbitrary MED, which every router must report.
+const MED: u32 = 7;
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
@@ -25,22 +27,24 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         routers.push(cluster.site.router(kind, Conf::new(kind))?);
     }
 
+    // gobgpd on n1 takes the place of vipcast.
     let active_neighbor = |kind: Kind| Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) };
     let neighbors = Kind::ALL.into_iter().map(active_neighbor).collect();
     let node = cluster.site.node(1)?.clone();
-    let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors, ..Conf::new(Kind::Gobgpd) };
+    let conf = Conf { asn: NODE_AS, router_id: node_ipv4(1), neighbors, ..Conf::new(Kind::Gobgpd) };
     let speaker = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
-    speaker.originate(PREFIX, node_address(1), 7)?;
-    speaker.originate(PREFIX6, IpAddr::V6(Net::Data.v6(11)), 7)?;
+    speaker.originate(PREFIX, node_address(1), MED)?;
+    speaker.originate(PREFIX6, node_address6(1), MED)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), CONNECT_TIMEOUT)?;
         let local_pref = if router.kind().shows_local_pref() { Some(100) } else { None };
-        let expected = Path { local_pref, ..external(node_address(1), Some(7)) };
+        let expected = Path { local_pref, ..external(node_address(1), Some(MED)) };
         let paths = router.paths(PREFIX)?;
         ensure!(paths == [expected], "{} has {paths:?}", router.kind());
-        router.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
+        router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
     }
 
+    // With the VIPs bound, the client reaches the node.
     node.ip(&format!("address add {VIP}/32 dev lo"))?;
     node.ip(&format!("address add {VIP6}/128 dev lo nodad"))?;
     expect_client_connectivity(cluster)?;
@@ -69,7 +73,7 @@ fn expect_client_connectivity(cluster: &Cluster) -> Result<()> {
     let cut = clock::now();
     wait::until("a 100 ms outage", TIMEOUT, || {
         let outage = probe.longest_gap(cut, clock::now())?;
-        ensure!(outage > Duration::from_millis(100), "{outage:?}");
+        ensure!(outage > Duration::from_millis(100), "the outage lasted {outage:?}");
         Ok(())
     })?;
 
@@ -77,6 +81,6 @@ fn expect_client_connectivity(cluster: &Cluster) -> Result<()> {
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
 
     let probe6 = Probe::start(&cluster.site.lab.client, IpAddr::V6(VIP6), Duration::from_millis(2))?;
-    wait::until("an answer from the IPv6 VIP", TIMEOUT, || probe6.replies()?.first().copied().context("no answer"))?;
+    wait_first_reply(&probe6)?;
     Ok(())
 }

@@ -1,20 +1,21 @@
 //! Scenario 57: `vipcast check` against real routers and a real API server.
 
+mod findings;
+
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::IpAddr;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
 
+pub(super) use findings::{Finding, Verdict, inspect};
+
+use self::findings::{Findings, inspect_unprivileged};
+use super::expect::management_address;
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
-use crate::host::Host;
-use crate::json::Lookup as _;
-use crate::lab::{NODE_AS, Net, node_address};
+use crate::lab::{NODE_AS, node_address, node_ipv4};
 use crate::parts::router::{Conf, Kind, Neighbor};
 use crate::parts::vipcast::Spec;
 use crate::paths;
@@ -49,43 +50,10 @@ pub(super) const PREFLIGHT: &[Scenario] = &[
 /// gobgpd takes up to 14 s to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The result of `vipcast check`.
-#[derive(Debug)]
-pub(super) struct Findings {
-    exit_code: i32,
-    /// The verdict and text of each check by name.
-    pub(super) checks: BTreeMap<String, (String, String)>,
-}
-
-/// Runs `vipcast check` on `node` with the testbed's privileges.
-pub(super) fn inspect(node: &Host, spec: &Spec) -> Result<Findings> {
-    run_check(node.command(paths::vipcast()?), spec)
-}
-
-/// Runs `vipcast check` on `node` as the user nobody, without capabilities.
-fn inspect_unprivileged(node: &Host, spec: &Spec) -> Result<Findings> {
-    let program = paths::vipcast()?;
-    let mut command = node.command("/usr/bin/setpriv");
-    command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
-    command.arg(&program);
-    run_check(command, spec)
-}
-
-fn run_check(mut command: Command, spec: &Spec) -> Result<Findings> {
-    let output = command.args(spec.clone().check().switch("json").args()).output()?;
-    let text = String::from_utf8(output.stdout)?;
-    let code = output.status.code().context("vipcast check was killed by a signal")?;
-    let document: Value = serde_json::from_str(&text).with_context(|| text.clone())?;
-    ensure!(document.get("exit_code").and_then(Value::as_i64) == Some(code.into()), "exit code {code}: {text}");
-
-    let mut checks = BTreeMap::new();
-    for check in document.get("checks").and_then(Value::as_array).context("no checks")? {
-        let verdict = check.text_at("/verdict").to_owned();
-        let finding = check.text_at("/finding").to_owned();
-        checks.insert(check.text_at("/check").to_owned(), (verdict, finding));
-    }
-    Ok(Findings { exit_code: code, checks })
-}
+// The exit codes of `vipcast check`.
+const EXIT_PASSED: i32 = 0;
+const EXIT_ERRORS: i32 = 1;
+const EXIT_WARNINGS: i32 = 2;
 
 fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
     ensure!(findings.exit_code == expected, "expected exit code {expected}: {findings:#?}");
@@ -93,54 +61,63 @@ fn expect_exit_code(findings: &Findings, expected: i32) -> Result<()> {
 }
 
 /// Checks the exit code, and that exactly the `expected` checks ran with these verdicts.
-fn expect_verdicts(findings: &Findings, exit_code: i32, expected: &BTreeMap<&str, &str>) -> Result<()> {
+fn expect_verdicts(findings: &Findings, exit_code: i32, expected: &BTreeMap<&str, Verdict>) -> Result<()> {
     expect_exit_code(findings, exit_code)?;
 
-    let checks = &findings.checks;
-    let verdicts: BTreeMap<&str, &str> =
-        checks.iter().map(|(check, (verdict, _))| (check.as_str(), verdict.as_str())).collect();
-    ensure!(verdicts == *expected, "{findings:#?}");
+    let verdicts: BTreeMap<&str, Verdict> =
+        findings.checks.iter().map(|(check, finding)| (check.as_str(), finding.verdict)).collect();
+    ensure!(verdicts == *expected, "expected the verdicts {expected:?}: {findings:#?}");
     Ok(())
 }
 
-/// The verdicts for a default configuration on a healthy node.
-const ALL_GOOD: [(&str, &str); 13] = [
-    ("API servers", "good"),
-    ("VIP 10.88.0.40", "good"),
-    ("capabilities", "good"),
-    ("configuration", "good"),
-    ("control socket", "good"),
-    ("credentials", "good"),
-    ("health check", "good"),
-    ("interface lo", "good"),
-    ("kernel", "good"),
-    ("lease kube-system/plndr-cp-lock", "good"),
-    ("peer 10.77.0.1:179", "good"),
-    ("permissions", "good"),
-    ("router ID", "good"),
+/// The checks that run for a default configuration.
+const DEFAULT_CHECKS: [&str; 13] = [
+    "API servers",
+    "VIP 10.88.0.40",
+    "capabilities",
+    "configuration",
+    "control socket",
+    "credentials",
+    "health check",
+    "interface lo",
+    "kernel",
+    "lease kube-system/plndr-cp-lock",
+    "peer 10.77.0.1:179",
+    "permissions",
+    "router ID",
 ];
 
+/// The verdicts for a default configuration on a healthy node.
+fn all_good() -> BTreeMap<&'static str, Verdict> {
+    DEFAULT_CHECKS.map(|check| (check, Verdict::Good)).into()
+}
+
+/// All checks pass, without writing a Lease or establishing a session.
 fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster.spec(1, &[&gobgpd])?.flag("controlSocket", socket.display());
     let findings = inspect(cluster.site.node(1)?, &spec)?;
-    expect_verdicts(&findings, 0, &ALL_GOOD.into())?;
+    expect_verdicts(&findings, EXIT_PASSED, &all_good())?;
     ensure!(cluster.lease()?.is_none(), "a Lease was written");
     ensure!(gobgpd.sessions()?.iter().all(|session| !session.established), "the check established a session");
 
     // Without privileges, checks that cannot run are reported as unknown, not as errors.
     let findings = inspect_unprivileged(cluster.site.node(1)?, &spec)?;
-    let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
-    expected.extend([("user", "unknown"), ("capabilities", "unknown"), ("credentials", "unknown")]);
+    let mut expected = all_good();
+    expected.extend([
+        ("user", Verdict::Unknown),
+        ("capabilities", Verdict::Unknown),
+        ("credentials", Verdict::Unknown),
+    ]);
 
     // The checks that query the API are omitted without credentials.
     for check in ["API servers", "permissions", "lease kube-system/plndr-cp-lock"] {
         expected.remove(check);
     }
 
-    expected.insert("health check", "unknown");
-    expect_verdicts(&findings, 2, &expected)?;
+    expected.insert("health check", Verdict::Unknown);
+    expect_verdicts(&findings, EXIT_WARNINGS, &expected)?;
     with_pool(cluster, spec)
 }
 
@@ -150,28 +127,24 @@ fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
     let spec = spec.switch("services").flag("servicesPool", "kubevip");
     api.grant_events()?;
 
-    expect_pool_verdict(cluster, &spec, "warning", 2)?;
+    expect_pool_verdict(cluster, &spec, Verdict::Warning, EXIT_WARNINGS)?;
     make_pool(&api)?;
-    expect_pool_verdict(cluster, &spec, "good", 0)?;
+    expect_pool_verdict(cluster, &spec, Verdict::Good, EXIT_PASSED)?;
     api.delete(&format!("{POOL}/kubevip"))
 }
 
 /// Checks the pool's verdict and the exit code. All other checks must pass.
-fn expect_pool_verdict(cluster: &Cluster, spec: &Spec, verdict: &str, code: i32) -> Result<()> {
+fn expect_pool_verdict(cluster: &Cluster, spec: &Spec, verdict: Verdict, code: i32) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, spec)?;
-    let mut expected: BTreeMap<&str, &str> = ALL_GOOD.into();
-    expected.extend([("lease kube-system/plndr-svcs-lock", "good"), ("pool kube-system/kubevip", verdict)]);
+    let mut expected = all_good();
+    expected.extend([("lease kube-system/plndr-svcs-lock", Verdict::Good), ("pool kube-system/kubevip", verdict)]);
     expect_verdicts(&findings, code, &expected)
 }
 
-/// Checks that the findings include each expected (check, verdict, text).
-fn expect_findings(findings: &Findings, expected: &[(&str, &str, &str)]) -> Result<()> {
-    let checks = &findings.checks;
-    for (check, verdict, text) in expected {
-        let (actual_verdict, actual_text) =
-            checks.get(*check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
-        ensure!(actual_verdict == verdict && actual_text == text, "{check}: {actual_verdict}: {actual_text:?}");
-    }
+/// Checks that `check` has exactly this verdict and text.
+fn expect_finding(findings: &Findings, check: &str, verdict: Verdict, text: &str) -> Result<()> {
+    let finding = findings.checks.get(check).with_context(|| format!("no {check:?} in {findings:#?}"))?;
+    ensure!(*finding == Finding::new(verdict, text), "unexpected finding for {check}: {finding:?}");
     Ok(())
 }
 
@@ -179,11 +152,12 @@ fn expect_findings(findings: &Findings, expected: &[(&str, &str, &str)]) -> Resu
 const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-system: leader election fails; cannot \
      list endpointslices in default: other API servers are not discovered";
 
+/// An account without permissions, a VIP in a local subnet and three unusable peers each get their own finding.
 fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let user = cluster.pki.client("nobody", None)?;
     let file = cluster.site.node(1)?.file("nobody.conf");
-    cluster.pki.kubeconfig(&file, &format!("https://{}:6443", Net::Management.v4(11)), &user)?;
+    cluster.pki.kubeconfig(&file, &format!("https://{}:6443", management_address(1)), &user)?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
 
     let spec = cluster
@@ -197,27 +171,27 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
         .peer_text("10.80.0.2:65001".to_owned());
 
     let findings = inspect(cluster.site.node(1)?, &spec)?;
-    let expected = [
-        ("VIP 10.77.0.200", "warning", "is in a directly connected subnet, where hosts resolve it by ARP or NDP"),
-        ("permissions", "wrong", NO_ELECTION),
-        ("peer 10.77.0.1:1179", "wrong", "connection refused"),
-        ("peer 10.77.0.1:179", "wrong", "connection timed out after 3 s"),
-        ("peer 10.80.0.2:179", "wrong", "is not directly connected, and multihop is off (TTL 1)"),
-    ];
-    expect_exit_code(&findings, 1)?;
-    expect_findings(&findings, &expected)?;
+    expect_exit_code(&findings, EXIT_ERRORS)?;
+    let in_subnet = "is in a directly connected subnet, where hosts resolve it by ARP or NDP";
+    expect_finding(&findings, "VIP 10.77.0.200", Verdict::Warning, in_subnet)?;
+    expect_finding(&findings, "permissions", Verdict::Wrong, NO_ELECTION)?;
+    expect_finding(&findings, "peer 10.77.0.1:1179", Verdict::Wrong, "connection refused")?;
+    expect_finding(&findings, "peer 10.77.0.1:179", Verdict::Wrong, "connection timed out after 3 s")?;
+    let too_far = "is not directly connected, and multihop is off (TTL 1)";
+    expect_finding(&findings, "peer 10.80.0.2:179", Verdict::Wrong, too_far)?;
 
     let peer = gobgpd.kind();
     without_permissions(cluster, spec.clone().without_peers().plain_peer(peer.address(), peer.asn()))?;
 
+    // The text output has the remedies, and no password.
     let node = cluster.site.node(1)?;
     let output = node.command(paths::vipcast()?).args(spec.check().switch("fix-hints").args()).output()?;
-    let log_text = String::from_utf8(output.stdout)?;
+    let report = String::from_utf8(output.stdout)?;
     for fragment in ["\nvipcast manifest rbac | kubectl apply -f -\n", "max outage", "→ set --multihop"] {
-        ensure!(log_text.contains(fragment), "without {fragment:?}:\n{log_text}");
+        ensure!(report.contains(fragment), "without {fragment:?}:\n{report}");
     }
 
-    ensure!(!log_text.contains("secret"), "the password is shown:\n{log_text}");
+    ensure!(!report.contains("secret"), "the password is shown:\n{report}");
     let _ = fs::remove_file(file);
     Ok(())
 }
@@ -231,8 +205,8 @@ fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
          Cluster works; cannot update services/status: external IPs stay pending; {NO_ELECTION}; cannot list/watch \
          nodes: Service addresses are not checked against the addresses of other nodes"
     );
-    let pool = ("pool kube-system/kubevip", "wrong", "the account cannot read the ConfigMap");
-    expect_findings(&findings, &[("permissions", "wrong", &missing_permissions), pool])
+    expect_finding(&findings, "permissions", Verdict::Wrong, &missing_permissions)?;
+    expect_finding(&findings, "pool kube-system/kubevip", Verdict::Wrong, "the account cannot read the ConfigMap")
 }
 
 /// n1 is configured correctly, n2 expects the wrong AS, and no router has n3 as a neighbor.
@@ -249,28 +223,30 @@ fn routers(site: &mut Site) -> Result<()> {
         let findings = inspect(site.node(number)?, &spec)?;
         for kind in Kind::ALL {
             let (verdict, text) = match number {
-                1 => ("good", format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
-                2 => ("wrong", format!("is in AS {}, not {}", kind.asn(), asn(kind))),
-                _ => ("wrong", "accepted the connection and closed it immediately".to_owned()),
+                1 => (Verdict::Good, format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
+                2 => (Verdict::Wrong, format!("is in AS {}, not {}", kind.asn(), asn(kind))),
+                _ => (Verdict::Wrong, "accepted the connection and closed it immediately".to_owned()),
             };
-            expect_findings(&findings, &[(&format!("peer {}:179", kind.address()), verdict, &text)])?;
+            expect_finding(&findings, &format!("peer {}:179", kind.address()), verdict, &text)?;
         }
     }
     Ok(())
 }
 
+/// gobgpd on the node has a session with the router. A probe from the same address could disturb it, so `check` sends
+/// none.
 fn other_speaker(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let neighbor = Neighbor { asn: Kind::Bird.asn(), dial: true, ..Neighbor::new(Kind::Bird.address()) };
-    let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(11), neighbors: vec![neighbor], ..Conf::new(Kind::Gobgpd) };
+    let conf = Conf { asn: NODE_AS, router_id: node_ipv4(1), neighbors: vec![neighbor], ..Conf::new(Kind::Gobgpd) };
     let other = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
     bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
 
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?)?;
-    let check = format!("peer {}:179", IpAddr::from(Net::Data.v4(Kind::Bird.number())));
-    expect_findings(&findings, &[(&check, "wrong", "already has a session with gobgpd on this host; not probed")])?;
-    expect_exit_code(&findings, 1)?;
+    let check = format!("peer {}:179", Kind::Bird.address());
+    expect_finding(&findings, &check, Verdict::Wrong, "already has a session with gobgpd on this host; not probed")?;
+    expect_exit_code(&findings, EXIT_ERRORS)?;
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");
     drop(other);
     Ok(())

@@ -27,10 +27,12 @@ pub(super) const PRIORITY: Scenario = Scenario {
     run: Run::Cluster(run),
 };
 
-const DELAY: Duration = Duration::from_secs(3);
+/// The `--failbackDelay` of n1.
+const FAILBACK_DELAY: Duration = Duration::from_secs(3);
 /// A gap between replies that a busy machine can cause.
 const MAX_GAP: Duration = Duration::from_millis(500);
 
+/// n1 has the highest priority and n3 the next. n1 joins last, fails its health check, recovers, and is finally killed.
 fn run(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let health = Healthz::start(cluster.site.node(1)?, Response::Healthy)?;
@@ -47,30 +49,32 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     let first_reply = probe.wait_reply(2, clock::now(), TIMEOUT)?;
     nodes.vipcast(2)?.wait_log(&event("candidates_changed").field("nodes", "n3"), TIMEOUT)?;
 
-    let first = spec(cluster, &bird, 1)?
-        .flag("failbackDelay", DELAY.as_secs())
+    // n1 joins, and n2 hands the VIP over after the delay.
+    let n1_spec = spec(cluster, &bird, 1)?
+        .flag("failbackDelay", FAILBACK_DELAY.as_secs())
         .flag("controlPlaneHealthCheckAddress", Healthz::url())
         .flag("controlPlaneHealthCheckPeriodSeconds", 1);
     let started = clock::now();
-    nodes.start(&mut cluster.site, 1, first)?;
+    nodes.start(&mut cluster.site, 1, n1_spec)?;
     expect_failback(&probe, "n1 started", started)?;
 
     let offers = nodes.vipcast(2)?.logged(&event("handover_offered"));
     let failback = event("handover_offered").field("to", "n1").mentions("fail-back");
     let are_failbacks = offers.iter().all(|line| failback.matches(line));
     ensure!(!offers.is_empty() && are_failbacks, "expected only fail-back offers to n1: {offers:?}");
-    let expected = json!({"value": 200, "failback_delay_seconds": DELAY.as_secs(), "failback": null});
+    let expected = json!({"value": 200, "failback_delay_seconds": FAILBACK_DELAY.as_secs(), "failback": null});
     Control::of(cluster.site.node(1)?).wait(Duration::ZERO, "/priority", &expected)?;
 
     // Health takes precedence over priority.
     health.set(Response::Unhealthy)?;
     let moved_at = probe.wait_reply(3, clock::now(), TIMEOUT)?;
-    wait::holds("n3 to keep the VIP while n1 is unhealthy", DELAY + Duration::from_secs(1), || {
+    wait::holds("n3 to keep the VIP while n1 is unhealthy", FAILBACK_DELAY + Duration::from_secs(1), || {
         ensure!(cluster.lease()?.context("there is no Lease")?.holder() == "n3", "the lease moved");
         Ok(())
     })?;
     ensure!(!probe.replies_by_node(moved_at + MAX_GAP)?.contains_key(&Some(1)), "the unhealthy n1 replied");
 
+    // The VIP fails back once more.
     let recovered = clock::now();
     health.set(Response::Healthy)?;
     expect_failback(&probe, "n1 recovered", recovered)?;
@@ -93,7 +97,7 @@ fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
     timing!(successor == 3, "n{successor} claimed the lease before n3");
 
     // n1's candidate Lease reports it as healthy for another 25 s after it dies.
-    wait::holds("no offer to the dead n1", DELAY + Duration::from_secs(1), || {
+    wait::holds("no offer to the dead n1", FAILBACK_DELAY + Duration::from_secs(1), || {
         for (number, mark) in [2, 3].into_iter().zip(marks) {
             nodes.vipcast(number)?.never_logged_since(mark, &event("handover_offered"))?;
         }
@@ -105,11 +109,11 @@ fn spec(cluster: &Cluster, router: &Router, number: u8) -> Result<Spec> {
     Ok(cluster.spec(number, &[router])?.flag("nodePriority", "n1=200,n3=150"))
 }
 
-/// Waits for n1 to take over, which it may do no sooner than [`DELAY`] after `from`.
-fn expect_failback(probe: &Probe, what: &str, from: Duration) -> Result<()> {
+/// Waits for n1 to take over, which it may do no sooner than [`FAILBACK_DELAY`] after `from`.
+fn expect_failback(probe: &Probe, trigger: &str, from: Duration) -> Result<()> {
     let elapsed = probe.wait_reply(1, from, TIMEOUT)?.saturating_sub(from);
-    print_timing(&format!("{what} to its first reply, with a delay of {DELAY:?}"), elapsed);
-    ensure!(elapsed >= DELAY, "{what}: it took over after {elapsed:?}");
-    timing!(elapsed < DELAY * 3, "{what}: it took over after {elapsed:?}");
+    print_timing(&format!("{trigger} to its first reply, with a delay of {FAILBACK_DELAY:?}"), elapsed);
+    ensure!(elapsed >= FAILBACK_DELAY, "{trigger}: it took over after {elapsed:?}");
+    timing!(elapsed < FAILBACK_DELAY * 3, "{trigger}: it took over after {elapsed:?}");
     Ok(())
 }

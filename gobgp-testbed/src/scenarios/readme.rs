@@ -12,7 +12,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::{Host, capture};
-use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
+use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::api::Api;
 use crate::parts::readme::repository_file;
 use crate::parts::router::{Conf, Kind, Neighbor};
@@ -38,6 +38,7 @@ pub(super) const DOCUMENTED: &[Scenario] = &[
     },
 ];
 
+/// Validates every `vipcast manifest` command of the README, and runs its static pod for BGP on three nodes.
 fn static_pod(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
 
@@ -64,7 +65,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     let _pods = (1..=3).map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
-    cluster.site.node(leader)?.expect_address("lo", IpAddr::V4(VIP), true)
+    cluster.site.node(leader)?.expect_bound("lo", IpAddr::V4(VIP))
 }
 
 /// Validates a manifest with a server-side dry run and returns its documents.
@@ -98,6 +99,7 @@ const ROUTERS_AS: u32 = 65001;
 /// Addresses that the documented filters must reject, each with its prefix.
 const FOREIGN_VIPS: [(&str, &str); 2] = [("10.99.0.1", "10.99.0.1/32"), ("fd99::1", "fd99::1/128")];
 
+/// Starts each router with its documented configuration. It must accept both VIPs and filter out other addresses.
 fn routers(site: &mut Site) -> Result<()> {
     let text = repository_file("docs/routers.md")?;
     let mut routers = Vec::new();
@@ -135,13 +137,14 @@ fn first_block<'a>(page: &'a str, title: &str) -> Option<&'a str> {
 /// The secondary address that vipcast peers from in the Calico example.
 const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
+/// Follows the guide for a node whose own address already has a session: vipcast peers from a second address.
 fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let commands =
         blocks("docs/routers.md", "Calico, Cilium", "sh")?.into_iter().next().context("the section has no commands")?;
     let commands = commands.replace("ens192", Net::Data.device());
-    let (address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
+    let (add_address, manifest) = commands.split_once("\nvipcast ").context("the section has no vipcast command")?;
     let node = cluster.site.node(1)?.clone();
-    node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {address}")])?;
+    node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {add_address}")])?;
 
     let mut conf = Conf::new(Kind::Gobgpd);
     conf.neighbors.push(Neighbor::new(SOURCE_ADDRESS.into()));
@@ -151,20 +154,21 @@ fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let router = Neighbor { asn: Kind::Gobgpd.asn(), dial: true, ..Neighbor::new(Kind::Gobgpd.address()) };
     let conf = Conf {
         asn: NODE_AS,
-        router_id: Net::Data.v4(11),
+        router_id: node_ipv4(1),
         neighbors: vec![router],
         no_kernel_routes: true,
         ..Conf::new(Kind::Bird)
     };
-    let other = cluster.site.router_on(&node, Kind::Bird, conf)?;
+    let calico = cluster.site.router_on(&node, Kind::Bird, conf)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
+    // The documented pod advertises from the second address, and BIRD's session stays up.
     let args = leading_arguments(manifest);
     let (yaml, _) = run(&node, &args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let pod = documents(&yaml)?.into_iter().next().context("no manifest is printed")?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;
     gobgpd.wait_best(PREFIX, SOURCE_ADDRESS.into(), TIMEOUT)?;
-    ensure!(other.session(Kind::Gobgpd.address())?.established, "the other program has lost its session");
+    ensure!(calico.session(Kind::Gobgpd.address())?.established, "the other program has lost its session");
     node.ip(&format!("address del {SOURCE_ADDRESS}/24 dev {}", Net::Data.device())).map(drop)
 }
 

@@ -27,9 +27,13 @@ pub(super) const RESOLVER: Scenario = Scenario {
 /// The host numbers of the name servers.
 const DROPPING: u8 = 232;
 const WORKING: u8 = 233;
+/// The address at which the node queries the working server.
 const LINK_LOCAL: &str = "fe80::53";
+/// The TTL of its records.
 const TTL: Duration = Duration::from_secs(8);
 
+/// The VIP is the short name `api.cp`. The first name server drops all packets, and the second has a link-local
+/// address.
 fn run(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let server = site.host("dns2", WORKING)?;
@@ -40,20 +44,21 @@ fn run(site: &mut Site) -> Result<()> {
 
     let device = Net::Data.device();
     server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
-    let first = Net::Data.v4(DROPPING);
-    let second = format!("{LINK_LOCAL}%{device}");
-    let resolv_conf = format!("nameserver {first}\nnameserver {second}\nsearch other.test lab.test\n");
+    let dropping_address = Net::Data.v4(DROPPING);
+    let working_address = format!("{LINK_LOCAL}%{device}");
+    let resolv_conf =
+        format!("nameserver {dropping_address}\nnameserver {working_address}\nsearch other.test lab.test\n");
 
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let [before, after] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
+    let [old_vip, new_vip] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
     let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 
-    let first_server = dnsmasq(&server, before)?;
+    let first_server = dnsmasq(&server, old_vip)?;
     let started = clock::now();
     let file = Path::new(NETNS_FILES).join(node.namespace()).join("resolv.conf");
     fs::write(&file, resolv_conf)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).flag("address", "api.cp"));
-    let advertised = wait_advertised(before);
+    let advertised = wait_advertised(old_vip);
 
     // Later scenarios reuse the node. The running process keeps its bind mount of the file.
     fs::remove_file(file)?;
@@ -62,13 +67,15 @@ fn run(site: &mut Site) -> Result<()> {
     advertised?;
     print_timing("the VIP is advertised after", clock::since(started));
 
+    // The record changes.
     drop(first_server);
-    let _second_server = dnsmasq(&server, after)?;
-    wait_advertised(after)?;
+    let _second_server = dnsmasq(&server, new_vip)?;
+    wait_advertised(new_vip)?;
     ensure!(clock::since(started) >= TTL, "the name was queried again before its TTL expired");
     vipcast.terminate(TIMEOUT)
 }
 
+/// Starts a name server on which `api.cp.lab.test` is a CNAME for a name with the address `vip`.
 fn dnsmasq(host: &Host, vip: IpAddr) -> Result<Process> {
     let program = paths::debian("/usr/sbin/dnsmasq", "dnsmasq-base")?;
     host.spawn("dnsmasq", Path::new(&program), |command| {

@@ -1,19 +1,22 @@
-//! Scenario 10: router restarts, link flaps, dead peers and BIRD's error wait time.
+//! Scenario 10: sessions survive or recover from router restarts, link flaps and dead peers.
 
-use std::collections::BTreeMap;
+mod error_wait;
+
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
+
+pub(super) use error_wait::bird_error_wait;
 
 use super::TIMEOUT;
-use super::expect::{Watch, external, fence, print_timing, timed, wait_paths};
+use super::expect::{Watch, external, fence, print_timing, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router, Session};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -46,30 +49,41 @@ pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
         expect_route_via_n1(cluster, router)?;
     }
 
-    let kill: fn(&Router) = Router::kill;
-    let shut_down: fn(&Router) = |router| drop(router.stop());
     for router in &routers {
-        for (action, stop) in [("killed", kill), ("stopped", shut_down)] {
-            let others: Vec<Watch<'_>> = Kind::ALL
-                .into_iter()
-                .filter(|kind| *kind != router.kind())
-                .map(|kind| Watch::new(&vipcast, kind.address()))
-                .collect();
-            let lost = Watch::new(&vipcast, router.kind().address());
-
-            stop(router);
-            let reason = lost.wait_failure()?;
-            println!("    {} {action}: {reason}", router.kind());
-
-            router.restart()?;
-            let what = format!("{} {action}: restart to route", router.kind());
-            timed(&what, || Ok(()), || router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND).map(drop))?;
-            expect_route_via_n1(cluster, router)?;
-            others.iter().try_for_each(Watch::expect_unchanged)?;
+        for stop in [Stop::Killed, Stop::Graceful] {
+            restart_router(cluster, &vipcast, router, stop)?;
         }
     }
-
     vipcast.alive()
+}
+
+/// How a router's process ends.
+#[derive(Debug, Clone, Copy)]
+enum Stop {
+    Killed,
+    Graceful,
+}
+
+fn restart_router(cluster: &Cluster, vipcast: &Process, router: &Router, stop: Stop) -> Result<()> {
+    let kind = router.kind();
+    let other_kinds = Kind::ALL.into_iter().filter(|other| *other != kind);
+    let other_sessions: Vec<Watch<'_>> = other_kinds.map(|other| Watch::new(vipcast, other.address())).collect();
+    let session = Watch::new(vipcast, kind.address());
+
+    match stop {
+        Stop::Killed => router.kill(),
+        // How the router exits does not matter, only that the session ends.
+        Stop::Graceful => drop(router.stop()),
+    }
+    let reason = session.wait_failure()?;
+    println!("    {kind}, {stop:?}: {reason}");
+
+    router.restart()?;
+    let restarted = clock::now();
+    router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
+    print_timing(&format!("{kind}, {stop:?}: restart to route"), clock::since(restarted));
+    expect_route_via_n1(cluster, router)?;
+    other_sessions.iter().try_for_each(Watch::expect_unchanged)
 }
 
 /// The leader's data link flaps briefly several times, then stays down until the sessions time out.
@@ -94,6 +108,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
         expect_route_via_n1(cluster, router)?;
     }
 
+    // The link stays down until the hold timers expire.
     let node = cluster.site.node(1)?;
     let watches = kinds.map(|kind| Watch::new(&vipcast, kind.address()));
     cluster.site.lab.drop_carrier(node, Net::Data)?;
@@ -102,6 +117,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
         watch.wait_failure()?;
     }
 
+    // Sessions and routes return with the carrier.
     let up = clock::now();
     cluster.site.lab.restore_carrier(node, Net::Data)?;
     for router in &routers {
@@ -124,7 +140,7 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
         let down = clock::now();
         wait::until("a 300 ms outage", TIMEOUT, || {
             let outage = probe.longest_gap(down, clock::now())?;
-            ensure!(outage > Duration::from_millis(300), "{outage:?}");
+            ensure!(outage > Duration::from_millis(300), "the outage lasted {outage:?}");
             Ok(())
         })?;
         cluster.site.lab.restore_carrier(node, Net::Data)?;
@@ -154,13 +170,14 @@ pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
     let spec = cluster.spec(1, &[&healthy, &frozen, &blackholed, &dying])?;
 
     // This peer does not exist.
-    let spec = spec.plain_peer(IpAddr::V4(Net::Data.v4(99)), 65099);
+    let absent = IpAddr::V4(Net::Data.v4(99));
+    let spec = spec.plain_peer(absent, 65099);
 
     let vipcast = start_leader(cluster, &spec)?;
     expect_route_via_n1(cluster, &healthy)?;
     expect_route_via_n1(cluster, &dying)?;
     let watch = Watch::new(&vipcast, healthy.kind().address());
-    for dead in [blackholed.kind().address(), IpAddr::V4(Net::Data.v4(99))] {
+    for dead in [blackholed.kind().address(), absent] {
         Watch::from_start(&vipcast, dead).wait_failure()?;
     }
 
@@ -197,97 +214,4 @@ fn shut_down_with_dead_peer(cluster: &Cluster, healthy: &Router, vipcast: &Proce
     let last_error = healthy.session(node_address(1))?.last_error;
     ensure!(last_error == "Received: Administrative shutdown", "BIRD's last error is {last_error:?}");
     Ok(())
-}
-
-/// The running vipcast processes by node number.
-type Running = BTreeMap<u8, Rc<Process>>;
-
-/// The other one of n1 and n2.
-fn other_node(node: u8) -> u8 {
-    3 - node
-}
-
-fn vipcast_on(running: &Running, node: u8) -> Result<&Process> {
-    running.get(&node).map(Rc::as_ref).with_context(|| format!("n{node} runs no vipcast"))
-}
-
-/// No graceful operation triggers BIRD's default `error wait time` of at least 60 s.
-pub(super) fn bird_error_wait(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { default_error_wait: true, ..Conf::new(Kind::Bird) })?;
-    let one = cluster.spec(1, &[&bird])?;
-    let two = cluster.spec(2, &[&bird])?;
-    let specs = [(1, &one), (2, &two)];
-    let mut running = BTreeMap::new();
-    for (number, spec) in specs {
-        running.insert(number, cluster.site.vipcast(number, spec)?);
-        bird.wait_established(node_address(number), TIMEOUT)?;
-    }
-
-    for round in 1..=4 {
-        let holder = cluster.wait_leader(TIMEOUT)?;
-        shut_down_gracefully(cluster, &bird, holder, &running)?;
-        let spec = if holder == 1 { &one } else { &two };
-        let start = clock::now();
-        running.insert(holder, cluster.site.vipcast(holder, spec)?);
-        bird.wait_established(node_address(holder), TIMEOUT)?;
-        let what = format!("round {round}: start of the former leader n{holder} to Established in BIRD");
-        print_timing(&what, clock::since(start));
-    }
-
-    lose_lease(cluster, &bird, &running)?;
-
-    // SIGKILL only closes the TCP connection, which BIRD does not count as an error either.
-    running.remove(&1).context("n1 runs no vipcast")?.kill();
-    wait::until("BIRD to notice the closed connection", TIMEOUT, || {
-        ensure!(!bird.session(node_address(1))?.established, "the session is still up");
-        Ok(())
-    })?;
-    timed(
-        "start after kill -9 to Established in BIRD",
-        || cluster.site.vipcast(1, &one).map(drop),
-        || bird.wait_established(node_address(1), TIMEOUT),
-    )?;
-    Ok(())
-}
-
-/// The leader hands over and closes its session with a Cease. The other node's session is unaffected.
-fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &Running) -> Result<()> {
-    let leaving = vipcast_on(running, holder)?;
-    let other = vipcast_on(running, other_node(holder))?;
-    bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
-    let session = Watch::new(other, bird.kind().address());
-    leaving.terminate(TIMEOUT)?;
-    bird.wait_best(PREFIX, node_address(other_node(holder)), TIMEOUT)?;
-    cluster.wait_holder(&format!("n{}", other_node(holder)), Duration::ZERO)?;
-    session.expect_unchanged()?;
-    expect_no_wait(bird, holder)
-}
-
-/// Partitions the leader from the API beyond its renew deadline. The Lease moves, and the session stays up.
-fn lose_lease(cluster: &Cluster, bird: &Router, running: &Running) -> Result<()> {
-    let holder = cluster.wait_leader(TIMEOUT)?;
-    let session = Watch::new(vipcast_on(running, holder)?, bird.kind().address());
-    bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
-    let node = cluster.site.node(holder)?;
-    let next = node_address(other_node(holder));
-    cluster.site.lab.cut(node, Net::Management, Cut::Both)?;
-    bird.wait_best(PREFIX, next, TIMEOUT)?;
-    cluster.site.lab.heal(node, Net::Management, Cut::Both)?;
-    wait_paths(bird, PREFIX, &[external(next, Some(fence(cluster)?.med))])?;
-    session.expect_unchanged().context("losing the Lease reset the session")
-}
-
-/// Checks that BIRD is ready to accept the node again instead of waiting out an error timer.
-fn expect_no_wait(bird: &Router, node: u8) -> Result<()> {
-    wait::until("BIRD to wait for the peer again", Duration::from_secs(10), || {
-        let session = bird.session(node_address(node))?;
-        let expected = Session {
-            peer: node_address(node),
-            established: false,
-            state: "Passive".to_owned(),
-            last_error: "Received: Administrative shutdown".to_owned(),
-        };
-        ensure!(session == expected, "{session:?}");
-        Ok(())
-    })
 }

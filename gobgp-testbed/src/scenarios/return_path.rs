@@ -5,24 +5,26 @@
 //!                                      └──── pod0 ─── pod
 //! ```
 
+mod network;
+
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
+use self::network::{Fixture, LAN, OTHER_POD_NET, POD_NET, REMOTE_NET, VIP_NET, addresses};
 use super::expect::{Undo, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
-use crate::lab::{Lab, Net};
-use crate::parts::api::{Api, NODES};
-use crate::parts::router::Kind;
+use crate::lab::Net;
+use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::tcp_traffic;
 use crate::parts::vipcast::Spec;
-use crate::parts::{kubeproxy, tcp_traffic};
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -33,18 +35,7 @@ pub(super) const RETURN_PATH: Scenario = Scenario {
     run: Run::Cluster(return_path),
 };
 
-const LAN: &str = "lan1";
-/// The networks' numbers: see [`addresses`].
-const SECOND: u8 = 81;
-const REMOTE: u8 = 82;
-const PODS: u8 = 83;
-const OTHER_PODS: u8 = 84;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// `10.NET.0.HOST` and `fd00:NET::HOST`.
-fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
-    [Ipv4Addr::new(10, net, 0, host).into(), Ipv6Addr::new(0xfd00, net.into(), 0, 0, 0, 0, 0, host.into()).into()]
-}
 
 /// A VIP of each family, and the name of the server that must answer there.
 #[derive(Clone, Copy)]
@@ -53,6 +44,7 @@ struct Target {
     server: &'static str,
 }
 
+/// Builds the network, calls [`run`], and restores the sysctls even if that fails.
 fn return_path(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.sysctl(&["net.ipv6.conf.all.forwarding=1"])?;
@@ -61,17 +53,21 @@ fn return_path(cluster: &mut Cluster) -> Result<()> {
     result
 }
 
+/// Follows the remote client through starts, stops and crashes of vipcast.
+///
+/// It reaches the VIPs only if n1 replies through the gateway, although its default route leads elsewhere.
 fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     let Fixture { node, gateway, remote, .. } = fixture;
-    let vips = addresses(SECOND, 40);
+    let vips = addresses(VIP_NET, 40);
     let [ipv4, ipv6] = vips;
-    let host = [Target { vips, server: "host" }];
+    let control_plane_vips = [Target { vips, server: "host" }];
     let services = create_services(cluster)?;
     let control_plane = cluster.lan_spec(1, LAN)?.flag("address", format!("{ipv4},{ipv6}"));
     let initial_state = kernel_state(node)?;
 
+    // Without the option, only the gateway, which is on the same network, reaches the VIPs.
     let vipcast = control_plane.start(node)?;
-    wait_servers(gateway, &host)?;
+    wait_servers(gateway, &control_plane_vips)?;
     for vip in vips {
         ensure!(responding_server(remote, vip).is_err(), "{vip} is reachable without the option");
     }
@@ -82,41 +78,46 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
     // The control plane and the Services have a process each, as with a static pod and a DaemonSet.
     let control_plane = control_plane.switch("symmetricReturnPath");
     let vipcast = control_plane.start(node)?;
-    let for_services = for_services(&control_plane).start_as("services", node)?;
-    for (address, family) in addresses(SECOND, 1).into_iter().zip(["IPv4", "IPv6"]) {
+    let services_process = for_services(&control_plane).start_as("services", node)?;
+    for (address, family) in addresses(VIP_NET, 1).into_iter().zip(["IPv4", "IPv6"]) {
         vipcast.wait_log(&event("return_path_no_gateway").field("interface", LAN).field("family", family), TIMEOUT)?;
         node.ip(&format!("route add default via {address} dev {LAN} metric 2000"))?;
     }
 
-    wait_servers(remote, &host)?;
+    wait_servers(remote, &control_plane_vips)?;
     wait_servers(remote, &services)?;
-    wait_servers(gateway, &host)?;
+    wait_servers(gateway, &control_plane_vips)?;
 
+    // One process exits without removing what the other needs. The other is killed, and leaves its rules.
     vipcast.terminate(TIMEOUT)?;
     wait_servers(remote, &services)?;
-    for_services.never_logged(&event("return_path_failed"))?;
-    for_services.kill();
+    services_process.never_logged(&event("return_path_failed"))?;
+    services_process.kill();
     ensure!(kernel_state(node)? != initial_state, "the killed process left no rules to clean up");
 
     // The next process finds rules with its own priorities but other marks, as after an upgrade.
     let other_marks = control_plane.clone().env("vip_fwmark_mask", "0x7e").start(node)?;
-    wait_servers(remote, &host)?;
+    wait_servers(remote, &control_plane_vips)?;
     other_marks.kill();
 
     let vipcast = control_plane.start(node)?;
     wait::until("the rules with the other marks to be replaced", TIMEOUT, || {
         let state = kernel_state(node)?;
-        ensure!(!state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2, "{state}");
+        ensure!(
+            !state.contains("/0x7e") && state.matches("fwmark 0x1002/0x100e").count() == 2,
+            "the kernel state is {state}"
+        );
         Ok(())
     })?;
 
-    wait_servers(remote, &host)?;
+    wait_servers(remote, &control_plane_vips)?;
     ignores_foreign_marks(node)?;
     adopts_a_legacy_connection(fixture, ipv4)?;
     restores_removed_state(node)?;
     rate_limits_restoration(node, &vipcast)?;
-    wait_servers(remote, &host)?;
+    wait_servers(remote, &control_plane_vips)?;
 
+    // The last process removes everything.
     vipcast.terminate(TIMEOUT)?;
     vipcast.never_logged(&event("return_path_failed"))?;
     let final_state = kernel_state(node)?;
@@ -126,7 +127,7 @@ fn run(cluster: &Cluster, fixture: &Fixture) -> Result<()> {
 
 /// The marks of KubeSpan, wg-quick and Cilium's IPsec do not select a route of vipcast.
 fn ignores_foreign_marks(node: &Host) -> Result<()> {
-    for destination in addresses(REMOTE, 2) {
+    for destination in addresses(REMOTE_NET, 2) {
         for mark in ["0x20", "0x40", "0xca6c", "0x1e00"] {
             let route = node.ip(&format!("route get {destination} mark {mark}"))?;
             ensure!(!route.contains(LAN), "the mark {mark} selects {route}");
@@ -167,6 +168,7 @@ fn restores_removed_state(node: &Host) -> Result<()> {
 
 /// A program that removes a rule whenever it appears gets it back only once a second, after a burst.
 fn rate_limits_restoration(node: &Host, vipcast: &Process) -> Result<()> {
+    /// How often vipcast restores its state without delay.
     const BURST: u64 = 8;
     const DELETE_RULE: &str = "-4 rule delete priority 1182";
 
@@ -190,14 +192,16 @@ fn rate_limits_restoration(node: &Host, vipcast: &Process) -> Result<()> {
     wait_state(node, &expected)
 }
 
+/// Waits briefly until [`kernel_state`] is `expected` again.
 fn wait_state(node: &Host, expected: &str) -> Result<()> {
     wait::promptly("the kernel state to return", Duration::from_secs(2), || {
-        let found = kernel_state(node)?;
-        ensure!(found == expected, "expected\n{expected}\nfound\n{found}");
+        let actual = kernel_state(node)?;
+        ensure!(actual == expected, "expected\n{expected}\nfound\n{actual}");
         Ok(())
     })
 }
 
+/// Derives the flags of the Services' process from those of the control plane's.
 fn for_services(control_plane: &Spec) -> Spec {
     let spec = control_plane.clone().without("address").without("controlplane").switch("services");
     spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
@@ -208,17 +212,17 @@ fn create_services(cluster: &Cluster) -> Result<Vec<Target>> {
     let api = cluster.api(1)?;
     let behind_default = [Net::Client.v4(2).into(), Net::Client.v6(2).into()];
     Ok(vec![
-        create_service(&api, 41, "pod", "Local", addresses(PODS, 2))?,
-        create_service(&api, 42, "pod", "Cluster", addresses(PODS, 2))?,
-        create_service(&api, 43, "host", "Local", addresses(SECOND, 2))?,
-        create_service(&api, 44, "hairpin", "Cluster", addresses(OTHER_PODS, 1))?,
+        create_service(&api, 41, "pod", "Local", addresses(POD_NET, 2))?,
+        create_service(&api, 42, "pod", "Cluster", addresses(POD_NET, 2))?,
+        create_service(&api, 43, "host", "Local", addresses(VIP_NET, 2))?,
+        create_service(&api, 44, "hairpin", "Cluster", addresses(OTHER_POD_NET, 1))?,
         create_service(&api, 45, "default", "Cluster", behind_default)?,
     ])
 }
 
 /// Creates a dual-stack Service at this host number of the second network, with this `externalTrafficPolicy`.
 fn create_service(api: &Api, number: u8, server: &'static str, policy: &str, backends: [IpAddr; 2]) -> Result<Target> {
-    let vips = addresses(SECOND, number);
+    let vips = addresses(VIP_NET, number);
     let [ipv4, ipv6] = vips;
     let spec = json!({
         "ipFamilyPolicy": "RequireDualStack",
@@ -233,68 +237,6 @@ fn create_service(api: &Api, number: u8, server: &'static str, policy: &str, bac
         service.set_backends(slice, tcp_traffic::PORT, |_| backend.to_string(), &[ready_on("n1")])?;
     }
     Ok(Target { vips, server })
-}
-
-/// The hosts, and what runs on them besides vipcast.
-struct Fixture {
-    _processes: Vec<Process>,
-    _links: [Undo; 2],
-    node: Host,
-    gateway: Host,
-    remote: Host,
-    _pod: Host,
-}
-
-impl Fixture {
-    fn new(cluster: &mut Cluster) -> Result<Self> {
-        let default_router = cluster.site.router_host(Kind::Bird)?;
-        let lab = &cluster.site.lab;
-        let node = cluster.site.node(1)?.clone();
-        let gateway = lab.forwarding_host("gateway", &[])?;
-        let remote = lab.host("remote", &[])?;
-        let pod = lab.host("pod", &[])?;
-
-        connect(lab, &gateway, &node, LAN, SECOND)?;
-        connect(lab, &gateway, &remote, "wan0", REMOTE)?;
-        connect(lab, &node, &pod, "pod0", PODS)?;
-
-        let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
-        let links = [remove(LAN)?, remove("pod0")?];
-        for (host, net) in [(&remote, REMOTE), (&pod, PODS)] {
-            for via in &addresses(net, 1) {
-                host.ip(&format!("route add default via {via}"))?;
-            }
-        }
-
-        // The gateway also stands for another node whose pods are routed over the second network.
-        for (backend, via) in addresses(OTHER_PODS, 1).into_iter().zip(addresses(SECOND, 1)) {
-            gateway.ip(&format!("address add {backend} dev lo"))?;
-            node.ip(&format!("route add {backend} via {via}"))?;
-        }
-
-        let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
-        let mut processes =
-            servers.into_iter().map(|(host, name)| tcp_traffic::serve(host, name)).collect::<Result<Vec<_>>>()?;
-
-        let address = Net::Management.v4(11);
-        let status = json!({"addresses": [{"type": "InternalIP", "address": address}]});
-        let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status});
-        cluster.api(1)?.create(NODES, &object)?;
-        processes.push(kubeproxy::start(&node, address, &cluster.admin_kubeconfig(1)?)?);
-        Ok(Self { _processes: processes, _links: links, node, gateway, remote, _pod: pod })
-    }
-}
-
-/// Cables a host to its router on network `net`, with strict `rp_filter` at both ends.
-fn connect(lab: &Lab, router: &Host, host: &Host, device: &str, net: u8) -> Result<()> {
-    lab.cable(router, host, device)?;
-    for (end, number) in [(router, 1), (host, 2)] {
-        let [ipv4, ipv6] = addresses(net, number);
-        end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
-        end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;
-        end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
-    }
-    Ok(())
 }
 
 /// The name of the server that answers at `vip`.

@@ -53,11 +53,13 @@ fn control(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Resul
     site.node(1)?.exec("nsenter", &["--mount", "--target", &pid, &vipcast, command, "--controlSocket", &socket])
 }
 
+/// Nothing reads the log, so every write to it would block.
 fn full_pipe(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let path = site.node(1)?.file("full.fifo");
     let socket = site.node(1)?.file("full.sock");
 
+    // Fill a named pipe, and keep it open without reading.
     rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0)?;
     let mut pipe = File::from(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty())?);
     while pipe.write(&[b'x'; 4096]).is_ok() {}
@@ -74,6 +76,7 @@ fn full_pipe(site: &mut Site) -> Result<()> {
     vipcast.terminate(TIMEOUT)
 }
 
+/// The socket cannot be created, whether its directory exists or not. The control commands must work nevertheless.
 fn read_only(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let directory = site.node(1)?.file("read-only");
@@ -94,6 +97,7 @@ fn read_only(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
+/// A start that fails after the configuration was accepted must not have reported readiness.
 fn failed_start(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let path = site.node(1)?.file("failed-start.sock");

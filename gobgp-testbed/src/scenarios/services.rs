@@ -1,45 +1,43 @@
 //! Scenarios 80: Services of type LoadBalancer, announced by BGP or in the LAN.
 
 mod bgp;
+mod conflicts;
+mod conntrack;
+mod dns;
 mod edits;
 mod egress;
-mod extras;
+mod health;
 mod lan;
 mod lifecycle;
 mod many_addresses;
+mod observe;
 mod permissions;
 mod placement;
 pub(super) mod pool;
+mod ports;
+mod problems;
 mod selection;
 mod shards;
 mod upgrade;
+mod vlan;
 mod vrf;
 mod weights;
 
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use serde_json::{Value, json};
+use anyhow::Result;
+use serde_json::json;
 
-use super::control::Control;
-use super::expect::{Watch, print_timing, timed};
-use super::monitoring::expect_metrics;
-use super::{Run, Scenario, TIMEOUT};
+use super::expect::{MAIN_SLICE, management_address};
+use super::{Run, Scenario};
 use crate::cluster::Cluster;
-use crate::events::event;
-use crate::host::Host;
-use crate::lab::{NODE_AS, Net, node_address, node_address6};
-use crate::parts::api::{Api, LEASE, LEASES, NODES};
-use crate::parts::kubeproxy;
-use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::{ADDRESSES, Service};
+use crate::lab::Net;
+use crate::parts::api::{Api, NODES};
+use crate::parts::router::Router;
+use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
-use crate::site::PREFIX;
-use crate::{clock, wait};
 
 /// Scenarios for Services of type LoadBalancer.
 pub(super) const SERVICES: &[Scenario] = &[
@@ -59,12 +57,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-unannounced",
         description: "Services are reported if their pods' nodes lack vipcast, their options are invalid or all peers \
              are nodes",
-        run: Run::Cluster(bgp::unannounced),
+        run: Run::Cluster(problems::unannounced),
     },
     Scenario {
         name: "80-services-refused",
         description: "invalid annotations are reported in Events and status; other Services are unaffected",
-        run: Run::Cluster(bgp::refused),
+        run: Run::Cluster(problems::refused),
     },
     Scenario {
         name: "80-services-chosen",
@@ -92,12 +90,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-lan",
         description: "--arp: one node owns a dual-stack Service, which fails over independently of the control-plane \
              lease",
-        run: Run::Cluster(lan::lan),
+        run: Run::Cluster(lan::one_owner),
     },
     Scenario {
         name: "80-services-taken",
         description: "--arp: no leader serves a Service address while another host or the control plane uses it",
-        run: Run::Cluster(lan::address_in_use),
+        run: Run::Cluster(conflicts::address_in_use),
     },
     Scenario {
         name: "80-services-leaving",
@@ -115,7 +113,7 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-ports",
         description: "--onlyAllowTrafficServicePorts allows only ping and the Service's ports; SIGKILL leaves no rule \
              behind",
-        run: Run::Cluster(lan::ports),
+        run: Run::Cluster(ports::ports),
     },
     Scenario {
         name: "80-services-each",
@@ -138,12 +136,12 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-health",
         description: "--arp: Node conditions, the exclusion label and kube-proxy move Services but not the \
              control-plane VIP",
-        run: Run::Cluster(placement::health),
+        run: Run::Cluster(health::health),
     },
     Scenario {
         name: "80-services-ecmp",
         description: "--bgp: an unhealthy node withdraws its Services only while a healthier node advertises them",
-        run: Run::Cluster(placement::ecmp),
+        run: Run::Cluster(health::ecmp),
     },
     Scenario {
         name: "80-services-upgrade",
@@ -198,13 +196,13 @@ pub(super) const SERVICES: &[Scenario] = &[
         name: "80-services-egress-owner",
         description: "--arp: pods on the owner leave with the Service's addresses as kube-vip's annotations select, \
              also open flows and unready pods",
-        run: Run::Cluster(egress::on_the_owner),
+        run: Run::Cluster(egress::owner::on_the_owner),
     },
     Scenario {
         name: "80-services-egress-all-nodes",
         description: "--bgp: pods on other nodes leave through the owner, and never with a node's address during a \
              crash, a power loss or without an owner",
-        run: Run::Cluster(egress::from_all_nodes),
+        run: Run::Cluster(egress::forwarding::from_all_nodes),
     },
     Scenario {
         name: "80-services-ipvs",
@@ -215,17 +213,17 @@ pub(super) const SERVICES: &[Scenario] = &[
     Scenario {
         name: "80-services-names",
         description: "a Service follows its DNS name, and keeps its address while the name does not resolve",
-        run: Run::Cluster(extras::names),
+        run: Run::Cluster(dns::names),
     },
     Scenario {
         name: "80-services-flush",
         description: "flush-conntrack deletes the selected entries on the node that takes the Service over",
-        run: Run::Cluster(extras::flush),
+        run: Run::Cluster(conntrack::flush),
     },
     Scenario {
         name: "80-services-vlan",
         description: "serviceVLAN creates the interface (Debian kernel), and removes only its own, also after a crash",
-        run: Run::Cluster(extras::vlan),
+        run: Run::Cluster(vlan::vlan),
     },
     Scenario {
         name: "82-metallb-vrf",
@@ -239,11 +237,28 @@ pub(super) const SERVICES: &[Scenario] = &[
     },
 ];
 
-/// The addresses of two test Services.
-const ONE: &str = "10.90.0.1";
-const TWO: &str = "10.90.0.2";
+/// The addresses of Services in BGP mode.
+const WEB_IP: &str = "10.90.0.1";
+const OTHER_IP: &str = "10.90.0.2";
+const SPARE_IP: &str = "10.90.0.3";
 
-fn prefix(address: &str) -> String {
+/// The host numbers of the control-plane VIP and of a Service's address in ARP mode; see [`lan_address`].
+const CONTROL_PLANE_HOST: u8 = 75;
+const WEB_HOST: u8 = 76;
+
+/// The API path of the Lease whose holder allocates and places the Services' addresses.
+const SERVICES_LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/plndr-svcs-lock";
+
+/// The annotation that restricts a Service to the nodes with certain labels.
+const SELECTOR: &str = "vipcast.io/node-selector";
+
+/// An IPv4 address in the nodes' LAN.
+fn lan_address(host: u8) -> IpAddr {
+    IpAddr::V4(Net::Data.v4(host))
+}
+
+/// The host route for an address of either family.
+fn host_prefix(address: &str) -> String {
     format!("{address}/{}", if address.contains(':') { 128 } else { 32 })
 }
 
@@ -261,7 +276,14 @@ pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result
     Ok(spec)
 }
 
-fn start(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec<Rc<Process>>> {
+/// Configures a node that announces Services by ARP.
+fn lan_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+    let spec = cluster.spec(number, &[])?.without("bgp").without("address").without("controlplane");
+    Ok(spec.switch("arp").switch("services").flag("interface", Net::Data.device()))
+}
+
+/// Starts these nodes with [`spec`].
+fn start_bgp_nodes(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec<Rc<Process>>> {
     let mut vipcasts = Vec::new();
     for &number in nodes {
         let spec = spec(cluster, number, routers)?;
@@ -271,20 +293,27 @@ fn start(cluster: &mut Cluster, nodes: &[u8], routers: &[&Router]) -> Result<Vec
     Ok(vipcasts)
 }
 
-/// The output of `vipcast status --json` on a node.
-fn status_document(node: &Host) -> Result<Value> {
-    let output = Control::of(node).run(&["status", "--json"])?;
-    Ok(serde_json::from_str(&output.out)?)
+/// Creates a Service with these additional annotations and a ready endpoint on n3.
+fn ready_service(api: &Api, name: &str, address: IpAddr, annotations: &[(&str, &str)]) -> Result<Service> {
+    let address = address.to_string();
+    let annotations = [&[(ADDRESSES, address.as_str())], annotations].concat();
+    let service = Service::create(api, name, &annotations, &json!({}))?;
+    service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+    Ok(service)
 }
 
-/// Waits until a router has the address from exactly these nodes.
-fn wait_nodes(router: &Router, address: &str, nodes: &[u8]) -> Result<()> {
-    wait::until(&format!("{} to have {address} from {nodes:?}", router.kind()), TIMEOUT, || {
-        let mut hops: Vec<IpAddr> = router.paths(&prefix(address))?.into_iter().map(|path| path.next_hop).collect();
-        hops.sort_unstable();
-        let address_of = if address.contains(':') { node_address6 } else { node_address };
-        let expected: Vec<IpAddr> = nodes.iter().map(|number| address_of(*number)).collect();
-        ensure!(hops == expected, "the next hops are {hops:?}");
-        Ok(())
-    })
+/// Creates the Nodes `n1` to `n3`, ready and labelled `rack=rN`.
+fn create_nodes(api: &Api) -> Result<()> {
+    for number in 1..=3 {
+        let meta = json!({"name": format!("n{number}"), "labels": {"rack": format!("r{number}")}});
+        let addresses = json!([{"type": "InternalIP", "address": management_address(number)}]);
+        let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+        api.create(NODES, &json!({"apiVersion": "v1", "kind": "Node", "metadata": meta, "status": status}))?;
+    }
+    Ok(())
+}
+
+/// Turns IP forwarding off again, which the nodes need only while kube-proxy runs.
+fn stop_forwarding(cluster: &Cluster) -> Result<()> {
+    cluster.site.lab.nodes.iter().try_for_each(|node| node.sysctl(&["net.ipv4.ip_forward=0"]))
 }

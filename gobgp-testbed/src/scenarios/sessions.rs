@@ -38,10 +38,10 @@ fn wait_everywhere(routers: &[Rc<Router>], path: &Path) -> Result<()> {
 
 /// Both VIPs over sessions of one family, then of the other: each route has a next hop of its own family.
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
-    let one = node_address6(1);
-    let two = node_address(2);
-    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[one, two]), ..Conf::new(kind) })?;
-    for (number, local_address) in [(1, one), (2, two)] {
+    let n1_address = node_address6(1);
+    let n2_address = node_address(2);
+    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[n1_address, n2_address]), ..Conf::new(kind) })?;
+    for (number, local_address) in [(1, n1_address), (2, n2_address)] {
         let mut spec = cluster.spec(number, &[])?.flag("address", format!("{VIP},{VIP6}"));
         for kind in Kind::ALL {
             let router = if local_address.is_ipv6() { kind.address6() } else { kind.address() };
@@ -119,6 +119,7 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
         let single_hop = cluster.spec(1, &[])?.plain_peer(address, kind.asn());
         let (vipcast, _) = start_leader(cluster, 1, &single_hop)?;
 
+        // Without the option, the connection fails and the log says why.
         let session = Watch::from_start(&vipcast, address);
         let reason = session.wait_failure()?;
         let expected =
@@ -127,7 +128,8 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
         session.never_up()?;
         vipcast.terminate(TIMEOUT)?;
 
-        let multihop = cluster.spec(1, &[])?.peer(address, kind.asn(), "", true);
+        // The last field of the peer turns multihop on.
+        let multihop = cluster.spec(1, &[])?.peer_text(format!("{address}:{}::true", kind.asn()));
         let (vipcast, fence) = start_leader(cluster, 1, &multihop)?;
         wait_paths(&router, PREFIX, &[external(node_address(1), Some(fence.med))])?;
         vipcast.terminate(TIMEOUT)?;
@@ -138,15 +140,14 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
 
 /// `--sourceIP` makes a secondary address the session's local address and the next hop.
 pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
-    let second = Ipv4Addr::new(10, 77, 0, 111);
+    let secondary = Ipv4Addr::new(10, 77, 0, 111);
     let node = cluster.site.node(1)?.clone();
-    let _address =
-        Undo::ip(&node, &format!("address add {second}/24 dev data0"), &format!("address del {second}/24 dev data0"))?;
-    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[second.into()]), ..Conf::new(kind) })?;
+    let _address = Undo::address(&node, &format!("{secondary}/24"), Net::Data.device())?;
+    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[secondary.into()]), ..Conf::new(kind) })?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
-    let spec = cluster.spec(1, &peers)?.flag("sourceIP", second);
+    let spec = cluster.spec(1, &peers)?.flag("sourceIP", secondary);
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
-    let expected = external(second.into(), Some(fence.med));
+    let expected = external(secondary.into(), Some(fence.med));
     wait_everywhere(&routers, &expected)
 }
 

@@ -1,5 +1,6 @@
 //! Scenario 42-alone: the only vipcast among client-go candidates loses its local API server.
 
+use super::last_resort::wait_until_alone;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -23,14 +24,14 @@ pub(super) const SOLE_CANDIDATE: Scenario = Scenario {
     run: Run::Cluster(yields_to_client_go),
 };
 
-/// Time after which a node concludes that it is the only candidate, including a margin for a loaded machine.
-const ALONE_AFTER: Duration = Duration::from_secs(27);
 /// Bound from the API server's death to the takeover: a health check, a withdrawal, two writes and client-go's next
 /// poll.
 const TAKEOVER_BOUND: Duration = Duration::from_secs(6);
 /// The contender's name.
 const CONTENDER: &str = "go";
 
+/// kube-vip publishes no candidate Lease, so an unhealthy leader that has seen no candidate releases the lease for
+/// whoever may be there.
 fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let spec = cluster.spec(1, &[&bird])?;
@@ -48,16 +49,14 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     contender.wait_event("new leader n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
-    wait::until("n1 to know that it is alone", ALONE_AFTER * 2, || {
-        ensure!(clock::since(started) > ALONE_AFTER, "{:?}", clock::since(started));
-        Ok(())
-    })?;
+    wait_until_alone(started);
     let api = cluster.api(2)?;
     let first_holder = holder(&api)?;
     ensure!(first_holder == "n1", "{first_holder} holds the lease before any fault");
 
+    // n1's health check starts to fail.
     let killed = clock::now();
-    cluster.servers.get_mut(0).context("no API server")?.kill();
+    cluster.server(1)?.kill();
     wait::until("n1 to release the lease", TIMEOUT, || {
         let holder = holder(&api)?;
         ensure!(holder != "n1", "n1 still holds the lease");
@@ -80,8 +79,8 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
     timing!(elapsed < TAKEOVER_BOUND, "client-go acquired the lease after {elapsed:?}");
 
     // n1 remains a candidate and takes the lease back once it is healthy.
-    cluster.servers.get_mut(0).context("no API server")?.restart()?;
-    cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
+    cluster.server(1)?.restart()?;
+    cluster.server(1)?.wait_ready(TIMEOUT * 4)?;
     contender.process().term()?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;

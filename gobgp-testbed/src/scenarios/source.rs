@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
+use super::expect::{PREFIX6, counted_packets, management_address};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::{Net, VIP, VIP6, node_address};
+use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::vipcast::Spec;
@@ -18,7 +19,6 @@ use crate::process::Process;
 use crate::site::PREFIX;
 use crate::wait;
 
-const PREFIX6: &str = "fd88::40/128";
 const BGP_PORT: u16 = 179;
 
 /// The VIPs are bound only to `lo`, which is the default.
@@ -49,6 +49,7 @@ pub(super) fn preferred_on_the_uplink(cluster: &mut Cluster) -> Result<()> {
     outcome
 }
 
+/// Makes the VIPs the preferred source addresses toward gobgpd, and verifies that the kernel would use them.
 fn prefer_vips(node: &Host) -> Result<()> {
     node.ip(&format!("address add {VIP}/32 dev data0"))?;
     node.ip(&format!("address add {VIP6}/128 dev data0 nodad"))?;
@@ -77,7 +78,7 @@ fn expect_vip_never_source(
     prepare(&node)?;
 
     let mut conf = Conf::new(Kind::Gobgpd);
-    conf.neighbors.push(Neighbor::new(IpAddr::V6(Net::Data.v6(11))));
+    conf.neighbors.push(Neighbor::new(node_address6(1)));
     let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
     let spec: Spec = cluster
         .spec(1, &[&gobgpd])?
@@ -90,30 +91,29 @@ fn expect_vip_never_source(
         node.expect_bound(interface, vip)?;
     }
 
+    // Force new connections while the VIPs are bound.
     gobgpd.kill();
     gobgpd.restart()?;
     wait_routes(&gobgpd)?;
-    cluster.servers.first_mut().context("no API server")?.kill();
+    cluster.server(1)?.kill();
 
     let uplink4 = node_address(1);
-    let uplink6 = IpAddr::V6(Net::Data.v6(11));
-    let management = IpAddr::V4(Net::Management.v4(11));
+    let uplink6 = node_address6(1);
+    let management = IpAddr::V4(management_address(1));
     let expected = BTreeSet::from([(uplink4, BGP_PORT), (uplink6, BGP_PORT), (management, apiserver::PORT)]);
-    wait::until("vipcast's connections from the node's own addresses", TIMEOUT, || {
+    let expect_own_sources = || {
         let actual = connections(&node, &vipcast)?;
-        ensure!(actual == expected, "{actual:?}");
+        ensure!(actual == expected, "the local addresses and remote ports are {actual:?}");
         Ok(())
-    })?;
-    wait::holds("the connections to stay the same", Duration::from_secs(2), || {
-        let actual = connections(&node, &vipcast)?;
-        ensure!(actual == expected, "{actual:?}");
-        Ok(())
-    })?;
+    };
+    wait::until("vipcast's connections from the node's own addresses", TIMEOUT, expect_own_sources)?;
+    wait::holds("the connections to stay the same", Duration::from_secs(2), expect_own_sources)?;
     for peer in [uplink4, uplink6] {
         ensure!(gobgpd.session(peer)?.established, "gobgpd has no session with {peer}");
     }
 
-    let packets = read_vip_source_count(&node)?;
+    // The counter also covers connections that were too brief to be listed.
+    let packets = counted_packets(&node, "vips", "seen")?;
     println!("    figure: packets to BGP or API ports from a VIP on {interface}: {packets}");
     ensure!(packets == 0, "{packets} packets went to a BGP or API port from a VIP");
     vipcast.alive()
@@ -121,12 +121,12 @@ fn expect_vip_never_source(
 
 /// Waits for both sessions and both routes, each with the node's own address as the next hop.
 fn wait_routes(gobgpd: &Router) -> Result<()> {
-    for peer in [node_address(1), IpAddr::V6(Net::Data.v6(11))] {
+    for peer in [node_address(1), node_address6(1)] {
         gobgpd.wait_established(peer, TIMEOUT)?;
     }
 
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    gobgpd.wait_best(PREFIX6, IpAddr::V6(Net::Data.v6(11)), TIMEOUT)?;
+    gobgpd.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
     Ok(())
 }
 
@@ -134,14 +134,14 @@ fn wait_routes(gobgpd: &Router) -> Result<()> {
 fn connections(node: &Host, process: &Process) -> Result<BTreeSet<(IpAddr, u16)>> {
     let table = node.exec("ss", &["-Htnp", "state", "established"])?;
     let owner = format!("pid={},", process.pid());
-    let mut found = BTreeSet::new();
+    let mut connections = BTreeSet::new();
     for line in table.lines().filter(|line| line.contains(&owner)) {
         let ends: Vec<SocketAddr> = line.split_whitespace().filter_map(|field| field.parse().ok()).collect();
         let [local, remote] = ends[..] else { bail!("ss printed {line:?}") };
-        found.insert((local.ip(), remote.port()));
+        connections.insert((local.ip(), remote.port()));
     }
 
-    Ok(found)
+    Ok(connections)
 }
 
 /// Installs a counter of packets sent from a VIP to a BGP or API port. Replies from those ports do not count.
@@ -152,11 +152,4 @@ fn count_vip_sources(node: &Host) -> Result<()> {
          ip6 saddr {VIP6} tcp dport {{ {BGP_PORT}, {api} }} counter name seen; }}; }}",
         api = apiserver::PORT
     ))
-}
-
-fn read_vip_source_count(node: &Host) -> Result<u64> {
-    let output: Value = serde_json::from_str(&node.exec("nft", &["-j", "list", "counter", "inet", "vips", "seen"])?)?;
-    let all = output.get("nftables").and_then(Value::as_array).into_iter().flatten();
-    let mut packets = all.filter_map(|object| object.pointer("/counter/packets")?.as_u64());
-    packets.next().with_context(|| format!("nft printed {output}"))
 }

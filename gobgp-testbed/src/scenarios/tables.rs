@@ -1,23 +1,22 @@
 //! Scenarios 72: routing table mode, with a local BIRD or FRR advertising the routes.
 
+mod daemons;
+
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::chown;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 
+use self::daemons::{Daemon, start_bird, start_frr};
 use super::control::{Control, MASKED};
 use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
-use crate::lab::{NODE_AS, Net, VIP, node_address};
-use crate::parts::frr::frr_id;
+use crate::lab::{Net, VIP, node_address};
 use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::vipcast::Spec;
-use crate::paths::debian;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -28,12 +27,12 @@ pub(super) const TABLES: &[Scenario] = &[
         name: "72-table-bird",
         description: "a local BIRD advertises the route in table 198 while the API server is healthy; unrelated routes \
              are kept",
-        run: Run::Cluster(|cluster| run(cluster, bird)),
+        run: Run::Cluster(|cluster| run(cluster, start_bird)),
     },
     Scenario {
         name: "72-table-frr",
         description: "as above, with FRR, which prefers and advertises the connected address",
-        run: Run::Cluster(|cluster| run(cluster, frr)),
+        run: Run::Cluster(|cluster| run(cluster, start_frr)),
     },
     Scenario {
         name: "72-table-local",
@@ -43,26 +42,28 @@ pub(super) const TABLES: &[Scenario] = &[
     },
 ];
 
-/// kube-vip's table and protocol.
+/// kube-vip's default table.
 const TABLE: &str = "table 198";
+
+/// The routing protocol number of kube-vip's routes.
+const KUBE_VIP_PROTOCOL: u8 = 248;
 /// The destinations of a Service route left by kube-vip, and of another program's route.
 const SERVICE: &str = "10.90.0.1";
 const FOREIGN_ROUTE: &str = "10.90.0.2";
 /// Time for three failed health checks.
 const UNHEALTHY_BOUND: Duration = Duration::from_secs(10);
 
-/// Starts a routing daemon on node 1 that advertises the routes in the table.
-type Daemon = fn(&Host) -> Result<Vec<Process>>;
-
+/// Runs the scenario with two unrelated routes in the table, and empties the table afterwards.
 fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
-    node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto 248"))?;
+    node.ip(&format!("route add {SERVICE}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL}"))?;
     node.ip(&format!("route add {FOREIGN_ROUTE}/32 dev lo {TABLE} proto 99"))?;
     let outcome = announce(cluster, &node, daemon);
     let flushed = node.ip(&format!("route flush {TABLE}"));
     outcome.and(flushed.map(drop))
 }
 
+/// The daemon advertises the VIP for as long as vipcast keeps its route in the table.
 fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let _daemons = daemon(node)?;
@@ -85,9 +86,10 @@ fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
         })?;
     }
 
-    cluster.servers.first_mut().context("no API server")?.kill();
+    // The route follows the health of the API server.
+    cluster.server(1)?.kill();
     wait_withdrawn(&gobgpd)?;
-    cluster.servers.first_mut().context("no API server")?.restart()?;
+    cluster.server(1)?.restart()?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT * 4)?;
 
     recover_after_kill(cluster, node, &gobgpd, &vipcast, &spec)
@@ -107,19 +109,20 @@ fn recover_after_kill(
 
     // Replace the route with one as kube-vip creates it, which has another scope.
     node.ip(&format!("route del {VIP}/32 {TABLE}"))?;
-    node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto 248 scope global"))?;
-    let other = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
-    let next = cluster.site.vipcast(1, &other)?;
+    node.ip(&format!("route add {VIP}/32 dev lo {TABLE} proto {KUBE_VIP_PROTOCOL} scope global"))?;
+    let failing_check = spec.clone().flag("controlPlaneHealthCheckAddress", "http://127.0.0.1:9/");
+    let unhealthy = cluster.site.vipcast(1, &failing_check)?;
     wait_withdrawn(gobgpd)?;
     expect_table(node, &[SERVICE, FOREIGN_ROUTE])?;
-    next.term()?;
-    next.wait_exit(TIMEOUT)?;
+    unhealthy.term()?;
+    unhealthy.wait_exit(TIMEOUT)?;
 
-    let last = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
+    // `--cleanRoutingTable` also removes kube-vip's Service route, but not that of another protocol.
+    let cleaning = cluster.site.vipcast(1, &spec.clone().switch("cleanRoutingTable"))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     expect_table(node, &[&VIP.to_string(), FOREIGN_ROUTE])?;
-    last.term()?;
-    last.wait_exit(TIMEOUT)?;
+    cleaning.term()?;
+    cleaning.wait_exit(TIMEOUT)?;
     expect_table(node, &[FOREIGN_ROUTE])
 }
 
@@ -128,6 +131,7 @@ fn wait_withdrawn(router: &Router) -> Result<()> {
     wait::promptly("the withdrawal", UNHEALTHY_BOUND, || router.wait_gone(PREFIX, None, Duration::ZERO))
 }
 
+/// Uses another table, route type and protocol. No routing daemon runs.
 fn local(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let ipv6 = IpAddr::V6(Net::Data.v6(75));
@@ -174,84 +178,5 @@ fn expect_table(node: &Host, expected: &[&str]) -> Result<()> {
         expected.sort_unstable();
         ensure!(actual == expected, "the table has {actual:?}");
         Ok(())
-    })
-}
-
-fn bird(node: &Host) -> Result<Vec<Process>> {
-    let file = node.file("node-bird.conf");
-    let socket = node.file("node-bird.ctl");
-    let id = node_address(1);
-    let peer = Kind::Gobgpd;
-    std::fs::write(
-        &file,
-        format!(
-            "log stderr all;\nrouter id {id};\nipv4 table vips;\nprotocol device {{ scan time 1; }}\n\
-             protocol kernel {{ kernel table 198; scan time 1; learn; \
-             ipv4 {{ table vips; import all; export none; }}; }}\n\
-             protocol bgp {{ local as {NODE_AS}; neighbor {} as {}; connect retry time 1; error wait time 1, 2;\n\
-             ipv4 {{ table vips; import none; export where source = RTS_INHERIT; next hop self; }}; }}\n",
-            peer.address(),
-            peer.asn()
-        ),
-    )?;
-
-    let _ = std::fs::remove_file(&socket);
-    let process = node.spawn("node-bird", &debian("/usr/sbin/bird", "bird2")?, |command| {
-        command.arg("-f").arg("-c").arg(&file).arg("-s").arg(&socket);
-    })?;
-    Ok(vec![process])
-}
-
-/// FRR imports a table into its own RIB, where the connected address beats any route to it, so it redistributes that
-/// instead.
-fn frr(node: &Host) -> Result<Vec<Process>> {
-    let dir = node.file("node-frr");
-    std::fs::create_dir_all(&dir)?;
-    chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
-
-    let id = Net::Data.v4(11);
-    let peer = Kind::Gobgpd;
-    std::fs::write(dir.join("zebra.conf"), "log stdout\n")?;
-    std::fs::write(
-        dir.join("bgpd.conf"),
-        format!(
-            "\
-log stdout
-router bgp {NODE_AS}
- bgp router-id {id}
- no bgp ebgp-requires-policy
- neighbor {0} remote-as {1}
- neighbor {0} timers connect 1
- address-family ipv4 unicast
-  redistribute connected route-map vips
- exit-address-family
-exit
-ip prefix-list vips permit {VIP}/32
-route-map vips permit 10
- match ip address prefix-list vips
-",
-            peer.address(),
-            peer.asn()
-        ),
-    )?;
-
-    let socket = dir.join("zebra.sock");
-    let _ = std::fs::remove_file(&socket);
-    let zebra = spawn_frr_daemon(node, &dir, "zebra", &[])?;
-    wait::until("zebra's socket", TIMEOUT, || {
-        ensure!(socket.exists(), "the socket does not exist");
-        Ok(())
-    })?;
-    let bgpd = spawn_frr_daemon(node, &dir, "bgpd", &["-p", "0"])?;
-    Ok(vec![zebra, bgpd])
-}
-
-fn spawn_frr_daemon(node: &Host, dir: &Path, name: &str, extra_args: &[&str]) -> Result<Process> {
-    let program = debian(&format!("/usr/lib/frr/{name}"), "frr")?;
-    node.spawn(&format!("node-{name}"), &program, |command| {
-        command.arg("-f").arg(dir.join(format!("{name}.conf")));
-        command.arg("-i").arg(dir.join(format!("{name}.pid")));
-        command.arg("-z").arg(dir.join("zebra.sock"));
-        command.arg("--vty_socket").arg(dir).args(["-P", "0"]).args(extra_args);
     })
 }

@@ -41,7 +41,7 @@ fn ipv6_routers() -> impl Iterator<Item = Kind> {
 }
 
 /// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
-fn reason(session: &Watch<'_>) -> Result<String> {
+fn wait_diagnosis(session: &Watch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
         let failed = session.changes().into_iter().find(|line| line.contains("to=Idle"));
         let failed = failed.context("no attempt has failed")?;
@@ -68,21 +68,21 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     }
 
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
-    let mut one = with_hops(site.spec(1, &peers), 1);
+    let mut n1_spec = with_hops(site.spec(1, &peers), 1);
     for kind in ipv6_routers() {
-        one = one.plain_peer(kind.address6(), kind.asn());
+        n1_spec = n1_spec.plain_peer(kind.address6(), kind.asn());
     }
 
-    let _one = site.vipcast(1, &one)?;
-    let two = site.vipcast(2, &with_hops(site.spec(2, &peers), 1))?;
+    site.vipcast(1, &n1_spec)?;
+    let n2 = site.vipcast(2, &with_hops(site.spec(2, &peers), 1))?;
     for router in &routers {
         router.wait_established(node_address(1), TIMEOUT)?;
         if ipv6_routers().any(|kind| kind == router.kind()) {
             router.wait_established(ipv6, TIMEOUT)?;
         }
 
-        let one_sided = Watch::from_start(&two, router.kind().address());
-        let diagnosis = reason(&one_sided)?;
+        let one_sided = Watch::from_start(&n2, router.kind().address());
+        let diagnosis = wait_diagnosis(&one_sided)?;
         ensure!(diagnosis == PEER_WITHOUT_GTSM, "GTSM only in vipcast, not in {}: {diagnosis:?}", router.kind());
         one_sided.never_up()?;
     }
@@ -100,7 +100,7 @@ pub(super) fn hops(site: &mut Site) -> Result<()> {
         let spec = site.spec(1, &[]).plain_peer(address, kind.asn());
         let one_hop = site.vipcast(1, &with_hops(spec.clone(), 1))?;
         let session = Watch::from_start(&one_hop, address);
-        let diagnosis = reason(&session)?;
+        let diagnosis = wait_diagnosis(&session)?;
         ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;
         one_hop.terminate(TIMEOUT)?;

@@ -4,18 +4,17 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, bail, ensure};
 
 use super::TIMEOUT;
 use super::expect::{PREFIX6, Undo, Watch, external, print_timing, wait_paths};
-use crate::clock;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::parts::probe::Probe;
 use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
 use crate::site::{PREFIX, Site};
-use crate::wait;
+use crate::{clock, wait};
 
 /// The device at both ends of the cable.
 const CABLE: &str = "cable0";
@@ -23,6 +22,7 @@ const CABLE: &str = "cable0";
 const NUMBER: u8 = 30;
 /// Hold time 3, so that a dead router is noticed soon.
 const HOLD: u16 = 3;
+/// The reason that is logged while the interface is missing.
 const ABSENT: &str = "interface cable0 does not exist; waiting for it";
 
 /// FRR discovers the node through its router advertisements. BIRD is configured with the node's link-local address.
@@ -30,6 +30,7 @@ pub(super) fn interface(site: &mut Site) -> Result<()> {
     [Kind::Frr, Kind::Bird].into_iter().try_for_each(|kind| with_router(site, kind))
 }
 
+/// vipcast starts before its interface exists, finds the router on it, and finds its replacement too.
 fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{CABLE}"));
     let spec = spec.flag("bgpHoldTimer", HOLD).flag("bgpKeepAliveInterval", 1).flag("address", format!("{VIP},{VIP6}"));
@@ -38,6 +39,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     let reason = session.wait_failure()?;
     ensure!(reason == ABSENT, "without the interface: {reason:?}");
 
+    // Plug in the router.
     let node = site.node(1)?.clone();
     let number = NUMBER + kind.number();
     let host = site.lab.forwarding_host(&format!("un{kind}"), &[(Net::Client, number)])?;
@@ -45,30 +47,34 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     site.lab.client_via(number)?;
     let node_ip = link_local(&node, CABLE)?;
     let router = start(site, kind, &host, node_ip)?;
-    let first = clock::now();
+    let started = clock::now();
     expect_routes(site, &router, &node, node_ip)?;
-    print_timing(&format!("{kind} start to both routes and pings"), clock::since(first));
+    print_timing(&format!("{kind} start to both routes and pings"), clock::since(started));
 
     // Replace the router: it gets a new MAC and link-local address, and the old one sends no goodbye.
-    let before = link_local(&host, CABLE)?;
+    let old_address = link_local(&host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
     let blackhole = Undo::table(
         &host,
-        &format!("chain output {{ type filter hook output priority 0; ip6 saddr {before} drop; }}"),
+        &format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}"),
     )?;
     router.kill();
-    host.ip(&format!("link set {CABLE} address 02:00:00:00:77:0{}", if kind == Kind::Frr { 1 } else { 2 }))?;
+    let new_mac = if kind == Kind::Frr { "02:00:00:00:77:01" } else { "02:00:00:00:77:02" };
+    host.ip(&format!("link set {CABLE} address {new_mac}"))?;
     host.ip(&format!("link set {CABLE} up"))?;
-    let after = link_local(&host, CABLE)?;
-    ensure!(before != after, "the router is still {before}");
+    let new_address = link_local(&host, CABLE)?;
+    ensure!(old_address != new_address, "the router is still {old_address}");
 
     let plugged = clock::now();
     router.restart()?;
     expect_routes(site, &router, &node, node_ip)?;
-    print_timing(&format!("{kind} replacement ({before} to {after}) to both routes and pings"), clock::since(plugged));
+    print_timing(
+        &format!("{kind} replacement ({old_address} to {new_address}) to both routes and pings"),
+        clock::since(plugged),
+    );
     drop(blackhole);
-    let found = vipcast.logged(&event("router_discovered")).len();
-    ensure!(found == 2, "a router was found {found} times");
+    let discoveries = vipcast.logged(&event("router_discovered")).len();
+    ensure!(discoveries == 2, "a router was found {discoveries} times");
 
     vipcast.terminate(TIMEOUT)?;
     router.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -77,6 +83,7 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     site.reset()
 }
 
+/// Starts a router that peers with the link-local address `node` over the cable.
 fn start(site: &mut Site, kind: Kind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
     let neighbor =
         Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..Neighbor::new(IpAddr::V6(node)) };
@@ -112,13 +119,17 @@ fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -
     Ok(())
 }
 
+/// The link-local IPv6 address of a device.
 pub(super) fn link_local(host: &Host, device: &str) -> Result<Ipv6Addr> {
-    let all = host.addresses(device)?;
-    let found = all.iter().find_map(|address| match address {
-        IpAddr::V6(v6) => Some(*v6).filter(Ipv6Addr::is_unicast_link_local),
-        IpAddr::V4(_) => None,
-    });
-    found.with_context(|| format!("{device} of {} has {all:?}", host.name()))
+    let addresses = host.addresses(device)?;
+    for address in &addresses {
+        if let IpAddr::V6(address) = address
+            && address.is_unicast_link_local()
+        {
+            return Ok(*address);
+        }
+    }
+    bail!("{device} of {} has {addresses:?}", host.name())
 }
 
 /// With several routers on the link, vipcast names them all and selects none.

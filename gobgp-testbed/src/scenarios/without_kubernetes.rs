@@ -1,21 +1,22 @@
 //! Scenarios 43: etcd and member elections with BGP, without Kubernetes.
 
+mod lease_failures;
 mod lease_stores;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 
 use super::control::Control;
+use super::expect::{management_address, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
-use crate::lab::{Net, node_address};
+use crate::lab::node_address;
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
 use crate::parts::router::{Conf, Kind, Router};
-use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -31,19 +32,21 @@ pub(super) const WITHOUT_KUBERNETES: &[Scenario] = &[
         run: Run::Site(member_election_bgp),
     },
     lease_stores::MIGRATION,
-    lease_stores::FAILURES,
+    lease_failures::FAILURES,
 ];
 
 /// Returns the node that the router's best path leads to.
-fn holder(router: &Router) -> Result<u8> {
+fn advertising_node(router: &Router) -> Result<u8> {
     let best = router.best(PREFIX)?.context("no node advertises")?.next_hop;
     (1..=3).find(|number| node_address(*number) == best).with_context(|| format!("unknown next hop {best}"))
 }
 
+/// Three nodes elect a leader in etcd. It hands over on SIGTERM, its successor is killed, and etcd then loses its
+/// quorum.
 fn etcd_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let address = |number: u8| Net::Management.v4(10 + number);
-    let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(address)).collect();
+
+    let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(management_address)).collect();
     let pki = Pki::create(&site.lab.run.dir().join("etcd-pki"))?;
     let etcd = Etcd::start_with_tls(member_hosts, &pki)?;
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
@@ -55,18 +58,16 @@ fn etcd_election_bgp(site: &mut Site) -> Result<()> {
         gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     }
 
-    let [first, others @ ..] = &nodes[..] else { bail!("no vipcast") };
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), TIMEOUT)?;
+    let [n1, n2, n3] = &nodes[..] else { bail!("expected three nodes") };
+    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2").field_has("nodes", "n3"), TIMEOUT)?;
 
     let stopped = clock::now();
-    first.term()?;
-    let status = first.wait_exit(TIMEOUT)?;
-    ensure!(status.code() == Some(0), "{}", first.output());
-    first.wait_log(&event("handover_complete"), Duration::ZERO)?;
+    n1.terminate(TIMEOUT)?;
+    n1.wait_log(&event("handover_complete"), Duration::ZERO)?;
     print_timing("handover and exit", clock::since(stopped));
 
-    let [n2, n3] = others else { bail!("expected two other nodes") };
-    let (leader, survivor) = match holder(&gobgpd)? {
+    // Either node may have succeeded n1.
+    let (leader, survivor) = match advertising_node(&gobgpd)? {
         2 => (n2, 3),
         3 => (n3, 2),
         _ => bail!("n1 still advertises"),
@@ -99,6 +100,7 @@ fn expect_recovery_from_quorum_loss(etcd: &Etcd, gobgpd: &Router, leader: u8) ->
     })
 }
 
+/// The VIP moves from an unhealthy leader to a second node, and from there to the third when the second is drained.
 fn member_election_bgp(site: &mut Site) -> Result<()> {
     let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let mut nodes = Vec::new();
@@ -113,15 +115,16 @@ fn member_election_bgp(site: &mut Site) -> Result<()> {
         nodes.push((health, site.vipcast(number, &spec)?));
     }
 
-    let first = wait::until("a node to announce", TIMEOUT, || holder(&gobgpd))?;
-    let (health, vipcast) = nodes.get(usize::from(first) - 1).context("no such node")?;
+    let first_leader = wait::until("a node to announce", TIMEOUT, || advertising_node(&gobgpd))?;
+    let (health, vipcast) = nodes.get(usize::from(first_leader) - 1).context("no such node")?;
     health.set(Response::Unhealthy)?;
     vipcast.wait_log(&event("handover_complete"), TIMEOUT)?;
 
-    let second = holder(&gobgpd)?;
-    Control::of(site.node(second)?).drain()?;
+    let second_leader = advertising_node(&gobgpd)?;
+    Control::of(site.node(second_leader)?).drain()?;
 
     // The first node is still unhealthy, so the third takes over.
-    let third = (1..=3).find(|number| ![first, second].contains(number)).context("no third node")?;
-    gobgpd.wait_best(PREFIX, node_address(third), TIMEOUT).map(drop)
+    let third_leader =
+        (1..=3).find(|number| ![first_leader, second_leader].contains(number)).context("no third node")?;
+    gobgpd.wait_best(PREFIX, node_address(third_leader), TIMEOUT).map(drop)
 }

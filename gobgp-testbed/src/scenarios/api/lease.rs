@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{Fixture, PING_INTERVAL, fixture, print_timing};
+use super::{Fixture, PING_INTERVAL, fixture};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -13,18 +13,19 @@ use crate::outcome::SetupFailed;
 use crate::parts::api::{Api, LEASE, LEASES};
 use crate::parts::update_monitor::UpdateMonitor;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// The lease duration: how long the other nodes wait after the last change.
 const LEASE_DURATION: Duration = Duration::from_secs(5);
 /// The worst-case recovery time: one lease duration to detect a stale watch, and another for the lease to expire.
-const RECOVERY: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The administrator deletes the Lease.
 pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
-    let med = fixture.expect_only(1)?;
+    let med = fixture.wait_only_route_via(1)?;
     cluster.api(2)?.delete(LEASE)?;
     fixture.vipcast(1)?.wait_log(&event("lease_lost").field_has("reason", "deleted"), TIMEOUT)?;
     expect_recovery(cluster, &fixture, med)?;
@@ -35,8 +36,8 @@ pub(in crate::scenarios) fn deleted(cluster: &mut Cluster) -> Result<()> {
 /// therefore the last to learn that it has lost the lease.
 pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
-    let med = fixture.expect_only(1)?;
-    cluster.servers.first().context("no API server")?.process()?.freeze()?;
+    let med = fixture.wait_only_route_via(1)?;
+    cluster.server(1)?.process()?.freeze()?;
     replace(&cluster.api(2)?, "")?;
     expect_recovery(cluster, &fixture, med)?;
     fixture.expect_same_sessions()
@@ -45,7 +46,7 @@ pub(in crate::scenarios) fn emptied(cluster: &mut Cluster) -> Result<()> {
 /// The administrator replaces the Lease with one held by an unknown identity. The nodes wait for it to expire.
 pub(in crate::scenarios) fn taken_by_admin(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
-    let med = fixture.expect_only(1)?;
+    let med = fixture.wait_only_route_via(1)?;
     let start = clock::now();
     replace(&cluster.api(2)?, "stranger")?;
     fixture.vipcast(1)?.wait_log(&event("lease_lost"), TIMEOUT)?;
@@ -78,7 +79,7 @@ pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("earlier-holder.db");
     restore(cluster, |cluster| {
         let mut fixture = fixture(cluster, 1)?;
-        fixture.expect_only(1)?;
+        fixture.wait_only_route_via(1)?;
         cluster.etcd.snapshot(&snapshot)?;
 
         let first_leader = fixture.vipcast(1)?;
@@ -101,6 +102,7 @@ pub(in crate::scenarios) fn restored(cluster: &mut Cluster) -> Result<()> {
 pub(in crate::scenarios) fn restored_to_released(cluster: &mut Cluster) -> Result<()> {
     let snapshot = cluster.site.lab.run.dir().join("released.db");
     restore(cluster, |cluster| {
+        // This leader only has to release the Lease, so its peer need not exist.
         let spec = cluster.spec(1, &[])?.plain_peer(node_address(9), 65009);
         let previous = cluster.site.vipcast(1, &spec)?;
         cluster.wait_holder("n1", TIMEOUT)?;
@@ -146,7 +148,7 @@ fn restore(cluster: &mut Cluster, run: impl FnOnce(&mut Cluster) -> Result<Fixtu
 ///
 /// Also checks that no two nodes have advertised at the same time.
 fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Duration> {
-    let newer = wait::until("a newer announcement", RECOVERY, || {
+    let newer = wait::until("a newer announcement", RECOVERY_TIMEOUT, || {
         let updates = fixture.monitor.updates()?;
         let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med)).copied();
         newer.with_context(|| format!("gobgpd received {updates:?}"))
@@ -156,10 +158,10 @@ fn expect_recovery(cluster: &Cluster, fixture: &Fixture, med: u32) -> Result<Dur
 
     let now = clock::now();
     let first_reply = fixture.probe.wait_reply(holder, now.saturating_sub(PING_INTERVAL), TIMEOUT)?;
-    let outage = fixture.probe.longest_gap(fixture.since, clock::now())?;
+    let outage = fixture.probe.longest_gap(fixture.serving_since, clock::now())?;
     print_timing(&format!("n{holder} leads; longest outage"), outage);
 
-    fixture.expect_only(holder)?;
+    fixture.wait_only_route_via(holder)?;
     ensure!(cluster.wait_leader(TIMEOUT)? == holder, "n{holder} does not hold the Lease");
     fixture.monitor.expect_one_at_a_time()?;
     ensure!(fixture.bird.paths(PREFIX)?.len() == 1, "BIRD has more than one path");

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{fixture, print_timing};
+use super::fixture;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::apiserver::ApiServer;
 use crate::parts::update_monitor::Update;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -31,19 +32,23 @@ pub(in crate::scenarios) fn own_frozen(cluster: &mut Cluster) -> Result<()> {
     fail_local_server(cluster, |server| server.process()?.freeze())
 }
 
+/// Applies `stop` to the leader's API server. gobgpd must receive no UPDATE after the first.
 fn fail_local_server(cluster: &mut Cluster, stop: fn(&mut ApiServer) -> Result<()>) -> Result<()> {
     let fixture = fixture(cluster, 1)?;
-    let med = fixture.expect_only(1)?;
+    let med = fixture.wait_only_route_via(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
 
     let start = clock::now();
-    stop(cluster.servers.get_mut(0).context("no API server")?)?;
+    stop(cluster.server(1)?)?;
     let other_api = cluster.api(2)?;
     wait::holds("n1 to keep the VIP and the lease", OBSERVATION, || {
         let paths = fixture.gobgpd.paths(PREFIX)?;
-        ensure!(paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)), "{paths:?}");
+        ensure!(
+            paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(1)),
+            "the paths are {paths:?}"
+        );
         let lease = other_api.lease()?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
+        ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
         Ok(())
     })?;
 

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Fixture, PING_INTERVAL, fixture, print_timing};
+use super::{Fixture, PING_INTERVAL, fixture};
 use crate::cluster::{ADVERTISE_WINDOW, Cluster};
 use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
 use crate::parts::apiserver::{ApiServer, ReadyWatch};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -36,6 +37,7 @@ struct Outage {
     heal_rest: Action,
 }
 
+/// The API servers are killed, so connections are refused.
 pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
@@ -44,12 +46,13 @@ pub(in crate::scenarios) fn refused(cluster: &mut Cluster) -> Result<()> {
             }
             Ok(())
         },
-        heal: |cluster| cluster.servers.get_mut(1).context("no API server")?.restart(),
+        heal: |cluster| cluster.server(2)?.restart(),
         heal_rest: |cluster| cluster.servers.iter_mut().try_for_each(ApiServer::restart),
     };
     outage.run(cluster)
 }
 
+/// All packets on the nodes' management links are dropped.
 pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| {
@@ -62,15 +65,17 @@ pub(in crate::scenarios) fn dropped(cluster: &mut Cluster) -> Result<()> {
     outage.run(cluster)
 }
 
+/// The API servers are frozen, so they accept connections and never respond.
 pub(in crate::scenarios) fn frozen(cluster: &mut Cluster) -> Result<()> {
     let outage = Outage {
         inject: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.freeze()),
-        heal: |cluster| cluster.servers.get(1).context("no API server")?.process()?.thaw(),
+        heal: |cluster| cluster.server(2)?.process()?.thaw(),
         heal_rest: |cluster| cluster.servers.iter().try_for_each(|server| server.process()?.thaw()),
     };
     outage.run(cluster)
 }
 
+/// The API servers run, but their etcd is frozen.
 pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
     let outage =
         Outage { inject: |cluster| cluster.etcd.freeze(), heal: |cluster| cluster.etcd.thaw(), heal_rest: |_| Ok(()) };
@@ -80,14 +85,16 @@ pub(in crate::scenarios) fn etcd_frozen(cluster: &mut Cluster) -> Result<()> {
 impl Outage {
     fn run(&self, cluster: &mut Cluster) -> Result<()> {
         let fixture = fixture(cluster, 1)?;
-        let med = fixture.expect_only(1)?;
+        let med = fixture.wait_only_route_via(1)?;
 
+        // The leader withdraws at its deadline, and no node advertises during the outage.
         let start = clock::now();
         (self.inject)(cluster)?;
         expect_withdrawal_at_deadline(&fixture, start, clock::since(start))?;
         expect_stays_withdrawn(&fixture, OUTAGE.saturating_sub(clock::since(start)))?;
         fixture.expect_same_sessions()?;
 
+        // The VIP returns as soon as one API server works.
         let last_before_outage = fixture.last_reply()?;
         (self.heal)(cluster)?;
         let ready = first_ready(cluster)?;
@@ -98,12 +105,13 @@ impl Outage {
         println!("    from the first /readyz 200 to the VIP's first answer: {delay:.2} s");
         timing!(reply.received <= ready + RECOVERY_BOUND, "the VIP was back only after {delay} s");
 
+        // Either n1 has resumed its term, or the new term has a lower MED.
         (self.heal_rest)(cluster)?;
         for server in &cluster.servers {
             server.wait_ready(API_START)?;
         }
         let holder = cluster.wait_leader(TIMEOUT)?;
-        let new_med = fixture.expect_only(holder)?;
+        let new_med = fixture.wait_only_route_via(holder)?;
         let is_same_term = holder == 1 && new_med == med;
         ensure!(new_med < med || is_same_term, "MED {new_med} of n{holder} does not win against {med}");
         fixture.monitor.expect_one_at_a_time()?;
@@ -111,6 +119,7 @@ impl Outage {
     }
 }
 
+/// Waits until any API server is ready, and returns when it was.
 fn first_ready(cluster: &Cluster) -> Result<Duration> {
     let watches: Vec<ReadyWatch> = cluster.servers.iter().map(ApiServer::watch_ready).collect::<Result<_>>()?;
     wait::until("the first API server to be ready", API_START, || {

@@ -4,25 +4,30 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 
-use super::{fixture, print_timing};
+use super::{Fixture, fixture};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::{SetupFailed, timing};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// The 5 s lease, which covers etcd's election (1 to 2 s), plus a retry period and a margin for a busy machine.
-const BOUND: Duration = Duration::from_secs(10);
+const MAX_OUTAGE: Duration = Duration::from_secs(10);
 
+/// The node that leads both etcd and the election fails. etcd's own election must not delay the failover beyond the
+/// bound.
 pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     cluster.stack_etcd().context(SetupFailed)?;
+
+    // Make etcd's leader the vipcast leader too.
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     let index = etcd.leader()?;
     let leader = u8::try_from(index)? + 1;
 
     let fixture = fixture(cluster, leader)?;
-    let med = fixture.expect_only(leader)?;
+    let med = fixture.wait_only_route_via(leader)?;
     let etcd = cluster.stacked.as_ref().context("no etcd on the nodes")?;
     if etcd.leader()? != index {
         return Err(anyhow!("etcd's leader moved")).context(SetupFailed);
@@ -39,25 +44,30 @@ pub(in crate::scenarios) fn quorum(cluster: &mut Cluster) -> Result<()> {
     etcd.members.get(index).context("no member")?.kill();
     cluster.servers.get_mut(index).context("no API server")?.kill();
 
-    let successor = wait::until("another node to announce", TIMEOUT, || {
+    let successor = wait_successor(&fixture, leader, med)?;
+    let time_to_advertise = clock::since(start);
+
+    let first_reply = fixture.probe.wait_reply(successor, start, TIMEOUT)?;
+    let outage = fixture.probe.longest_gap(start, clock::now())?;
+    print_timing("node failure to the successor's advertisement", time_to_advertise);
+    print_timing("node failure to the successor's first reply", first_reply.saturating_sub(start));
+    print_timing("longest outage", outage);
+    timing!(outage <= MAX_OUTAGE, "the outage lasted {outage:?}");
+
+    // The failed node's route remains until its hold timer expires.
+    fixture.gobgpd.wait_gone(PREFIX, Some(node_address(leader)), MAX_OUTAGE * 2)?;
+    fixture.bird.wait_gone(PREFIX, Some(node_address(leader)), MAX_OUTAGE * 2)?;
+    let newer = fixture.wait_only_route_via(successor)?;
+    ensure!(newer < med, "MED {newer} does not win against {med}");
+    cluster.wait_holder(cluster.site.node(successor)?.name(), MAX_OUTAGE).map(drop)
+}
+
+/// Waits until a node other than `leader` advertises a lower MED than `med`, and returns that node.
+fn wait_successor(fixture: &Fixture, leader: u8, med: u32) -> Result<u8> {
+    wait::until("another node to announce", TIMEOUT, || {
         let updates = fixture.monitor.updates()?;
         let newer = updates.iter().find(|update| update.med.is_some_and(|newer| newer < med));
         let peer = newer.with_context(|| format!("gobgpd received {updates:?}"))?.peer;
         (1..=3).find(|&number| number != leader && node_address(number) == peer).context("the dead node announces")
-    })?;
-    let announced = clock::since(start);
-
-    let first_reply = fixture.probe.wait_reply(successor, start, TIMEOUT)?;
-    let outage = fixture.probe.longest_gap(start, clock::now())?;
-    print_timing("node failure to the successor's advertisement", announced);
-    print_timing("node failure to the successor's first reply", first_reply.saturating_sub(start));
-    print_timing("longest outage", outage);
-    timing!(outage <= BOUND, "the outage lasted {outage:?}");
-
-    // The failed node's route remains until its hold timer expires.
-    fixture.gobgpd.wait_gone(PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    fixture.bird.wait_gone(PREFIX, Some(node_address(leader)), BOUND * 2)?;
-    let newer = fixture.expect_only(successor)?;
-    ensure!(newer < med, "MED {newer} does not win against {med}");
-    cluster.wait_holder(cluster.site.node(successor)?.name(), BOUND).map(drop)
+    })
 }

@@ -1,4 +1,5 @@
-//! The only API server restarts. It rejects requests with 403 until it has loaded the RBAC rules.
+//! The only API server restarts, and rejects requests with 403 until it has loaded the RBAC rules. vipcast must not
+//! take that for missing permissions, and no address may move.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -16,22 +17,25 @@ use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, hosts_with, management_address};
 use crate::wait;
 
 const RESTARTS: usize = 2;
-const SERVICES: u8 = 6;
+const SERVICE_COUNT: u8 = 6;
 /// The shortest outage, which outlasts every lease.
 const OUTAGE: Duration = Duration::from_secs(5);
 /// How long nothing may move once the server is ready: more than a lease duration.
 const OBSERVATION: Duration = Duration::from_secs(8);
 const API_START: Duration = Duration::from_secs(240);
 /// Parts of the messages that blame the account.
-const ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
+const PERMISSION_ADVICE: [&str; 5] = ["add the rule", "not permitted", "renew the token", "allow anonymous", "_denied"];
 
 /// The holders of the two Leases, and the nodes that have each address.
 #[derive(Debug, PartialEq, Eq)]
 struct Ownership {
+    /// The control-plane Lease, then the Services lease.
     holders: Vec<String>,
+    /// In the order of [`Fixture::addresses`].
     owners: Vec<Vec<u8>>,
 }
 
@@ -44,16 +48,18 @@ struct Fixture {
 }
 
 pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
-    let addresses = (0..=SERVICES).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
+    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::V4(Net::Data.v4(100 + number))).collect();
     run(cluster, addresses, None)
 }
 
 pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let addresses = (0..=SERVICES).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
+    let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
     run(cluster, addresses, Some(bird))
 }
 
+/// Serves the control-plane VIP and the Services at `addresses`, by BGP if there is a `router`, and restarts the API
+/// server.
 fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>) -> Result<()> {
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
@@ -63,7 +69,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
     let (vip, service_addresses) = addresses.split_first().context("no addresses")?;
     for (number, address) in service_addresses.iter().enumerate() {
         let service = Service::at(&api, &format!("web-{number}"), &address.to_string())?;
-        service.set_endpoints("a", &[ready_on("n1")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     }
 
     let mut vipcasts = Vec::new();
@@ -90,7 +96,7 @@ fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Spec> 
         .switch("services")
         .switch("servicesElection")
         .flag("k8sConfigPath", cluster.kubeconfig(1)?.display())
-        .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", Net::Management.v4(11)))
+        .flag("controlPlaneHealthCheckAddress", format!("https://{}:{PORT}/readyz", management_address(1)))
         .flag("controlPlaneHealthCheckCAPath", cluster.pki.ca.display())
         .flag("controlPlaneHealthCheckPeriodSeconds", 1))
 }
@@ -106,39 +112,35 @@ impl Fixture {
         Ok(Ownership { holders, owners })
     }
 
+    /// The nodes that advertise the address, or in ARP mode have it bound.
     fn owners(&self, cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
         if let Some(router) = &self.router {
             let paths = router.paths(&format!("{address}/32"))?;
             let advertises = |number: &u8| paths.iter().any(|path| path.next_hop == node_address(*number));
             return Ok((1..=3).filter(advertises).collect());
         }
-        let mut owners = Vec::new();
-        for number in 1..=3 {
-            if cluster.site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
-                owners.push(number);
-            }
-        }
-        Ok(owners)
+        hosts_with(&cluster.site.lab.nodes, address)
     }
 
     /// Waits until each address has one owner and each node has a Service, so that no planned move is left.
     fn settle(&self, cluster: &Cluster) -> Result<Ownership> {
         wait::until("the Services to be spread over the nodes", TIMEOUT * 3, || {
             let ownership = self.ownership(cluster)?;
-            ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "{ownership:?}");
+            ensure!(ownership.owners.iter().all(|nodes| nodes.len() == 1), "the ownership is {ownership:?}");
             let serves = |number: u8| ownership.owners.iter().skip(1).any(|nodes| nodes.contains(&number));
-            ensure!((1..=3).all(serves), "{ownership:?}");
-            wait::holds("the owners to stay", Duration::from_secs(3), || self.expect(cluster, &ownership))?;
+            ensure!((1..=3).all(serves), "the ownership is {ownership:?}");
+            wait::holds("the owners to stay", Duration::from_secs(3), || self.expect_ownership(cluster, &ownership))?;
             Ok(ownership)
         })
     }
 
-    fn expect(&self, cluster: &Cluster, expected: &Ownership) -> Result<()> {
-        let found = self.ownership(cluster)?;
-        ensure!(found == *expected, "expected {expected:?}, found {found:?}");
+    fn expect_ownership(&self, cluster: &Cluster, expected: &Ownership) -> Result<()> {
+        let actual = self.ownership(cluster)?;
+        ensure!(actual == *expected, "expected {expected:?}, found {actual:?}");
         Ok(())
     }
 
+    /// Kills and restarts the API server. Every address must return to its owner in `before`.
     fn restart(&self, cluster: &mut Cluster, before: &Ownership) -> Result<()> {
         let marks: Vec<u64> = self.vipcasts.iter().map(|vipcast| vipcast.log().mark()).collect();
         let server = cluster.server(1)?;
@@ -152,7 +154,7 @@ impl Fixture {
         wait::holds("all nodes to leave the addresses to their owners", OBSERVATION, || {
             self.expect_unchanged(&marks, before)
         })?;
-        wait::until("the owners to serve again", TIMEOUT, || self.expect(cluster, before))?;
+        wait::until("the owners to serve again", TIMEOUT, || self.expect_ownership(cluster, before))?;
         self.expect_unchanged(&marks, before)
     }
 
@@ -160,7 +162,7 @@ impl Fixture {
     fn expect_unchanged(&self, marks: &[u64], before: &Ownership) -> Result<()> {
         for ((vipcast, mark), number) in self.vipcasts.iter().zip(marks).zip(1..) {
             let log = vipcast.log().since(*mark);
-            let advice = log.lines().find(|line| ADVICE.iter().any(|text| line.contains(text)));
+            let advice = log.lines().find(|line| PERMISSION_ADVICE.iter().any(|text| line.contains(text)));
             ensure!(advice.is_none(), "n{number} logged permission advice: {advice:?}");
             for (address, owners) in self.addresses.iter().zip(&before.owners) {
                 if !owners.contains(&number) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{fixture, fixture_of, print_timing};
+use super::{fixture, fixture_with};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
@@ -12,6 +12,7 @@ use crate::outcome::timing;
 use crate::parts::delay_proxy::DelayProxy;
 use crate::parts::update_monitor::Update;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -24,11 +25,12 @@ const UNHEALTHY_LATENCY: Duration = Duration::from_secs(1);
 /// Longer than the ping jitter on a busy machine, and shorter than any outage caused by a lost route.
 const MAX_GAP: Duration = Duration::from_millis(400);
 
+/// Raises the latency of all API servers in steps. n1 must keep the lease and its route throughout.
 pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
     cluster.wait_all_servers_listed()?;
     let proxies = cluster.site.lab.nodes.iter().map(DelayProxy::start).collect::<Result<Vec<_>>>()?;
-    let fixture = fixture_of(cluster, 1, |spec| spec)?;
-    let med = fixture.expect_only(1)?;
+    let fixture = fixture_with(cluster, 1, |spec| spec)?;
+    let med = fixture.wait_only_route_via(1)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
 
     let [leader_proxy, others @ ..] = &proxies[..] else { bail!("no API server") };
@@ -46,7 +48,7 @@ pub(in crate::scenarios) fn slow(cluster: &mut Cluster) -> Result<()> {
         let start = clock::now();
         wait::holds(&format!("n1 to keep the lease with a latency of {latency:?}"), OBSERVATION, || {
             let lease = cluster.lease()?.context("there is no Lease")?;
-            ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "{lease:?}");
+            ensure!(lease.holder() == "n1" && lease.transitions() == before.transitions(), "the Lease is {lease:?}");
             Ok(())
         })?;
         let outage = fixture.probe.longest_gap(start, clock::now())?;
@@ -67,7 +69,7 @@ pub(in crate::scenarios) fn slow_from_the_start(cluster: &mut Cluster) -> Result
         proxy.set_delay(Duration::from_secs(1))?;
     }
     let fixture = fixture(cluster, 1)?;
-    fixture.expect_only(1)?;
+    fixture.wait_only_route_via(1)?;
 
     let killed = clock::now();
     fixture.vipcast(1)?.kill();

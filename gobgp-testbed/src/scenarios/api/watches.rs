@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::print_timing;
-use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, Net, node_address};
@@ -17,13 +15,16 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::{Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
+use crate::scenarios::expect::{MAIN_SLICE, management_address, print_timing};
 use crate::scenarios::{TIMEOUT, services};
-use crate::wait;
+use crate::{clock, wait};
 
 /// The longest time from a change to its route.
-const BOUND: Duration = Duration::from_secs(5);
-const FIRST: &str = "10.90.0.1";
-const SECOND: &str = "10.90.0.2";
+const MAX_DELAY: Duration = Duration::from_secs(5);
+/// The addresses of the Services that are created before and after the fault.
+const BEFORE_FAULT: &str = "10.90.0.1";
+const AFTER_FAULT: &str = "10.90.0.2";
+/// The address of a Service that etcd's restore undoes.
 const UNDONE: &str = "10.90.0.3";
 
 /// vipcast runs on n2 as on a worker, and watches n1's API server.
@@ -44,25 +45,25 @@ impl Fixture {
         let spec = services::spec(cluster, 2, &[&bird])?.flag("port", PORT + 1);
         let spec = configure(spec.flag("k8sConfigPath", cluster.kubeconfig(1)?.display()));
         let vipcast = cluster.site.vipcast(2, &spec)?;
-        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", Net::Management.v4(13)), TIMEOUT)?;
+        vipcast.wait_log(&event("api_endpoints").field_has("endpoints", management_address(3)), TIMEOUT)?;
         let fixture = Self { bird, vipcast, api };
-        fixture.add_service(FIRST)?;
+        fixture.add_service(BEFORE_FAULT)?;
         Ok(fixture)
     }
 
     /// Creates a Service, and returns the time from then until its route.
     fn add_service(&self, address: &str) -> Result<Duration> {
         let service = Service::at(&self.api, &format!("web-{}", address.replace('.', "-")), address)?;
-        service.set_endpoints("a", &[ready_on("n2")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
         let created = clock::now();
         self.bird.wait_best(&format!("{address}/32"), node_address(2), TIMEOUT)?;
         Ok(clock::since(created))
     }
 
     fn expect_prompt_route(&self, fault: &str) -> Result<()> {
-        let delay = self.add_service(SECOND)?;
+        let delay = self.add_service(AFTER_FAULT)?;
         print_timing(&format!("new Service to its route after {fault}"), delay);
-        timing!(delay <= BOUND, "the route took {delay:?}");
+        timing!(delay <= MAX_DELAY, "the route took {delay:?}");
         Ok(())
     }
 }

@@ -1,27 +1,30 @@
 //! Malformed messages constructed from advisories about other BGP parsers.
+//!
+//! Each case names its advisory. Capabilities and attributes that only one case needs are given by their IANA number.
 
 use anyhow::Result;
 
-use super::super::conformance::errors::{
+use crate::parts::scripted::wire::{
+    OPEN, ROUTE_REFRESH, UPDATE, attribute, capabilities, capability, header, message, route_refresh, update,
+};
+use crate::scenarios::conformance::errors::{
     BAD_LENGTH, BAD_TYPE, ErrorCode, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNEXPECTED_IN_OPEN_SENT, UNKNOWN_WELL_KNOWN,
     UNSPECIFIC,
 };
-use super::super::conformance::open::{confirmed, extended_open, raw_open};
-use super::super::conformance::update::{
-    as_path, discarded, next_hop, origin, reach_value, refused, route, route6, stays_up, two_octet_open,
+use crate::scenarios::conformance::open::{confirmed, extended_open, raw_open};
+use crate::scenarios::conformance::update::{
+    AS_PATH, EXTENDED_LENGTH, MP_REACH, MP_UNREACH, NEXT_HOP, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL,
+    WELL_KNOWN, as_path, discarded, next_hop, origin, reach_value, refused, route, route6, stays_up, two_octet_open,
     two_octet_route, withdrawn,
 };
-use super::{AS, Case, SessionState, open_with, run_cases};
-use crate::parts::scripted::wire::{
-    OPEN, UPDATE, attribute, capabilities, capability, header, message, route_refresh, update,
-};
-use crate::scenarios::conformance::HOLD;
+use crate::scenarios::conformance::{AS, Case, HOLD, SessionState, open_with, run_cases};
 use crate::site::Site;
 
 /// 203.0.113.0/24 as encoded in an UPDATE.
 const NLRI: &[u8] = &[24, 203, 0, 113];
 
-pub(in super::super) fn opens(site: &mut Site) -> Result<()> {
+/// Advisories about headers, OPEN messages and capabilities.
+pub(super) fn opens(site: &mut Site) -> Result<()> {
     let cases = [
         open_refused("CVE-2023-46565: type 0 before the OPEN", message(0, &[]), BAD_TYPE, &[0]),
         open_refused("GO-2024-3124: type 6 before the OPEN", message(6, &[]), BAD_TYPE, &[6]),
@@ -72,19 +75,21 @@ fn open_and(extra: Vec<u8>) -> Vec<u8> {
     open_with(AS, HOLD, &[capabilities(AS.into()), extra].concat())
 }
 
-pub(in super::super) fn updates(site: &mut Site) -> Result<()> {
+/// Advisories about UPDATE and ROUTE-REFRESH messages.
+pub(super) fn updates(site: &mut Site) -> Result<()> {
     run_cases(site, &[gobgp(), frr_updates(), frr_families(), others()].concat())
 }
 
 /// An UPDATE with `hop` as the value of `NEXT_HOP`.
 fn with_next_hop(hop: &[u8]) -> Vec<u8> {
-    update(&[], &[origin(), as_path(), attribute(0x40, 3, hop)].concat(), NLRI)
+    update(&[], &[origin(), as_path(), attribute(WELL_KNOWN, NEXT_HOP, hop)].concat(), NLRI)
 }
 
+/// Advisories about GoBGP.
 fn gobgp() -> Vec<Case> {
-    let unknown = attribute(0x40, 99, &[1]);
-    let confederation = attribute(0x40, 2, &[3, 0]);
-    let as4_first = [origin(), attribute(0xc0, 17, &[2, 1, 0, 1, 0, 0])].concat();
+    let unknown = attribute(WELL_KNOWN, 99, &[1]);
+    let confederation = attribute(WELL_KNOWN, AS_PATH, &[3, 0]);
+    let as4_first = [origin(), attribute(OPTIONAL_TRANSITIVE, 17, &[2, 1, 0, 1, 0, 0])].concat();
     vec![
         withdrawn("CVE-2026-30405: NEXT_HOP of 0", with_next_hop(&[]), "NEXT_HOP (3) is malformed, 0 octets: 0x"),
         withdrawn(
@@ -94,7 +99,7 @@ fn gobgp() -> Vec<Case> {
         ),
         withdrawn(
             "CVE-2026-37461: an IPv6 extended community of 1",
-            route(&attribute(0xc0, 25, &[0])),
+            route(&attribute(OPTIONAL_TRANSITIVE, 25, &[0])),
             "IPV6_EXTENDED_COMMUNITIES (25) is malformed, 1 octets: 0x00",
         ),
         refused(
@@ -113,45 +118,55 @@ fn gobgp() -> Vec<Case> {
         ),
         withdrawn(
             "gobgp #3392: ORIGIN not transitive",
-            update(&[], &[attribute(0, 1, &[0]), as_path(), next_hop()].concat(), NLRI),
+            update(&[], &[attribute(0, ORIGIN, &[0]), as_path(), next_hop()].concat(), NLRI),
             "ORIGIN (1) has the wrong flags, 0x00",
         ),
     ]
 }
 
+/// Advisories about path attributes and ROUTE-REFRESH, mostly in FRR.
 fn frr_updates() -> Vec<Case> {
-    let ipv6_eor = attribute(0x80, 15, &[0, 2, 1]);
+    let ipv6_eor = attribute(OPTIONAL, MP_UNREACH, &[0, 2, 1]);
     let overrun = [origin(), as_path(), next_hop(), vec![0xc0, 23, 20, 0, 1]].concat();
     vec![
-        stays_up("CVE-2023-38802: malformed tunnel encapsulation", route(&attribute(0xc0, 23, &[0, 0xff, 0xff, 0xff]))),
-        stays_up("CVE-2023-38283: malformed attribute 28", route(&attribute(0xc0, 28, &[0xff]))),
-        stays_up("CVE-2023-40457: empty attribute 28", route(&attribute(0xe0, 28, &[]))),
-        stays_up("CVE-2023-4481: malformed attribute 29", route(&attribute(0xc0, 29, &[4, 0xff, 0xff, 0]))),
+        stays_up(
+            "CVE-2023-38802: malformed tunnel encapsulation",
+            route(&attribute(OPTIONAL_TRANSITIVE, 23, &[0, 0xff, 0xff, 0xff])),
+        ),
+        stays_up("CVE-2023-38283: malformed attribute 28", route(&attribute(OPTIONAL_TRANSITIVE, 28, &[0xff]))),
+        stays_up("CVE-2023-40457: empty attribute 28", route(&attribute(OPTIONAL_TRANSITIVE | PARTIAL, 28, &[]))),
+        stays_up(
+            "CVE-2023-4481: malformed attribute 29",
+            route(&attribute(OPTIONAL_TRANSITIVE, 29, &[4, 0xff, 0xff, 0])),
+        ),
         withdrawn("CVE-2023-41358: prefixes and no attributes", update(&[], &[], NLRI), "ORIGIN (1) is missing"),
-        stays_up("CVE-2023-41360: filters beyond the refresh", message(5, &[0, 1, 0, 1, 1, 64, 0xff, 0xff])),
-        stays_up("CVE-2023-41360: filters without a length", message(5, &[0, 1, 0, 1, 1])),
+        stays_up(
+            "CVE-2023-41360: filters beyond the refresh",
+            message(ROUTE_REFRESH, &[0, 1, 0, 1, 1, 64, 0xff, 0xff]),
+        ),
+        stays_up("CVE-2023-41360: filters without a length", message(ROUTE_REFRESH, &[0, 1, 0, 1, 1])),
         withdrawn(
             "CVE-2023-46753: only an unknown transitive attribute",
-            update(&[], &attribute(0xc0, 99, &[1]), NLRI),
+            update(&[], &attribute(OPTIONAL_TRANSITIVE, 99, &[1]), NLRI),
             "ORIGIN (1) is missing",
         ),
         stays_up("CVE-2023-47234: IPv6 withdrawn, and nothing mandatory", {
-            update(&[], &attribute(0x80, 15, b"\x00\x02\x01\x20\x20\x01\x0d\xb8"), &[])
+            update(&[], &attribute(OPTIONAL, MP_UNREACH, b"\x00\x02\x01\x20\x20\x01\x0d\xb8"), &[])
         }),
         stays_up(
             "CVE-2023-47235: End-of-RIB with an unknown attribute",
-            update(&[], &[ipv6_eor.clone(), attribute(0xc0, 99, &[])].concat(), &[]),
+            update(&[], &[ipv6_eor.clone(), attribute(OPTIONAL_TRANSITIVE, 99, &[])].concat(), &[]),
         ),
         // RFC 7606 §5.2: the receiver cannot be sure that the UPDATE carried no route.
         refused(
             "CVE-2023-47235: End-of-RIB with a malformed attribute",
-            update(&[], &[attribute(0x40, 1, &[9]), ipv6_eor].concat(), &[]),
+            update(&[], &[attribute(WELL_KNOWN, ORIGIN, &[9]), ipv6_eor].concat(), &[]),
             MALFORMED_LIST,
             &[],
         ),
         discarded(
             "CVE-2024-31948: malformed Prefix-SID",
-            route(&attribute(0xc0, 40, &[1, 0])),
+            route(&attribute(OPTIONAL_TRANSITIVE, 40, &[1, 0])),
             "PREFIX_SID (40) is malformed, 2 octets: 0x0100",
         ),
         withdrawn(
@@ -162,6 +177,7 @@ fn frr_updates() -> Vec<Case> {
     ]
 }
 
+/// Advisories about `MP_REACH_NLRI`, mostly in FRR.
 fn frr_families() -> Vec<Case> {
     let martian = reach_value(&[0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
     vec![
@@ -192,32 +208,36 @@ fn frr_families() -> Vec<Case> {
 
 /// An UPDATE with `value` as the value of `MP_REACH_NLRI`.
 fn mp_reach(value: &[u8]) -> Vec<u8> {
-    let attributes = [origin(), as_path(), attribute(0x90, 14, value)].concat();
+    let attributes = [origin(), as_path(), attribute(OPTIONAL | EXTENDED_LENGTH, MP_REACH, value)].concat();
     update(&[], &attributes, &[])
 }
 
 /// The NOTIFICATION must quote the malformed `MP_REACH_NLRI`.
 fn malformed_mp_reach(name: &'static str, value: &[u8]) -> Case {
-    refused(name, mp_reach(value), OPTIONAL_ATTRIBUTE, &attribute(0x90, 14, value))
+    refused(name, mp_reach(value), OPTIONAL_ATTRIBUTE, &attribute(OPTIONAL | EXTENDED_LENGTH, MP_REACH, value))
 }
 
 /// An UPDATE whose `AS_PATH` has this many segments of 255 ASes.
 fn with_long_path(segments: usize) -> Vec<u8> {
     let segment = [&[2, 255], [0, 0, 253, 252].repeat(255).as_slice()].concat();
-    let path = attribute(0x50, 2, &segment.repeat(segments));
+    let path = attribute(WELL_KNOWN | EXTENDED_LENGTH, AS_PATH, &segment.repeat(segments));
     update(&[], &[origin(), path, next_hop()].concat(), NLRI)
 }
 
+/// Bugs in BIRD, and messages near the size limit.
 fn others() -> Vec<Case> {
     vec![
         // RFC 9234 §5 requires treat-as-withdraw here, not attribute discard.
         withdrawn(
             "BIRD <= 2.0.8: ONLY_TO_CUSTOMER of 3",
-            route(&attribute(0xc0, 35, &[0; 3])),
+            route(&attribute(OPTIONAL_TRANSITIVE, 35, &[0; 3])),
             "ONLY_TO_CUSTOMER (35) is malformed, 3 octets: 0x000000",
         ),
         stays_up("BIRD 3.3.2: a path of 765 ASes", with_long_path(3)),
-        stays_up("an attribute of 3000 octets", route(&attribute(0xd0, 99, &[0xff; 3000]))),
+        stays_up(
+            "an attribute of 3000 octets",
+            route(&attribute(OPTIONAL_TRANSITIVE | EXTENDED_LENGTH, 99, &[0xff; 3000])),
+        ),
         stays_up("a thousand prefixes", {
             let prefixes = NLRI.repeat(1000);
             update(&[], &[origin(), as_path(), next_hop()].concat(), &prefixes)

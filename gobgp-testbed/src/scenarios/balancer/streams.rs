@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::default_deny;
+use super::{FROZEN_BOUND, default_deny};
 use crate::events::event;
 use crate::host::Host;
 use crate::json::Lookup as _;
@@ -23,7 +23,7 @@ use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -33,9 +33,7 @@ const HTTP_PORT: u16 = 8081;
 const UNUSED_PORT: u16 = 8082;
 /// A client must be rejected within one second if there is no backend. The rest is a margin for a busy machine.
 const REJECT_BOUND: Duration = Duration::from_millis(1500);
-/// The longest time to detect a frozen backend.
-const FROZEN_BOUND: Duration = Duration::from_secs(3);
-/// Longer than both bounds above.
+/// Longer than [`REJECT_BOUND`] and [`FROZEN_BOUND`].
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of connections to the VIP in each phase.
 const CONNECTIONS: u8 = 20;
@@ -44,6 +42,12 @@ const BULK_VALUES: u32 = 4 << 20;
 /// A minimal HTTP request.
 const REQUEST: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
+/// The first byte from a client tells a backend to echo the rest, or to close after sending its name.
+const ECHO: u8 = b'e';
+const CLOSE: u8 = b'o';
+
+/// n1 runs three load balancers: TCP on the VIP to n2 and n3, HTTP to a web server that hangs at first, and one without
+/// a reachable backend.
 pub(super) fn run(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let started = clock::now();
@@ -51,15 +55,15 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let client = site.lab.client.clone();
     let _servers = [serve(site.node(2)?, "n2")?, serve(site.node(3)?, "n3")?];
 
-    let [second, third] = [2, 3].map(|number| SocketAddr::new(node_address(number), PORT));
+    let [n2_backend, n3_backend] = [2, 3].map(|number| SocketAddr::new(node_address(number), PORT));
     wait::until("the servers", TIMEOUT, || {
-        [second, third].into_iter().try_for_each(|backend| connect(&node1, backend).map(drop))
+        [n2_backend, n3_backend].into_iter().try_for_each(|backend| connect(&node1, backend).map(drop))
     })?;
 
     let web = Healthz::start(&node1, Response::Hang)?;
     let unreachable: Vec<String> = (201..=208).map(|number| format!("{}:1", Net::Data.v4(number))).collect();
     let balancers = [
-        format!("{PORT};vip;type=TCP;backends={second} {third}"),
+        format!("{PORT};vip;type=TCP;backends={n2_backend} {n3_backend}"),
         format!("{HTTP_PORT};type=HTTP;backends=127.0.0.1:{}", healthz::PORT),
         format!("{UNUSED_PORT};backends={}", unreachable.join(" ")),
     ];
@@ -67,13 +71,14 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     let vipcast = start_with_port_in_use(site, &spec, started)?;
     vipcast.wait_log(&event("balancer_listening").field("port", UNUSED_PORT), TIMEOUT)?;
 
+    // Without a working backend, a client is reset promptly.
     let on_node = |port| SocketAddr::new(node_address(1), port);
     expect_rejected(&node1, on_node(UNUSED_PORT), REJECT_BOUND).context("none of eight servers answers")?;
     expect_rejected(&node1, on_node(HTTP_PORT), FROZEN_BOUND).context("the web server is frozen")?;
     web.set(Response::Healthy)?;
     wait::until("the web server to answer", TIMEOUT, || {
         let response = String::from_utf8(exchange(&client, on_node(HTTP_PORT), REQUEST, AfterSend::HalfClose)?)?;
-        ensure!(response.ends_with("\r\n\r\nok"), "{response:?}");
+        ensure!(response.ends_with("\r\n\r\nok"), "the response is {response:?}");
         Ok(())
     })?;
 
@@ -88,22 +93,23 @@ fn start_with_port_in_use(site: &mut Site, spec: &Spec, started: Duration) -> Re
     let node = site.node(1)?.clone();
     let occupant = node.in_namespace(|| Ok(TcpListener::bind((node_address(1), UNUSED_PORT))?))?;
     let findings = inspect(&node, spec)?.checks;
-    let result_of = |port| findings.get(&format!("load balancer port {port}")).map(|(result, _)| result.as_str());
-    ensure!([UNUSED_PORT, HTTP_PORT, PORT].map(result_of) == [Some("warning"), Some("good"), None], "{findings:#?}");
+    let verdict_for = |port| findings.get(&format!("load balancer port {port}")).map(|finding| finding.verdict);
+    let verdicts = [UNUSED_PORT, HTTP_PORT, PORT].map(verdict_for);
+    ensure!(verdicts == [Some(Verdict::Warning), Some(Verdict::Good), None], "unexpected findings: {findings:#?}");
 
     let vipcast = site.vipcast(1, spec)?;
 
     let port_error = format!("failed to listen on port {UNUSED_PORT}");
     wait::until("the status to report the port", TIMEOUT, || {
         let reason = health_reason(&node, started)?;
-        ensure!(reason.contains(&port_error), "{reason:?}");
+        ensure!(reason.contains(&port_error), "the reason is {reason:?}");
         Ok(())
     })?;
 
     drop(occupant);
     wait::until("the status to stop reporting the port", TIMEOUT, || {
         let reason = health_reason(&node, started)?;
-        ensure!(!reason.contains(&port_error), "{reason:?}");
+        ensure!(!reason.contains(&port_error), "the reason is {reason:?}");
         Ok(())
     })?;
     Ok(vipcast)
@@ -114,29 +120,30 @@ fn health_reason(node: &Host, started: Duration) -> Result<String> {
     Ok(status.text_at("/fitness/reason").to_owned())
 }
 
-fn virtual_ip() -> SocketAddr {
+fn vip_endpoint() -> SocketAddr {
     SocketAddr::new(VIP.into(), PORT)
 }
 
 /// Backends are used round-robin, and both data and closes are forwarded unchanged.
 fn healthy_backends(node1: &Host, client: &Host, started: Duration) -> Result<()> {
-    wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, virtual_ip()).map(drop))?;
+    wait::until("a server to answer at the virtual IP", TIMEOUT, || connect(client, vip_endpoint()).map(drop))?;
 
     // This function makes three more connections, so the status must report `CONNECTIONS` in total.
     let mut durations = Vec::new();
     for _ in 3..CONNECTIONS {
-        let (_, duration) = connect(client, virtual_ip())?;
+        let (_, duration) = connect(client, vip_endpoint())?;
         durations.push(duration);
     }
     let fastest = durations.into_iter().min().context("no connections")?;
     print_timing("time to connect, read and close", fastest);
     timing!(fastest < REJECT_BOUND / 10, "forwarding a close took {fastest:?}");
-    connect(node1, virtual_ip()).context("the VIP's owner cannot reach a backend")?;
+    connect(node1, vip_endpoint()).context("the VIP's owner cannot reach a backend")?;
 
-    // The backend echoes the data, and closes after the client has closed.
-    let mut payload = vec![b'e'];
+    // The backend echoes the data, and closes after the client has closed. No four-byte value repeats, so any
+    // reordering shows.
+    let mut payload = vec![ECHO];
     payload.extend((0..BULK_VALUES).flat_map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()));
-    let received = exchange(client, virtual_ip(), &payload, AfterSend::HalfClose)?;
+    let received = exchange(client, vip_endpoint(), &payload, AfterSend::HalfClose)?;
     let echoed = received.get("n2\n".len()..);
     ensure!(echoed == payload.get(1..), "{} bytes came back as {}", payload.len(), received.len());
 
@@ -153,7 +160,7 @@ fn backend_status(node: u8) -> Value {
 /// The redirect does not bypass a firewall that rejects the configured port.
 fn closed_port_stays_closed(node1: &Host, client: &Host) -> Result<()> {
     default_deny(node1, &[healthz::PORT])?;
-    let result = client.in_namespace(|| Ok(TcpStream::connect_timeout(&virtual_ip(), READ_TIMEOUT)))?;
+    let result = client.in_namespace(|| Ok(TcpStream::connect_timeout(&vip_endpoint(), READ_TIMEOUT)))?;
     let is_refused = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
     ensure!(is_refused, "expected the firewall to reject the client: {result:?}");
     node1.nft("delete table inet host")
@@ -163,7 +170,7 @@ fn closed_port_stays_closed(node1: &Host, client: &Host) -> Result<()> {
 fn unresponsive_backend(site: &Site, vipcast: &Process, started: Duration) -> Result<()> {
     let client = &site.lab.client;
     site.lab.cut(site.node(2)?, Net::Data, Cut::Both)?;
-    let connections = (0..CONNECTIONS).map(|_| connect(client, virtual_ip())).collect::<Result<Vec<_>>>()?;
+    let connections = (0..CONNECTIONS).map(|_| connect(client, vip_endpoint())).collect::<Result<Vec<_>>>()?;
     ensure!(connections.iter().all(|(name, _)| name == "n3\n"), "{connections:?} while n2 is unresponsive");
     let slowest = connections.iter().map(|(_, took)| *took).max().context("no connections")?;
     print_timing("delay caused by an unresponsive backend", slowest);
@@ -174,7 +181,7 @@ fn unresponsive_backend(site: &Site, vipcast: &Process, started: Duration) -> Re
 
     site.lab.cut(site.node(3)?, Net::Data, Cut::Both)?;
     let before = cpu_time(vipcast)?;
-    wait::holds("clients to be rejected", REJECT_BOUND, || expect_rejected(client, virtual_ip(), REJECT_BOUND))?;
+    wait::holds("clients to be rejected", REJECT_BOUND, || expect_rejected(client, vip_endpoint(), REJECT_BOUND))?;
     let spent = cpu_time(vipcast)?.saturating_sub(before);
     print_timing("CPU time to reject clients for one second", spent);
     timing!(spent < REJECT_BOUND / 4, "rejecting clients used {spent:?} of CPU time");
@@ -188,7 +195,7 @@ fn cpu_time(process: &Process) -> Result<Duration> {
 /// Connects and waits for the backend to close. Returns the backend's name and the elapsed time.
 fn connect(host: &Host, target: SocketAddr) -> Result<(String, Duration)> {
     let started = clock::now();
-    let received = exchange(host, target, b"o", AfterSend::StayOpen)?;
+    let received = exchange(host, target, &[CLOSE], AfterSend::StayOpen)?;
     Ok((String::from_utf8(received)?, clock::since(started)))
 }
 

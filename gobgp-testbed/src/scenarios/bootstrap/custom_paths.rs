@@ -1,15 +1,19 @@
 //! Non-default API server ports and kubeconfig paths.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::{API_START, Kubeadm, etc, keep_first_server_only, with_etc};
+use super::{API_START, Kubeadm, keep_first_server_only};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
 use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::{Spec, socket};
+use crate::paths;
+use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 
@@ -19,7 +23,7 @@ const NAME: &str = "cp.example.org";
 pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
-    let etc = etc(cluster, 1)?;
+    let etc = empty_etc(cluster, 1)?;
     fs::write(etc.join("hosts"), format!("127.0.0.1 localhost\n{VIP} {NAME}\n"))?;
     fs::write(etc.join("nsswitch.conf"), "hosts: files\n")?;
     let spec = kubeadm.spec(cluster, 1, &bird)?;
@@ -31,7 +35,7 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
         server.listen_at(port)?;
         server.wait_ready(API_START)?;
 
-        let vipcast = with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
+        let vipcast = start_with_etc(cluster, 1, &etc, &spec.clone().flag("port", port))?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         let uses_vip = event("api_endpoints").field_has("endpoints", NAME);
         vipcast.never_logged(&uses_vip).context("vipcast calls the API through its own VIP")?;
@@ -42,7 +46,7 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
     }
 
     // Without --port, vipcast logs a hint.
-    let vipcast = with_etc(cluster, 1, &etc, &spec)?;
+    let vipcast = start_with_etc(cluster, 1, &etc, &spec)?;
     vipcast.wait_log(&event("api_endpoint_warning").level("WARN").mentions("--port 443"), TIMEOUT).map(drop)
 }
 
@@ -52,16 +56,35 @@ pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let spec = cluster.spec(1, &[&bird])?.without("k8sConfigPath");
     for file in ["rancher/k3s/k3s.yaml", "rancher/rke2/rke2.yaml"] {
-        let etc = etc(cluster, 1)?;
+        let etc = empty_etc(cluster, 1)?;
         let path = etc.join(file);
         fs::create_dir_all(path.parent().unwrap_or(&etc))?;
         let server = format!("https://127.0.0.1:{}", apiserver::PORT);
         cluster.pki.kubeconfig(&path, &server, &kubeadm.super_admin)?;
 
-        let vipcast = with_etc(cluster, 1, &etc, &spec)?;
+        let vipcast = start_with_etc(cluster, 1, &etc, &spec)?;
         bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         vipcast.terminate(TIMEOUT)?;
         bird.wait_gone(PREFIX, None, TIMEOUT)?;
     }
     Ok(())
+}
+
+/// Creates an empty directory to replace `/etc`, where vipcast searches for default files.
+fn empty_etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
+    let dir = cluster.site.node(number)?.file("etc");
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir)?;
+    Ok(dir)
+}
+
+/// Starts vipcast on a node with `etc` mounted over `/etc`.
+fn start_with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Process> {
+    let host = cluster.site.node(number)?;
+    let program = paths::vipcast()?;
+    host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {
+        command.args(["-m", "sh", "-c", "mount --bind \"$1\" /etc && shift && exec \"$@\"", "sh"]);
+        command.arg(etc).arg(program).args(spec.args());
+        command.env("control_socket", socket("vipcast", host));
+    })
 }

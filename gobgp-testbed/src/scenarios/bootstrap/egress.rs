@@ -35,7 +35,15 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
         "spec": {"terminationGracePeriodSeconds": 0, "containers": [container]},
     }))?;
 
-    // The first connections may still use the pod's address, until vipcast has installed its rules.
+    let delay = wait_translated(&source_server, vip)?;
+    print_timing("a new pod's first connection to its first with the Service's address", delay);
+
+    cluster.wait("delete pod/mail service/mail")
+}
+
+/// Waits for a connection from `vip`, and returns for how long earlier ones had another source. The first connections
+/// may still use the pod's address, until vipcast has installed its rules.
+fn wait_translated(source_server: &SourceServer, vip: IpAddr) -> Result<Duration> {
     let mut first_untranslated = None;
     loop {
         let sources = wait::until("a connection from the pod", POD_TIMEOUT, || {
@@ -44,13 +52,9 @@ pub(super) fn run(site: &Site, cluster: &Kubeadm) -> Result<()> {
             Ok(sources)
         })?;
         if sources.contains(&vip) {
-            break;
+            return Ok(first_untranslated.map_or(Duration::ZERO, clock::since));
         }
         let since = *first_untranslated.get_or_insert_with(clock::now);
         ensure!(clock::since(since) < POD_TIMEOUT, "the pod's source address is not {vip}");
     }
-    let delay = first_untranslated.map_or(Duration::ZERO, clock::since);
-    print_timing("a new pod's first connection to its first with the Service's address", delay);
-
-    cluster.wait("delete pod/mail service/mail")
 }

@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::machines::{blocks, init_with, machines};
-use crate::lab::Net;
-use crate::lan;
+use crate::lab::node_ipv4;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
 use crate::parts::router::Kind;
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
-use crate::wait;
+use crate::{lan, wait};
 
 const PAGE: &str = "docs/without-kubernetes.md";
 /// `vipcast check` exits with 2 if it has only warnings.
 const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; }"#;
 
+/// Elects a leader among three members, adds the load balancer, and runs `kubeadm init` and `kubeadm join` through it.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
     site.router_host(Kind::Bird)?;
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
@@ -40,6 +40,7 @@ pub(super) fn as_documented(site: &mut Site) -> Result<()> {
         machine.run(&format!("cat >>/etc/vipcast.yaml <<'EOF'\n{balancer}EOF\n{restart}"))?;
     }
 
+    // kubeadm reaches the API servers through the VIP.
     let (_, init) = init.split_once("sudo kubeadm init").context("the page has no kubeadm init")?;
     let join = init_with(first, init)?;
     second.run(&format!("{join} {PREFLIGHT}"))?;
@@ -62,7 +63,7 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
     fs::create_dir_all(&copied)?;
 
     // Replace the documented member addresses with those of the lab.
-    let member_address = |number: u8| Net::Data.v4(10 + number).to_string();
+    let member_address = |number: u8| node_ipv4(number).to_string();
     let mut file = file.clone();
     for number in 1..=3 {
         file = file.replace(&format!("192.168.0.7{}", number - 1), &member_address(number));
@@ -82,13 +83,13 @@ fn elect(site: &Site, machines: &[Node], probe: &Probe) -> Result<()> {
             machine.run(&format!("{ALLOW_WARNINGS}\ncp {examples}/* {directory}/* .\n{set_local_peer}\n{start}"))?;
 
         // The second member to start completes the quorum, so the last one finds a leader.
-        match number {
-            2 => wait::until("one of the two members to own the VIP", TIMEOUT, || {
+        if number == 2 {
+            wait::until("one of the two members to own the VIP", TIMEOUT, || {
                 ensure!(!probe.replies_by_node(Duration::ZERO)?.is_empty(), "no reply");
                 Ok(())
-            })?,
-            1 => ensure!(output.contains("held by"), "{output}"),
-            _ => {}
+            })?;
+        } else if number == 1 {
+            ensure!(output.contains("held by"), "the status names no leader: {output}");
         }
     }
     Ok(())

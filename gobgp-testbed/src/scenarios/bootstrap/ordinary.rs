@@ -12,19 +12,21 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
+use super::egress;
 use super::guides::{self, HELM, UNINSTALL};
 use crate::lab::{Net, node_address};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::readme::{ROUTER, manifest_command};
 use crate::parts::router::Conf;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::STATUS_PORT;
 use crate::site::{Site, step};
 use crate::{lan, wait};
 
 /// Longer than the 10 s after which kubelet detects the node's address again.
 const OBSERVATION: Duration = Duration::from_secs(12);
-const METRICS_PORT: u16 = 2112;
 
+/// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(super) fn run(site: &mut Site) -> Result<()> {
     let router = site.router(ROUTER, Conf::new(ROUTER))?;
     let vip = lan::vip();
@@ -40,7 +42,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     step("ARP", || {
         let service = Net::Data.v4(80).into();
         expose(&cluster, "--arp", service)?;
-        super::egress::run(site, &cluster)?;
+        egress::run(site, &cluster)?;
         observe(site, &cluster, service, &bootstrap_warnings)
     })?;
     step("Helm", || move_to_helm(site, &cluster, Net::Data.v4(80).into()))?;
@@ -98,7 +100,7 @@ fn expect_own_etcd_address(cluster: &Kubeadm) -> Result<()> {
 
 /// Both nodes drop connections to a port that the firewall does not list.
 fn expect_firewall(site: &Site) -> Result<()> {
-    for address in [1, 2].map(|number| SocketAddr::new(node_address(number), METRICS_PORT)) {
+    for address in [1, 2].map(|number| SocketAddr::new(node_address(number), STATUS_PORT)) {
         let result =
             site.lab.client.in_namespace(|| Ok(TcpStream::connect_timeout(&address, Duration::from_millis(300))))?;
         ensure!(result.is_err_and(|error| error.kind() == ErrorKind::TimedOut), "{address} is not filtered");

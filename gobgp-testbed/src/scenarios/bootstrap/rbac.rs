@@ -1,4 +1,7 @@
 //! Bootstrap with credentials whose permissions are granted later.
+//!
+//! Since kubeadm 1.29, admin.conf has no permissions until kubeadm has created a role binding with super-admin.conf.
+//! Until then vipcast cannot write its Lease.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{API_START, Kubeadm, create_binding, delete_binding, expect_not_announced, keep_first_server_only, server};
+use super::{API_START, BINDING, Kubeadm, expect_not_announced, keep_first_server_only};
 use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
@@ -21,6 +24,10 @@ use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
+/// The API path of ClusterRoleBindings.
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+
+/// The warning about a request that the API server denied.
 fn denied() -> Pattern {
     event("api_call_failed").level("WARN").field_has("reason", "403")
 }
@@ -53,6 +60,7 @@ fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
     Ok(Fixture { bird, kubeadm, vipcast })
 }
 
+/// The binding is created without the VIP, before vipcast resorts to binding it.
 pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::AdminOnly)?;
     vipcast.wait_log(&denied(), TIMEOUT)?;
@@ -61,13 +69,14 @@ pub(super) fn granted_late(cluster: &mut Cluster) -> Result<()> {
     })?;
 
     create_binding(&cluster.api(1)?)?;
-    let bound = clock::now();
+    let granted = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("the binding to the route", clock::since(bound));
+    print_timing("the binding to the route", clock::since(granted));
     vipcast.never_logged(&event("bootstrap_bind"))?;
     delete_binding(cluster)
 }
 
+/// kubeadm creates the binding through the VIP, so vipcast must bind the VIP locally before it has the lease.
 pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
     let Fixture { bird, kubeadm, vipcast } = fixture(cluster, Kubeconfigs::AdminOnly)?;
@@ -81,7 +90,7 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
         "address": VIP.to_string(), "wanted": true, "bound": true, "announced_to": [], "withdrawing_from": [],
         "why_not": "access to the lease is forbidden, so the VIP is bound for local use only (bootstrap)",
     }]);
-    ensure!(document.get("vips") == Some(&expected), "{document:#}");
+    ensure!(document.get("vips") == Some(&expected), "the document is {document:#}");
 
     // The VIP is not advertised for as long as the API denies access to the lease.
     wait::holds("the VIP to be bound but not advertised", Duration::from_secs(5), || {
@@ -91,12 +100,13 @@ pub(super) fn granted_through_vip(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
 
+    // Create the binding as kubeadm does, from the node through the VIP.
     let endpoint = format!("https://{VIP}:{}", apiserver::PORT);
     let api = Api { host: node.clone(), server: endpoint, ca: cluster.pki.ca.clone(), client: kubeadm.super_admin };
     create_binding(&api)?;
-    let bound = clock::now();
+    let granted = clock::now();
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    print_timing("the binding, made through the VIP, to the route", clock::since(bound));
+    print_timing("the binding, made through the VIP, to the route", clock::since(granted));
     cluster.wait_holder("n1", TIMEOUT)?;
     node.expect_bound("lo", IpAddr::V4(VIP))?;
     vipcast.never_logged(&event("address_unbound"))?;
@@ -123,8 +133,8 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     vipcast.wait_log(&event("api_call_failed").field_has("endpoint", "https://127.0.0.1:6443"), TIMEOUT)?;
     node.expect_unbound(device, IpAddr::V4(VIP))?;
 
-    server(cluster, 1)?.restart()?;
-    server(cluster, 1)?.wait_ready(API_START)?;
+    cluster.server(1)?.restart()?;
+    cluster.server(1)?.wait_ready(API_START)?;
     let ready = clock::now();
     wait::until("the VIP to be bound", TIMEOUT, || node.expect_bound(device, IpAddr::V4(VIP)))?;
     print_timing("first API response to VIP bound, without permissions", clock::since(ready));
@@ -138,6 +148,8 @@ pub(super) fn arp_mode(cluster: &mut Cluster) -> Result<()> {
     delete_binding(cluster)
 }
 
+/// With super-admin.conf next to admin.conf, vipcast uses it until the binding exists, and switches without losing the
+/// route.
 pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
     let Fixture { bird, vipcast, .. } = fixture(cluster, Kubeconfigs::WithSuperAdmin)?;
     vipcast.wait_log(&event("super_admin_used").level("WARN"), TIMEOUT)?;
@@ -150,4 +162,20 @@ pub(super) fn super_admin(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     delete_binding(cluster)
+}
+
+/// Deletes the role binding, which an earlier scenario may have left behind.
+fn delete_binding(cluster: &Cluster) -> Result<()> {
+    cluster.api(1)?.delete(&format!("{BINDINGS}/{BINDING}"))
+}
+
+/// Creates the role binding as kubeadm does.
+fn create_binding(api: &Api) -> Result<()> {
+    let binding = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+        "metadata": {"name": BINDING},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": BINDING}],
+    });
+    api.create(BINDINGS, &binding)
 }

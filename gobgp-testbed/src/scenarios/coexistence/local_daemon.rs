@@ -1,5 +1,6 @@
 //! vipcast peers over loopback with a routing daemon on the node, which advertises the VIPs to the router.
 
+use crate::scenarios::preflight::{Finding, Verdict};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context, Result, ensure};
@@ -28,10 +29,13 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let router = site.router(Kind::Frr, conf)?;
 
     let node = site.node(1)?.clone();
+
+    // Each pair is the daemon's address and vipcast's source address. The guide shows only IPv4.
     let over_ipv4 = (IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from([127, 0, 0, 2]));
     let over_ipv6 = (IpAddr::from(Ipv6Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST));
-    let second = documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
-    let text = format!("{}{documented}{second}", uplink());
+    let documented_ipv6 =
+        documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
+    let text = format!("{}{documented}{documented_ipv6}", uplink());
     site.router_on(&node, Kind::Bird, Conf { text: Some(text), ..Conf::new(Kind::Bird) })?;
 
     for (peer, source) in [over_ipv4, over_ipv6] {
@@ -39,14 +43,14 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
         let spec = spec.plain_peer(peer, DAEMON_AS).flag("sourceIP", source);
         let before = peer_finding(&node, &spec)?;
         let reachable = format!("is reachable from {source}, and is in AS {DAEMON_AS}");
-        ensure!(before == ("good".to_owned(), reachable), "{before:?}");
+        ensure!(before == Finding::new(Verdict::Good, reachable), "before the start, check reported {before:?}");
 
         let vipcast = site.vipcast(1, &spec)?;
         router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
         let during = peer_finding(&node, &spec)?;
-        let running = "has a session with the running vipcast; not probed".to_owned();
-        ensure!(during == ("good".to_owned(), running), "{during:?}");
+        let running = "has a session with the running vipcast; not probed";
+        ensure!(during == Finding::new(Verdict::Good, running), "while vipcast runs, check reported {during:?}");
 
         vipcast.terminate(TIMEOUT)?;
         router.wait_gone(PREFIX, None, TIMEOUT)?;
@@ -55,11 +59,11 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// The verdict and text of `vipcast check` about the only peer.
-fn peer_finding(node: &Host, spec: &Spec) -> Result<(String, String)> {
+/// The finding of `vipcast check` about the only peer.
+fn peer_finding(node: &Host, spec: &Spec) -> Result<Finding> {
     let findings = inspect(node, spec)?.checks;
-    let found = findings.iter().find(|(check, _)| check.starts_with("peer "));
-    let (_, finding) = found.with_context(|| format!("no peer in {findings:#?}"))?;
+    let peer_check = findings.iter().find(|(check, _)| check.starts_with("peer "));
+    let (_, finding) = peer_check.with_context(|| format!("no peer in {findings:#?}"))?;
     Ok(finding.clone())
 }
 

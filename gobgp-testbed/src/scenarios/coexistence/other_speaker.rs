@@ -1,4 +1,5 @@
-//! vipcast beside other BGP speakers that peer with the same routers from the node's address.
+//! vipcast beside other BGP speakers that peer with the same routers from the node's address. A router keeps one
+//! session per address, so vipcast must yield instead of displacing the other speaker.
 
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::rc::Rc;
@@ -18,7 +19,7 @@ use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::{FAST, direct_peer};
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{Undo, Watch, print_timing};
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -26,12 +27,13 @@ const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
 /// The route that the CNI advertises.
 const PODS: &str = "10.244.1.0/24";
 /// The host number of the node's second address.
-const SECOND: u8 = 111;
+const SECOND_HOST: u8 = 111;
 /// Long enough for several connection attempts, and for a new session to start watching for other speakers.
 const SETTLE: Duration = Duration::from_secs(2);
 /// The interval at which a blocked session checks again, and time for the handshake on a busy machine.
-const TAKEOVER: Duration = Duration::from_secs(2);
+const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 
+/// FRR and BIRD, which accept both of n1's addresses, and the flags with which n1 peers with them.
 struct Fixture {
     node: Host,
     routers: Vec<Rc<Router>>,
@@ -40,7 +42,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(site: &mut Site) -> Result<Self> {
-        let neighbors = [node_address(1), Net::Data.v4(SECOND).into()].map(Neighbor::new).to_vec();
+        let neighbors = [node_address(1), Net::Data.v4(SECOND_HOST).into()].map(Neighbor::new).to_vec();
         let mut spec = site.spec(1, &[]);
         let mut routers = Vec::new();
         for kind in KINDS {
@@ -59,17 +61,19 @@ impl Fixture {
         self.routers.iter().map(|router| router.session_marker(node_address(1))).collect()
     }
 
-    fn check(&self, spec: &Spec, result: &str, text: &str) -> Result<()> {
+    /// Fails unless `vipcast check` has this verdict for each router, with a text that starts with `prefix`.
+    fn expect_findings(&self, spec: &Spec, verdict: Verdict, prefix: &str) -> Result<()> {
         let findings = inspect(&self.node, spec)?.checks;
         for kind in KINDS {
             let finding = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
-            let (actual, message) = finding;
-            ensure!(actual == result && message.starts_with(text), "{kind}: {finding:?}");
+            let is_expected = finding.verdict == verdict && finding.text.starts_with(prefix);
+            ensure!(is_expected, "unexpected finding for {kind}: {finding:?}");
         }
         Ok(())
     }
 }
 
+/// Waits until vipcast reports another speaker for each router, with this reason and the remedy.
 fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
     for kind in KINDS {
         let conflict = event("bgp_speaker_conflict").field("peer", format!("{}:179", kind.address()));
@@ -100,11 +104,11 @@ fn cni_session(kind: Kind) -> String {
 /// The CNI is there first, restarts, is removed, and then starts after vipcast.
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
-    let own = node_address(1);
+    let node_ip = node_address(1);
     let cni = site.router_on(&fixture.node, Kind::Bird, cni())?;
-    fixture.wait_route(PODS, own)?;
+    fixture.wait_route(PODS, node_ip)?;
     let marks = fixture.session_marks()?;
-    fixture.check(&fixture.spec, "wrong", "already has a session with bird on this host")?;
+    fixture.expect_findings(&fixture.spec, Verdict::Wrong, "already has a session with bird on this host")?;
     with_second_address(&fixture)?;
 
     // The CNI is connected first.
@@ -119,7 +123,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     })?;
     let status = Control::of(&fixture.node).status(started)?;
     let error = status.pointer("/peers/0/last_error").and_then(Value::as_str).unwrap_or_default();
-    ensure!(error.contains("--sourceIP"), "{status:#}");
+    ensure!(error.contains("--sourceIP"), "the status is {status:#}");
 
     // The CNI restarts.
     let mark = vipcast.log().mark();
@@ -127,7 +131,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     wait_conflict(&vipcast, mark, "waiting for another BGP speaker")?;
     cni.restart()?;
     wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
-    fixture.wait_route(PODS, own)?;
+    fixture.wait_route(PODS, node_ip)?;
     for watch in &watches {
         watch.never_up()?;
     }
@@ -135,7 +139,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     // The CNI is removed.
     cni.stop()?;
     let stopped = clock::now();
-    fixture.wait_route(PREFIX, own)?;
+    fixture.wait_route(PREFIX, node_ip)?;
     print_timing("CNI stopped to vipcast's route", clock::since(stopped));
     std::thread::sleep(SETTLE);
 
@@ -143,12 +147,12 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let mark = vipcast.log().mark();
     let started = clock::now();
     cni.restart()?;
-    fixture.wait_route(PODS, own)?;
+    fixture.wait_route(PODS, node_ip)?;
     print_timing("CNI started after vipcast to its route", clock::since(started));
     wait_conflict(&vipcast, mark, "another BGP speaker on this node is connected")?;
     wait::until("vipcast to release the BFD port", TIMEOUT, || {
         let sockets = fixture.node.exec("ss", &["-Huln", "sport", "=", ":3784"])?;
-        ensure!(sockets.is_empty(), "{sockets}");
+        ensure!(sockets.is_empty(), "the port is bound: {sockets}");
         Ok(())
     })?;
     vipcast.terminate(TIMEOUT)
@@ -156,11 +160,10 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
 
 /// The documented remedy passes `check` and works.
 fn with_second_address(fixture: &Fixture) -> Result<()> {
-    let second = IpAddr::from(Net::Data.v4(SECOND));
-    let address = format!("{second}/24 dev {}", Net::Data.device());
-    let _added = Undo::ip(&fixture.node, &format!("address add {address}"), &format!("address del {address}"))?;
+    let second = IpAddr::from(Net::Data.v4(SECOND_HOST));
+    let _added = Undo::address(&fixture.node, &format!("{second}/24"), Net::Data.device())?;
     let spec = fixture.spec.clone().flag("sourceIP", second);
-    fixture.check(&spec, "good", &format!("is reachable from {second}"))?;
+    fixture.expect_findings(&spec, Verdict::Good, &format!("is reachable from {second}"))?;
     let vipcast = spec.start_as("second", &fixture.node)?;
     fixture.wait_route(PREFIX, second)?;
     vipcast.terminate(TIMEOUT)
@@ -170,11 +173,13 @@ fn with_second_address(fixture: &Fixture) -> Result<()> {
 /// first yield.
 pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
-    let own = node_address(1);
+    let node_ip = node_address(1);
     let first = site.vipcast(1, &fixture.spec)?;
-    fixture.wait_route(PREFIX, own)?;
+    fixture.wait_route(PREFIX, node_ip)?;
     std::thread::sleep(SETTLE);
     let watches = KINDS.map(|kind| Watch::new(&first, kind.address()));
+
+    // Probe each router's port, then start a second process.
     for kind in KINDS {
         drop(fixture.node.in_namespace(|| Ok(TcpStream::connect(SocketAddr::new(kind.address(), 179))?))?);
     }
@@ -182,6 +187,7 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     wait_conflict(&second, second.start_offset(), "another BGP speaker on this node is connected")?;
     wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::expect_unchanged))?;
 
+    // The second process takes over.
     first.terminate(TIMEOUT)?;
     let terminated = clock::now();
     for kind in KINDS {
@@ -189,6 +195,6 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     }
     let delay = clock::since(terminated);
     print_timing("first process gone to the second's sessions", delay);
-    timing!(delay < TAKEOVER, "the sessions came up after {delay:?}");
+    timing!(delay < MAX_TAKEOVER_DELAY, "the sessions came up after {delay:?}");
     second.terminate(TIMEOUT)
 }

@@ -14,15 +14,16 @@ use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 /// How long a router is down. With a doubling delay, the next attempt would come 3 s or more after its return.
 const DOWNTIME: Duration = Duration::from_secs(8);
 /// The retry interval of 0.5 s, and time for the handshake on a busy machine.
-const RECONNECT: Duration = Duration::from_millis(1500);
+const RECONNECT_BOUND: Duration = Duration::from_millis(1500);
 
+/// n1 reaches two of its four peers. Only a session that has been up counts against the VIP when it is down.
 pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
@@ -39,9 +40,11 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let findings = inspect(&node, &spec)?.checks;
     let peers = findings.iter().filter(|(check, _)| check.starts_with("peer "));
-    let results: Vec<&str> = peers.map(|(_, (result, _))| result.as_str()).collect();
-    ensure!(results == ["warning", "good", "good", "warning"], "{findings:#?}");
+    let verdicts: Vec<Verdict> = peers.map(|(_, finding)| finding.verdict).collect();
+    let expected = [Verdict::Warning, Verdict::Good, Verdict::Good, Verdict::Warning];
+    ensure!(verdicts == expected, "unexpected findings: {findings:#?}");
 
+    // The peers that never come up do not make the node unready.
     let started = clock::now();
     let control = Control::of(&node);
     let vipcast = site.vipcast(1, &spec)?;
@@ -51,9 +54,10 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
     let status = control.wait(started, "/vips/0/why_not", &Value::Null)?;
     let peers = status.get("peers").and_then(Value::as_array).context("no peers")?;
     let times_up: Vec<_> = peers.iter().filter_map(|peer| peer.get("times_up")?.as_u64()).collect();
-    ensure!(times_up == [0, 1, 1, 0], "{status:#}");
+    ensure!(times_up == [0, 1, 1, 0], "the status is {status:#}");
     control.expect_ready()?;
 
+    // A lost session is reported, and it alone.
     bird.kill();
     wait::until("the lost session to count against the VIP", TIMEOUT, || {
         let status = control.status(started)?;
@@ -62,17 +66,19 @@ pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
         Ok(())
     })?;
 
+    // The session returns promptly even after a long downtime.
     sleep(DOWNTIME);
     bird.restart()?;
     let restarted = clock::now();
     bird.wait_established(node_address(1), TIMEOUT)?;
     let delay = clock::since(restarted);
     print_timing("router restart to session", delay);
-    timing!(delay < RECONNECT, "the session returned after {delay:?}");
+    timing!(delay < RECONNECT_BOUND, "the session returned after {delay:?}");
     control.wait(started, "/vips/0/why_not", &json!(null))?;
 
+    // The peer that refuses every attempt has not flooded the log.
     let refused = event("session_state").field("peer", "10.77.0.1:179").level("WARN");
     let warnings = vipcast.logged(&refused);
-    ensure!(warnings.len() == 3, "{warnings:#?}");
+    ensure!(warnings.len() == 3, "expected three warnings: {warnings:#?}");
     vipcast.terminate(TIMEOUT)
 }

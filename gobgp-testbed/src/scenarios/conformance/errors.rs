@@ -3,47 +3,47 @@
 use crate::parts::scripted::wire;
 
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) struct ErrorCode {
+pub(in crate::scenarios) struct ErrorCode {
     code: u8,
     subcode: u8,
 }
 
 impl ErrorCode {
     /// The complete NOTIFICATION message with this error and `data`.
-    pub(in super::super) fn notification(self, data: &[u8]) -> Vec<u8> {
+    pub(in crate::scenarios) fn notification(self, data: &[u8]) -> Vec<u8> {
         wire::notification(self.code, self.subcode, data)
     }
 }
 
 // Message Header Error (RFC 4271 §6.1).
-pub(in super::super) const NOT_SYNCHRONIZED: ErrorCode = ErrorCode { code: 1, subcode: 1 };
-pub(in super::super) const BAD_LENGTH: ErrorCode = ErrorCode { code: 1, subcode: 2 };
-pub(in super::super) const BAD_TYPE: ErrorCode = ErrorCode { code: 1, subcode: 3 };
+pub(in crate::scenarios) const NOT_SYNCHRONIZED: ErrorCode = ErrorCode { code: 1, subcode: 1 };
+pub(in crate::scenarios) const BAD_LENGTH: ErrorCode = ErrorCode { code: 1, subcode: 2 };
+pub(in crate::scenarios) const BAD_TYPE: ErrorCode = ErrorCode { code: 1, subcode: 3 };
 
 // OPEN Message Error (RFC 4271 §6.2, RFC 5492 §5).
-pub(in super::super) const UNSPECIFIC: ErrorCode = ErrorCode { code: 2, subcode: 0 };
-pub(in super::super) const BAD_VERSION: ErrorCode = ErrorCode { code: 2, subcode: 1 };
-pub(in super::super) const BAD_AS: ErrorCode = ErrorCode { code: 2, subcode: 2 };
-pub(in super::super) const BAD_IDENTIFIER: ErrorCode = ErrorCode { code: 2, subcode: 3 };
-pub(in super::super) const UNSUPPORTED_PARAMETER: ErrorCode = ErrorCode { code: 2, subcode: 4 };
-pub(in super::super) const BAD_HOLD_TIME: ErrorCode = ErrorCode { code: 2, subcode: 6 };
-pub(in super::super) const UNSUPPORTED_CAPABILITY: ErrorCode = ErrorCode { code: 2, subcode: 7 };
+pub(in crate::scenarios) const UNSPECIFIC: ErrorCode = ErrorCode { code: 2, subcode: 0 };
+pub(in crate::scenarios) const BAD_VERSION: ErrorCode = ErrorCode { code: 2, subcode: 1 };
+pub(in crate::scenarios) const BAD_AS: ErrorCode = ErrorCode { code: 2, subcode: 2 };
+pub(in crate::scenarios) const BAD_IDENTIFIER: ErrorCode = ErrorCode { code: 2, subcode: 3 };
+pub(in crate::scenarios) const UNSUPPORTED_PARAMETER: ErrorCode = ErrorCode { code: 2, subcode: 4 };
+pub(in crate::scenarios) const BAD_HOLD_TIME: ErrorCode = ErrorCode { code: 2, subcode: 6 };
+pub(in crate::scenarios) const UNSUPPORTED_CAPABILITY: ErrorCode = ErrorCode { code: 2, subcode: 7 };
 
 // UPDATE Message Error (RFC 4271 §6.3).
-pub(in super::super) const MALFORMED_LIST: ErrorCode = ErrorCode { code: 3, subcode: 1 };
-pub(in super::super) const UNKNOWN_WELL_KNOWN: ErrorCode = ErrorCode { code: 3, subcode: 2 };
-pub(in super::super) const OPTIONAL_ATTRIBUTE: ErrorCode = ErrorCode { code: 3, subcode: 9 };
-pub(in super::super) const INVALID_NETWORK: ErrorCode = ErrorCode { code: 3, subcode: 10 };
+pub(in crate::scenarios) const MALFORMED_LIST: ErrorCode = ErrorCode { code: 3, subcode: 1 };
+pub(in crate::scenarios) const UNKNOWN_WELL_KNOWN: ErrorCode = ErrorCode { code: 3, subcode: 2 };
+pub(in crate::scenarios) const OPTIONAL_ATTRIBUTE: ErrorCode = ErrorCode { code: 3, subcode: 9 };
+pub(in crate::scenarios) const INVALID_NETWORK: ErrorCode = ErrorCode { code: 3, subcode: 10 };
 
 // Hold Timer Expired (RFC 4271 §6.5).
-pub(in super::super) const HOLD_TIMER_EXPIRED: ErrorCode = ErrorCode { code: 4, subcode: 0 };
+pub(in crate::scenarios) const HOLD_TIMER_EXPIRED: ErrorCode = ErrorCode { code: 4, subcode: 0 };
 
 // Finite State Machine Error (RFC 6608 §3).
-pub(in super::super) const UNEXPECTED_IN_OPEN_SENT: ErrorCode = ErrorCode { code: 5, subcode: 1 };
-pub(in super::super) const UNEXPECTED_IN_OPEN_CONFIRM: ErrorCode = ErrorCode { code: 5, subcode: 2 };
-pub(in super::super) const UNEXPECTED_IN_ESTABLISHED: ErrorCode = ErrorCode { code: 5, subcode: 3 };
+pub(in crate::scenarios) const UNEXPECTED_IN_OPEN_SENT: ErrorCode = ErrorCode { code: 5, subcode: 1 };
+pub(in crate::scenarios) const UNEXPECTED_IN_OPEN_CONFIRM: ErrorCode = ErrorCode { code: 5, subcode: 2 };
+pub(in crate::scenarios) const UNEXPECTED_IN_ESTABLISHED: ErrorCode = ErrorCode { code: 5, subcode: 3 };
 
 // Cease (RFC 4486 §4).
-pub(in super::super) const SHUTDOWN: ErrorCode = ErrorCode { code: 6, subcode: 2 };
-pub(in super::super) const REJECTED: ErrorCode = ErrorCode { code: 6, subcode: 5 };
-pub(in super::super) const COLLISION: ErrorCode = ErrorCode { code: 6, subcode: 7 };
+pub(in crate::scenarios) const SHUTDOWN: ErrorCode = ErrorCode { code: 6, subcode: 2 };
+pub(in crate::scenarios) const REJECTED: ErrorCode = ErrorCode { code: 6, subcode: 5 };
+pub(in crate::scenarios) const COLLISION: ErrorCode = ErrorCode { code: 6, subcode: 7 };

@@ -3,7 +3,8 @@
 use anyhow::Result;
 
 use super::errors::{BAD_LENGTH, BAD_TYPE, NOT_SYNCHRONIZED, SHUTDOWN};
-use super::{AS, Case, Expected, HOLD, ID, KEEPALIVE_TYPE, SessionState, run_cases};
+use super::speaker::{ID, KEEPALIVE_TYPE};
+use super::{AS, Case, Expected, HOLD, SessionState, run_cases};
 use crate::parts::scripted::wire::{self, KEEPALIVE, NOTIFICATION, OPEN, ROUTE_REFRESH, UPDATE, header, message};
 use crate::site::Site;
 
@@ -11,7 +12,8 @@ const HEADER_LENGTH: usize = 19;
 const MAX_LENGTH: usize = 4096;
 const STATES: [SessionState; 3] = [SessionState::OpenSent, SessionState::OpenConfirm, SessionState::Established];
 
-pub(in super::super) fn marker(site: &mut Site) -> Result<()> {
+/// The marker must be all ones in every state. vipcast rejects it at the first wrong octet (RFC 4271 §6.1).
+pub(in crate::scenarios) fn marker(site: &mut Site) -> Result<()> {
     let zeros = [&[0; 16], KEEPALIVE.get(16..).unwrap_or_default()].concat();
 
     let mut cases = Vec::new();
@@ -35,7 +37,8 @@ fn corrupt(offset: usize, octet: u8) -> Vec<u8> {
     bytes
 }
 
-pub(in super::super) fn length(site: &mut Site) -> Result<()> {
+/// Each message type has a minimum and a maximum length (RFC 4271 §6.1).
+pub(in crate::scenarios) fn length(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
         cases.extend([
@@ -77,7 +80,8 @@ fn bad_length(name: &'static str, state: SessionState, length: u16, kind: u8) ->
     Case::refused(name, state, bytes, BAD_LENGTH, &length.to_be_bytes())
 }
 
-pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
+/// The NOTIFICATION for an unknown message type quotes that type (RFC 4271 §6.1).
+pub(in crate::scenarios) fn kind(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
         for (name, kind) in [("0", 0), ("6", 6), ("255", 255)] {
@@ -88,7 +92,8 @@ pub(in super::super) fn kind(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
-pub(in super::super) fn notification_error(site: &mut Site) -> Result<()> {
+/// A NOTIFICATION is never answered, however malformed it is (RFC 4271 §6.4).
+pub(in crate::scenarios) fn notification_error(site: &mut Site) -> Result<()> {
     let mut cases = Vec::new();
     for state in STATES {
         for (name, bytes) in [

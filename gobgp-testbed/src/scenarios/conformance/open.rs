@@ -8,9 +8,10 @@ use super::errors::{
     BAD_AS, BAD_HOLD_TIME, BAD_IDENTIFIER, BAD_VERSION, ErrorCode, UNEXPECTED_IN_ESTABLISHED,
     UNEXPECTED_IN_OPEN_CONFIRM, UNEXPECTED_IN_OPEN_SENT, UNSPECIFIC, UNSUPPORTED_PARAMETER,
 };
-use super::{
-    AS, Case, Expected, HOLD, ID, KEEPALIVE_TYPE, OUR_AS, OUR_ID, SessionState, good_open, open_with, run_cases,
+use super::speaker::{
+    CAPABILITIES_PARAMETER, FOUR_OCTET_AS, ID, KEEPALIVE_TYPE, MULTIPROTOCOL, OUR_AS, OUR_ID, REFRESH_CAPABILITY,
 };
+use super::{AS, Case, Expected, HOLD, SessionState, good_open, open_with, run_cases};
 use crate::parts::scripted::wire::{
     KEEPALIVE, OPEN, ROUTE_REFRESH, UPDATE, capabilities, capability, open, open_raw, parameter, route_refresh, update,
 };
@@ -24,16 +25,17 @@ fn refused(name: &'static str, open: Vec<u8>, error: ErrorCode) -> Case {
 }
 
 /// An OPEN that vipcast must accept.
-pub(in super::super) fn confirmed(name: &'static str, open: Vec<u8>) -> Case {
+pub(in crate::scenarios) fn confirmed(name: &'static str, open: Vec<u8>) -> Case {
     Case::new(name, SessionState::OpenSent, open, Expected::Confirmed)
 }
 
 /// An OPEN with valid fixed fields. `rest` starts at the length of the optional parameters.
-pub(in super::super) fn raw_open(rest: &[u8]) -> Vec<u8> {
+pub(in crate::scenarios) fn raw_open(rest: &[u8]) -> Vec<u8> {
     open_raw(4, AS, HOLD, ID, rest)
 }
 
-pub(in super::super) fn version(site: &mut Site) -> Result<()> {
+/// Only version 4 is accepted (RFC 4271 §6.2).
+pub(in crate::scenarios) fn version(site: &mut Site) -> Result<()> {
     let cases = [
         bad_version("0", 0),
         bad_version("3", 3),
@@ -50,7 +52,8 @@ fn bad_version(name: &'static str, version: u8) -> Case {
     Case::refused(name, SessionState::OpenSent, open, BAD_VERSION, &[0, 4])
 }
 
-pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
+/// The AS must be the configured one. The four-octet capability takes precedence over the two-octet field (RFC 6793).
+pub(in crate::scenarios) fn peer_as(site: &mut Site) -> Result<()> {
     let field_only = |asn| open(asn, HOLD, ID, &[]);
     let both = |field, asn| open_with(field, HOLD, &capabilities(asn));
     let peer_asn = u32::from(AS);
@@ -74,7 +77,8 @@ pub(in super::super) fn peer_as(site: &mut Site) -> Result<()> {
     )
 }
 
-pub(in super::super) fn identifier(site: &mut Site) -> Result<()> {
+/// Any non-zero BGP Identifier is valid, except vipcast's own from an iBGP peer (RFC 6286 §2.2).
+pub(in crate::scenarios) fn identifier(site: &mut Site) -> Result<()> {
     run_cases(
         site,
         &[
@@ -90,7 +94,7 @@ pub(in super::super) fn identifier(site: &mut Site) -> Result<()> {
 }
 
 fn with_identifier(asn: u16, id: Ipv4Addr) -> Vec<u8> {
-    open(asn, HOLD, id, &parameter(2, &capabilities(u32::from(asn))))
+    open(asn, HOLD, id, &parameter(CAPABILITIES_PARAMETER, &capabilities(u32::from(asn))))
 }
 
 fn with_parameters(parameters: &[u8]) -> Vec<u8> {
@@ -101,10 +105,16 @@ fn with_capability(code: u8, value: &[u8]) -> Vec<u8> {
     open_with(AS, HOLD, &capability(code, value))
 }
 
-pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
+/// Unknown parameters and inconsistent lengths are errors, and unknown capabilities are ignored (RFC 5492).
+pub(in crate::scenarios) fn parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
-    let separate = [capability(1, &[0, 1, 0, 1]), capability(2, &[]), capability(65, &u32::from(AS).to_be_bytes())];
-    let separate: Vec<u8> = separate.iter().flat_map(|capability| parameter(2, capability)).collect();
+    let separate = [
+        capability(MULTIPROTOCOL, &[0, 1, 0, 1]),
+        capability(REFRESH_CAPABILITY, &[]),
+        capability(FOUR_OCTET_AS, &u32::from(AS).to_be_bytes()),
+    ];
+    let separate: Vec<u8> =
+        separate.iter().flat_map(|capability| parameter(CAPABILITIES_PARAMETER, capability)).collect();
 
     run_cases(
         site,
@@ -113,7 +123,7 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
             refused("type 77", with_parameters(&parameter(77, &[])), UNSUPPORTED_PARAMETER),
             refused(
                 "type 77 after capabilities",
-                with_parameters(&[parameter(2, &valid), parameter(77, &[1, 2])].concat()),
+                with_parameters(&[parameter(CAPABILITIES_PARAMETER, &valid), parameter(77, &[1, 2])].concat()),
                 UNSUPPORTED_PARAMETER,
             ),
             refused("a parameter longer than the parameter list", with_parameters(&[2, 10, 2, 0]), UNSPECIFIC),
@@ -123,12 +133,12 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
             refused("a list length of 0 followed by data", raw_open(&[0, 2, 0]), UNSPECIFIC),
             refused("a capability longer than its parameter", open_with(AS, HOLD, &[65, 40, 0, 0]), UNSPECIFIC),
             refused("a capability without its length", open_with(AS, HOLD, &[2, 0, 65]), UNSPECIFIC),
-            refused("a family of 3 octets", with_capability(1, &[0, 1, 0]), UNSPECIFIC),
-            refused("a family of 5 octets", with_capability(1, &[0, 1, 0, 1, 0]), UNSPECIFIC),
-            refused("a four-octet AS of 2", with_capability(65, &[0xfd, 0xfc]), UNSPECIFIC),
-            refused("a route refresh with a value", with_capability(2, &[0]), UNSPECIFIC),
+            refused("a family of 3 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0]), UNSPECIFIC),
+            refused("a family of 5 octets", with_capability(MULTIPROTOCOL, &[0, 1, 0, 1, 0]), UNSPECIFIC),
+            refused("a four-octet AS of 2", with_capability(FOUR_OCTET_AS, &[0xfd, 0xfc]), UNSPECIFIC),
+            refused("a route refresh with a value", with_capability(REFRESH_CAPABILITY, &[0]), UNSPECIFIC),
             confirmed("no parameters", with_parameters(&[])),
-            confirmed("an empty parameter", with_parameters(&parameter(2, &[]))),
+            confirmed("an empty parameter", with_parameters(&parameter(CAPABILITIES_PARAMETER, &[]))),
             confirmed("a parameter for each capability", with_parameters(&separate)),
             confirmed("capabilities twice", open_with(AS, HOLD, &[valid.clone(), valid].concat())),
             confirmed("an unknown capability", with_capability(200, b"anything")),
@@ -137,12 +147,13 @@ pub(in super::super) fn parameters(site: &mut Site) -> Result<()> {
                     [capability(64, &[0x40, 120]), capability(6, &[]), capability(69, &[0, 1, 1, 3])].concat();
                 open_with(AS, HOLD, &[capabilities_list, capability(9, &[0])].concat())
             }),
-            confirmed("an unsupported family", with_capability(1, &[0, 25, 0, 70])),
+            confirmed("an unsupported family", with_capability(MULTIPROTOCOL, &[0, 25, 0, 70])),
         ],
     )
 }
 
-pub(in super::super) fn hold_time(site: &mut Site) -> Result<()> {
+/// The hold time must be 0 or at least 3 s (RFC 4271 §6.2).
+pub(in crate::scenarios) fn hold_time(site: &mut Site) -> Result<()> {
     run_cases(
         site,
         &[
@@ -160,7 +171,7 @@ fn with_hold_time(seconds: u16) -> Vec<u8> {
 }
 
 /// An OPEN in the extended format of RFC 9072, with `first` as the original one-octet length field.
-pub(in super::super) fn extended_open(first: u8, length: usize, list: &[u8]) -> Result<Vec<u8>> {
+pub(in crate::scenarios) fn extended_open(first: u8, length: usize, list: &[u8]) -> Result<Vec<u8>> {
     let parameters = length_prefixed(length, list)?;
     Ok(raw_open(&[&[first, 255], parameters.as_slice()].concat()))
 }
@@ -176,7 +187,7 @@ fn extended_parameter(value: &[u8]) -> Result<Vec<u8>> {
 }
 
 /// RFC 9072 §2: length 255 and type 255 are followed by a two-octet length, and by parameters with two-octet lengths.
-pub(in super::super) fn extended_parameters(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn extended_parameters(site: &mut Site) -> Result<()> {
     let valid = capabilities(AS.into());
     let short = extended_parameter(&valid)?;
     let unknown: Vec<u8> = (128..150).flat_map(|code| capability(code, b"1234")).collect();
@@ -201,7 +212,7 @@ pub(in super::super) fn extended_parameters(site: &mut Site) -> Result<()> {
 }
 
 /// In each state, every message type that is not allowed is rejected, whether it is well formed or not.
-pub(in super::super) fn unexpected(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn unexpected(site: &mut Site) -> Result<()> {
     let broken_update = [update(&[], &[], &[]), vec![0xff]].concat();
     let route = update(&[], &[], &[33]);
     let refresh = route_refresh(1, 1);

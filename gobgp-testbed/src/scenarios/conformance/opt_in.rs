@@ -4,11 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 
+use super::case::run_with;
 use super::errors::{COLLISION, ErrorCode, REJECTED, UNSUPPORTED_CAPABILITY};
 use super::open::confirmed;
+use super::speaker::{CAPABILITIES_PARAMETER, FOUR_OCTET_AS, MULTIPROTOCOL, OUR_ID};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, NUMBER, OUR_ID, SessionState, good_open, open_with, peer,
-    read_routes, run_with, spec,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, SessionState, good_open, open_with, peer,
+    read_routes, spec,
 };
 use crate::host::Host;
 use crate::lab::Net;
@@ -28,7 +30,7 @@ fn dial(host: &Host, from: Ipv4Addr) -> Result<Session> {
 }
 
 fn open_as(id: Ipv4Addr) -> Vec<u8> {
-    open(AS, HOLD, id, &parameter(2, &capabilities(AS.into())))
+    open(AS, HOLD, id, &parameter(CAPABILITIES_PARAMETER, &capabilities(AS.into())))
 }
 
 /// Checks that the session ends with the NOTIFICATION `error`, ignoring KEEPALIVEs.
@@ -48,7 +50,8 @@ enum Initiator {
 }
 
 /// Each side opens a connection. The BGP Identifiers decide which one survives, regardless of the order of the OPENs.
-pub(in super::super) fn collision(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn collision(site: &mut Site) -> Result<()> {
+    // vipcast's Identifier is 10.77.0.11, and the connection from the side with the higher one survives.
     let cases = [(Ipv4Addr::new(10, 77, 0, 10), Initiator::Vipcast), (Ipv4Addr::new(10, 77, 0, 12), Initiator::Peer)];
     for (id, survivor) in cases {
         for first in [Initiator::Vipcast, Initiator::Peer] {
@@ -63,14 +66,14 @@ pub(in super::super) fn collision(site: &mut Site) -> Result<()> {
 /// Causes a collision with a peer whose Identifier is `id`. The peer sends its OPEN on the `first` connection first.
 fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator) -> Result<()> {
     let fixture = ConformanceFixture::new(site, 1)?;
-    let host = site.host("scripted", NUMBER)?;
+    let host = site.host("scripted", SPEAKER_HOST)?;
     let name = peer(AS.into(), FIRST_PORT);
-    let options = format!("{}:{FIRST_PORT};connect=both", Net::Data.v4(NUMBER));
+    let options = format!("{}:{FIRST_PORT};connect=both", Net::Data.v4(SPEAKER_HOST));
     let _vipcast = site.vipcast(1, &spec(site).peer_text(name).flag("bgpPeerOptions", options))?;
 
     let mut outgoing = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
     outgoing.read_open()?;
-    let mut incoming = dial(&host, Net::Data.v4(NUMBER))?;
+    let mut incoming = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
     incoming.read_open()?;
 
     let order = match first {
@@ -92,22 +95,21 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
     read_routes(winner)?;
 
     // An established session wins, regardless of the Identifier.
-    let mut third = dial(&host, Net::Data.v4(NUMBER))?;
+    let mut third = dial(&host, Net::Data.v4(SPEAKER_HOST))?;
     let _ = third.send(&open_as(Ipv4Addr::BROADCAST));
     ends_with(&mut third, COLLISION).context("a third connection")?;
 
     // An unknown peer is rejected without receiving an OPEN.
-    let device = Net::Data.device();
-    let change = |verb: &str| format!("address {verb} {UNKNOWN_PEER}/24 dev {device}");
-    let _address = Undo::ip(&host, &change("add"), &change("del"))?;
+    let _address = Undo::address(&host, &format!("{UNKNOWN_PEER}/24"), Net::Data.device())?;
     ends_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
 }
 
 /// Only with `require-families`, a peer that lacks a family gets 2/7 with the missing capabilities.
-pub(in super::super) fn required_capability(site: &mut Site) -> Result<()> {
-    let ipv6 = capability(1, &[0, 2, 0, 1]);
-    let ipv4 = capability(1, &[0, 1, 0, 1]);
-    let unsupported = capability(1, &[0, 25, 0, 70]);
+pub(in crate::scenarios) fn required_capability(site: &mut Site) -> Result<()> {
+    // Each value is an AFI, a reserved octet and a SAFI. The third family is EVPN.
+    let ipv6 = capability(MULTIPROTOCOL, &[0, 2, 0, 1]);
+    let ipv4 = capability(MULTIPROTOCOL, &[0, 1, 0, 1]);
+    let unsupported = capability(MULTIPROTOCOL, &[0, 25, 0, 70]);
     let both = [ipv4.clone(), ipv6.clone()].concat();
 
     let required = [
@@ -129,7 +131,7 @@ pub(in super::super) fn required_capability(site: &mut Site) -> Result<()> {
 
 /// An OPEN with these multiprotocol capabilities and four-octet AS numbers.
 fn open_offering(families: &[u8]) -> Vec<u8> {
-    let four_octet_as = capability(65, &[0, 0, 253, 252]);
+    let four_octet_as = capability(FOUR_OCTET_AS, &u32::from(AS).to_be_bytes());
     open_with(AS, HOLD, &[families, four_octet_as.as_slice()].concat())
 }
 
@@ -139,6 +141,6 @@ fn lacks_family(name: &'static str, offered: &[u8], missing: &[u8]) -> Case {
 }
 
 /// The address that vipcast listens on.
-pub(in super::super) fn listen_address() -> SocketAddr {
+pub(in crate::scenarios) fn listen_address() -> SocketAddr {
     SocketAddr::new(IpAddr::V4(OUR_ID), 179)
 }

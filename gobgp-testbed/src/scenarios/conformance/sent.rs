@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
 
 use super::errors::{BAD_LENGTH, SHUTDOWN};
-use super::update::{EXTENDED_LENGTH, MP_REACH, MP_UNREACH, stays_up};
+use super::shape::check_shape;
+use super::speaker::{ID, OUR_AS};
+use super::update::{self, stays_up};
 use super::{
-    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, ID, NUMBER, OUR_AS, good_open, open_with, peer, read_routes,
-    run_cases, spec, still_up, update,
+    AS, Case, ConformanceFixture, FIRST_PORT, HOLD, SPEAKER_HOST, good_open, open_with, peer, read_routes, run_cases,
+    spec, still_up,
 };
 use crate::events::event;
 use crate::host::Host;
@@ -19,7 +20,7 @@ use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
 use crate::parts::scripted::{End, Session, TIMEOUT};
 use crate::process::Process;
-use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::expect::{Undo, counted_packets, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -66,66 +67,8 @@ fn start(site: &mut Site, peers: &[u32], local_as: u32) -> Result<(Rc<Process>, 
     Ok((vipcast, sessions))
 }
 
-/// The structure of an UPDATE.
-struct Shape {
-    /// The type codes of the path attributes, in order.
-    types: Vec<u8>,
-    /// How many of these are present: withdrawn routes, NLRI, `MP_REACH_NLRI`, `MP_UNREACH_NLRI`.
-    route_sections: usize,
-}
-
-fn shape(body: &[u8]) -> Result<Shape> {
-    // The withdrawn routes and the attributes each follow a two-octet length (RFC 4271 §4.3).
-    let withdrawn = length_at(body, 0).context("no length")?;
-    let block = 4 + withdrawn;
-    let end = block + length_at(body, 2 + withdrawn).context("no length of attributes")?;
-    let mut rest = body.get(block..end).context("attributes beyond the message")?;
-
-    let mut types = Vec::new();
-    while let [flags, kind, more @ ..] = rest {
-        let (size, value) = split_length(*flags, more).context("an attribute without its length")?;
-        types.push(*kind);
-        rest = value.get(size..).context("an attribute beyond the block")?;
-    }
-
-    let sections = [withdrawn > 0, body.len() > end, types.contains(&MP_REACH), types.contains(&MP_UNREACH)];
-    let route_sections = sections.into_iter().filter(|present| *present).count();
-    Ok(Shape { types, route_sections })
-}
-
-fn length_at(body: &[u8], offset: usize) -> Option<usize> {
-    let octets = body.get(offset..)?.first_chunk::<2>()?;
-    Some(usize::from(u16::from_be_bytes(*octets)))
-}
-
-/// Splits the length field off the start of `bytes`.
-fn split_length(flags: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
-    if flags & EXTENDED_LENGTH == 0 {
-        let (length, value) = bytes.split_first()?;
-        Some((usize::from(*length), value))
-    } else {
-        let (length, value) = bytes.split_first_chunk()?;
-        Some((usize::from(u16::from_be_bytes(*length)), value))
-    }
-}
-
-fn is_multiprotocol(kind: u8) -> bool {
-    matches!(kind, MP_REACH | MP_UNREACH)
-}
-
-/// An UPDATE has at most one route section, multiprotocol attributes first (RFC 7606 §5.1), and the other attributes in
-/// ascending order (RFC 4271 §5).
-fn check_shape(body: &[u8]) -> Result<()> {
-    let Shape { types, route_sections } = shape(body)?;
-    ensure!(route_sections <= 1, "an UPDATE with several route sections: {body:02x?}");
-
-    let mp_first = types.iter().skip(1).all(|kind| !is_multiprotocol(*kind));
-    let rest: Vec<_> = types.iter().filter(|kind| !is_multiprotocol(**kind)).collect();
-    ensure!(mp_first && rest.is_sorted(), "attributes in the order {types:?}");
-    Ok(())
-}
-
-pub(in super::super) fn attributes(site: &mut Site) -> Result<()> {
+/// Compares the UPDATEs for eBGP, iBGP and two-octet peers byte by byte.
+pub(in crate::scenarios) fn attributes(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), NODE_AS], NODE_AS)?;
     let [external, internal] = sessions.as_mut_slice() else { bail!("two sessions are needed") };
     expect_routes(external, AS, [EXTERNAL, EXTERNAL6])?;
@@ -148,7 +91,8 @@ fn expect_routes(session: &mut Session, asn: u16, expected: [&[u8]; 2]) -> Resul
     routes.iter().try_for_each(|body| check_shape(body))
 }
 
-pub(in super::super) fn end_of_rib(site: &mut Site) -> Result<()> {
+/// End-of-RIB follows the routes of each negotiated family (RFC 4724 §2).
+pub(in crate::scenarios) fn end_of_rib(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(), AS.into()], NODE_AS)?;
 
     // Wait until vipcast knows that the VIPs are bound. A VIP bound later is advertised after the End-of-RIB.
@@ -181,7 +125,8 @@ fn read_until_eor(session: &mut Session) -> Result<Vec<Vec<u8>>> {
     }
 }
 
-pub(in super::super) fn refresh(site: &mut Site) -> Result<()> {
+/// A ROUTE-REFRESH returns the routes of its family, and is ignored for any other (RFC 2918 §4).
+pub(in crate::scenarios) fn refresh(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into()], NODE_AS)?;
     let session = sessions.first_mut().context("no session")?;
     session.establish(&good_open(AS))?;
@@ -218,7 +163,7 @@ fn short_refresh(name: &'static str, length: u16, body: &[u8]) -> Case {
 ///
 /// Other Cease subcodes are covered elsewhere: 6/5 and 6/7 by the collision scenario, 6/10 by the BFD scenarios, and
 /// 6/6 by the unit tests of the state machine. This scenario does not cover 6/1, 6/3, 6/4, 6/8 and 6/9.
-pub(in super::super) fn cease(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn cease(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into(); 3], NODE_AS)?;
     let [established, confirmed, opened] = sessions.as_mut_slice() else { bail!("three sessions are needed") };
     established.establish(&good_open(AS))?;
@@ -246,7 +191,8 @@ fn expect_last_messages(session: &mut Session, expected: &[Vec<u8>]) -> Result<(
     Ok(())
 }
 
-pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
+/// Withdrawals do not wait for a minimum advertisement interval.
+pub(in crate::scenarios) fn withdrawal(site: &mut Site) -> Result<()> {
     let (vipcast, mut sessions) = start(site, &[AS.into()], NODE_AS)?;
     let session = sessions.first_mut().context("no session")?;
     session.establish(&good_open(AS))?;
@@ -263,7 +209,7 @@ pub(in super::super) fn withdrawal(site: &mut Site) -> Result<()> {
 }
 
 /// Routes received from a peer are neither advertised to other peers (RFC 8212) nor installed in the kernel.
-pub(in super::super) fn import_nothing(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn import_nothing(site: &mut Site) -> Result<()> {
     let (_vipcast, mut sessions) = start(site, &[AS.into(), AS.into(), NODE_AS], NODE_AS)?;
     let mut routes = Vec::new();
     for (session, asn) in sessions.iter_mut().zip([AS, AS, OUR_AS]) {
@@ -293,14 +239,14 @@ fn kernel_routes(node: &Host) -> Result<[String; 2]> {
 }
 
 /// The TTL is 1 for single-hop eBGP, and higher for iBGP and multihop peers.
-pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
-    let host = site.host("scripted", NUMBER)?;
+pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
+    let host = site.host("scripted", SPEAKER_HOST)?;
     let expected_ttls = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
     let counters = expected_ttls.map(|(port, ttl)| ttl_counters(port, ttl));
     let _table = Undo::table(&host, &counters.join("; "))?;
 
     let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
-    let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(NUMBER), FIRST_PORT + 2);
+    let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(SPEAKER_HOST), FIRST_PORT + 2);
     let spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(NODE_AS, FIRST_PORT + 1));
     let _vipcast = site.vipcast(1, &spec.peer_text(multihop))?;
     for (listener, asn) in fixture.listeners.iter().zip([AS, OUR_AS, AS]) {
@@ -310,8 +256,8 @@ pub(in super::super) fn ttl(site: &mut Site) -> Result<()> {
     }
 
     for (port, ttl) in expected_ttls {
-        let right = packet_count(&host, &format!("right{port}"))?;
-        let wrong = packet_count(&host, &format!("wrong{port}"))?;
+        let right = counted_packets(&host, "scenario", &format!("right{port}"))?;
+        let wrong = counted_packets(&host, "scenario", &format!("wrong{port}"))?;
         println!("    port {port}: {right} packets with TTL {ttl}, {wrong} with another");
         ensure!(right > 3 && wrong == 0, "unexpected TTLs on port {port}");
     }
@@ -325,12 +271,4 @@ fn ttl_counters(port: u16, ttl: u8) -> String {
          tcp dport {port} ip ttl {ttl} counter name right{port}; \
          tcp dport {port} ip ttl != {ttl} counter name wrong{port}; }}"
     )
-}
-
-/// Reads a named nftables counter.
-fn packet_count(host: &Host, name: &str) -> Result<u64> {
-    let output = host.exec("nft", &["-j", "list", "counter", "inet", "scenario", name])?;
-    let document: Value = serde_json::from_str(&output)?;
-    let mut objects = document.get("nftables").and_then(Value::as_array).into_iter().flatten();
-    objects.find_map(|object| object.pointer("/counter/packets")?.as_u64()).context("no counter")
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::errors::HOLD_TIMER_EXPIRED;
 use super::{
-    AS, ConformanceFixture, FIRST_PORT, NUMBER, good_open, open_with, peer, read_routes, spec, still_up, update,
+    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up, update,
 };
 use crate::clock;
 use crate::events::{event, field};
@@ -96,13 +96,17 @@ impl LastMessage {
     }
 }
 
-pub(in super::super) fn hold_timer(site: &mut Site) -> Result<()> {
+/// With a hold time of 3 s, the NOTIFICATION follows 3 s after the last message of any type.
+pub(in crate::scenarios) fn hold_timer(site: &mut Site) -> Result<()> {
     let (_vipcast, fixture) = start(site, LastMessage::ALL.len())?;
     let times = in_parallel(&fixture.listeners, &LastMessage::ALL, |listener, last| time_to_expiry(listener, *last))?;
 
     for (last, took) in LastMessage::ALL.into_iter().zip(times) {
         print_timing(&format!("hold time 3, silent {}: 4/0 after", last.description()), took);
-        timing!(took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK, "{took:?}");
+        timing!(
+            took + EARLY > Duration::from_secs(3) && took < Duration::from_secs(3) + SLACK,
+            "the hold timer expired after {took:?}"
+        );
     }
     Ok(())
 }
@@ -155,10 +159,10 @@ fn intervals(session: &mut Session, duration: Duration) -> Result<Vec<Duration>>
 }
 
 /// Prints and returns the shortest and the longest interval.
-fn range(what: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
-    let shortest = intervals.iter().min().with_context(|| format!("{what}: no samples"))?;
-    let longest = intervals.iter().max().with_context(|| format!("{what}: no samples"))?;
-    println!("    figure: {what}: {} from {} to {} ms", intervals.len(), shortest.as_millis(), longest.as_millis());
+fn range(label: &str, intervals: &[Duration]) -> Result<(Duration, Duration)> {
+    let shortest = intervals.iter().min().with_context(|| format!("{label}: no samples"))?;
+    let longest = intervals.iter().max().with_context(|| format!("{label}: no samples"))?;
+    println!("    figure: {label}: {} from {} to {} ms", intervals.len(), shortest.as_millis(), longest.as_millis());
     Ok((*shortest, *longest))
 }
 
@@ -188,7 +192,7 @@ fn with_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
 
 /// The KEEPALIVE interval is 1 s for hold time 3, 3 s for hold time 9, and the configured 4 s for hold time 30. Jitter
 /// shortens the last two by up to a quarter. No KEEPALIVEs are sent for hold time 0.
-pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
     let configured = |spec: Spec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
     let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
     let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
@@ -208,7 +212,7 @@ pub(in super::super) fn keepalive(site: &mut Site) -> Result<()> {
 }
 
 /// All sessions are reset at once, as by a router restart. Jitter must spread the reconnects.
-pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn jitter(site: &mut Site) -> Result<()> {
     const PEERS: usize = 12;
     let (_vipcast, fixture) = start(site, PEERS)?;
     let mut sessions = Vec::new();
@@ -228,6 +232,7 @@ pub(in super::super) fn jitter(site: &mut Site) -> Result<()> {
         Ok(clock::since(cut))
     })?;
 
+    // The first retry delay is 250 ms, which jitter shortens by up to a quarter.
     let (shortest, longest) = range("twelve sessions cut at once, times until they are dialled", &delays)?;
     timing!(shortest + EARLY > millis(187) && longest < millis(250) + SLACK, "not within 187 to 250 ms");
     timing!(longest - shortest > millis(10), "no jitter");
@@ -272,7 +277,7 @@ fn delay_after_stable_session(listener: &Listener) -> Result<Duration> {
 }
 
 /// The retry delay doubles for a peer that resets every connection. A session that lasts 10 s resets the backoff.
-pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn connect_retry(site: &mut Site) -> Result<()> {
     let peers = [PeerBehavior::AlwaysResets, PeerBehavior::Recovers];
     let (_vipcast, fixture) = start(site, peers.len())?;
     let delays = in_parallel(&fixture.listeners, &peers, |listener, behavior| match behavior {
@@ -290,16 +295,16 @@ pub(in super::super) fn connect_retry(site: &mut Site) -> Result<()> {
 
     for delay in stable {
         print_timing("reconnect delay after a 10 s session", *delay);
-        timing!(*delay < millis(250) + SLACK, "{delay:?}");
+        timing!(*delay < millis(250) + SLACK, "the backoff was not reset: {delay:?}");
     }
     Ok(())
 }
 
 /// The peer keeps requesting routes and sending KEEPALIVEs, but never reads. vipcast closes the session one hold time
 /// after the buffers have filled up.
-pub(in super::super) fn send_hold(site: &mut Site) -> Result<()> {
-    let host = site.host("scripted", NUMBER)?;
-    let address = SocketAddr::from((Net::Data.v4(NUMBER), FIRST_PORT));
+pub(in crate::scenarios) fn send_hold(site: &mut Site) -> Result<()> {
+    let host = site.host("scripted", SPEAKER_HOST)?;
+    let address = SocketAddr::from((Net::Data.v4(SPEAKER_HOST), FIRST_PORT));
     let listener = Listener::with_small_buffer(&host, address)?;
     let vipcast = site.vipcast(1, &spec(site).peer_text(peer(AS.into(), FIRST_PORT)))?;
     let mut session = listener.accept(TIMEOUT)?;

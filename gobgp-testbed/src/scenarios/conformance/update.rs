@@ -4,10 +4,12 @@ mod attributes;
 
 use anyhow::Result;
 
-pub(in super::super) use attributes::attribute_errors;
+pub(in crate::scenarios) use attributes::attribute_errors;
 
+use super::case::Outcome;
 use super::errors::{ErrorCode, INVALID_NETWORK, MALFORMED_LIST, OPTIONAL_ATTRIBUTE, UNKNOWN_WELL_KNOWN};
-use super::{AS, Case, Expected, HOLD, Outcome, SessionState, open_with, run_cases};
+use super::speaker::{MULTIPROTOCOL, REFRESH_CAPABILITY};
+use super::{AS, Case, Expected, HOLD, SessionState, open_with, run_cases};
 use crate::parts::scripted::wire::{UPDATE, attribute, capability, message, update};
 use crate::site::Site;
 
@@ -17,31 +19,31 @@ const PREFIX: &[u8] = &[24, 203, 0, 113];
 const REACH6: &[u8] = b"\x00\x02\x01\x10\xfd\x77\0\0\0\0\0\0\0\0\0\0\0\0\0\x20\x00\x20\x20\x01\x0d\xb8";
 
 // Attribute flags (RFC 4271 §4.3). A well-known attribute has only the transitive bit.
-const WELL_KNOWN: u8 = 0x40;
-const OPTIONAL: u8 = 0x80;
-const OPTIONAL_TRANSITIVE: u8 = 0xc0;
-const PARTIAL: u8 = 0x20;
-pub(super) const EXTENDED_LENGTH: u8 = 0x10;
+pub(in crate::scenarios) const WELL_KNOWN: u8 = 0x40;
+pub(in crate::scenarios) const OPTIONAL: u8 = 0x80;
+pub(in crate::scenarios) const OPTIONAL_TRANSITIVE: u8 = 0xc0;
+pub(in crate::scenarios) const PARTIAL: u8 = 0x20;
+pub(in crate::scenarios) const EXTENDED_LENGTH: u8 = 0x10;
 
 // Attribute type codes.
-const ORIGIN: u8 = 1;
-const AS_PATH: u8 = 2;
-const NEXT_HOP: u8 = 3;
+pub(in crate::scenarios) const ORIGIN: u8 = 1;
+pub(in crate::scenarios) const AS_PATH: u8 = 2;
+pub(in crate::scenarios) const NEXT_HOP: u8 = 3;
 const LOCAL_PREF: u8 = 5;
-pub(super) const MP_REACH: u8 = 14;
-pub(super) const MP_UNREACH: u8 = 15;
+pub(in crate::scenarios) const MP_REACH: u8 = 14;
+pub(in crate::scenarios) const MP_UNREACH: u8 = 15;
 const UNKNOWN_TYPE: u8 = 77;
 
-pub(in super::super) fn origin() -> Vec<u8> {
+pub(in crate::scenarios) fn origin() -> Vec<u8> {
     attribute(WELL_KNOWN, ORIGIN, &[0])
 }
 
 /// An `AS_PATH` that consists of AS 65020, encoded in four octets.
-pub(in super::super) fn as_path() -> Vec<u8> {
+pub(in crate::scenarios) fn as_path() -> Vec<u8> {
     attribute(WELL_KNOWN, AS_PATH, b"\x02\x01\x00\x00\xfd\xfc")
 }
 
-pub(in super::super) fn next_hop() -> Vec<u8> {
+pub(in crate::scenarios) fn next_hop() -> Vec<u8> {
     attribute(WELL_KNOWN, NEXT_HOP, &[10, 77, 0, 20])
 }
 
@@ -64,58 +66,64 @@ fn without_nlri(attributes: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// An UPDATE for [`PREFIX`] with the mandatory attributes followed by `extra`.
-pub(in super::super) fn route(extra: &[u8]) -> Vec<u8> {
+pub(in crate::scenarios) fn route(extra: &[u8]) -> Vec<u8> {
     route_with(&[origin(), as_path(), next_hop(), extra.to_vec()])
 }
 
 /// An UPDATE for `prefix` with only the mandatory attributes.
-pub(in super::super) fn route_to(prefix: &[u8]) -> Vec<u8> {
+pub(in crate::scenarios) fn route_to(prefix: &[u8]) -> Vec<u8> {
     update(&[], &[origin(), as_path(), next_hop()].concat(), prefix)
 }
 
 /// An UPDATE with one IPv6 route.
-pub(in super::super) fn route6() -> Vec<u8> {
+pub(in crate::scenarios) fn route6() -> Vec<u8> {
     without_nlri(&[origin(), as_path(), reach6()])
 }
 
 /// A case in which vipcast ends the established session with a NOTIFICATION.
-pub(in super::super) fn refused(name: &'static str, send: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
+pub(in crate::scenarios) fn refused(name: &'static str, send: Vec<u8>, error: ErrorCode, data: &[u8]) -> Case {
     Case::refused(name, SessionState::Established, send, error, data)
 }
 
 /// A case in which the session stays up and no error is logged.
-pub(in super::super) fn stays_up(name: &'static str, send: Vec<u8>) -> Case {
+pub(in crate::scenarios) fn stays_up(name: &'static str, send: Vec<u8>) -> Case {
     Case::new(name, SessionState::Established, send, Expected::StaysUp)
 }
 
 /// A case in which the session stays up and the routes are treated as withdrawn, with `text` as the reason.
-pub(in super::super) fn withdrawn(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
+pub(in crate::scenarios) fn withdrawn(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
     Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Withdrawn, text))
 }
 
 /// A case in which the session stays up and an attribute is discarded, with `text` as the reason.
-pub(in super::super) fn discarded(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
+pub(in crate::scenarios) fn discarded(name: &'static str, send: Vec<u8>, text: &'static str) -> Case {
     Case::new(name, SessionState::Established, send, Expected::Logged(Outcome::Discarded, text))
 }
 
 /// An UPDATE from a peer without four-octet AS numbers. `first` precedes `AS_PATH` and must include ORIGIN.
-pub(in super::super) fn two_octet_route(first: &[u8]) -> Vec<u8> {
+pub(in crate::scenarios) fn two_octet_route(first: &[u8]) -> Vec<u8> {
     let path = attribute(WELL_KNOWN, AS_PATH, &[2, 1, 253, 252]);
     route_with(&[first.to_vec(), path, next_hop()])
 }
 
 /// The value of an `MP_REACH_NLRI` for 2001:db8::/32 with this next hop.
-pub(in super::super) fn reach_value(hop: &[u8; 16]) -> Vec<u8> {
+pub(in crate::scenarios) fn reach_value(hop: &[u8; 16]) -> Vec<u8> {
     [&[0, 2, 1, 16], hop.as_slice(), &[0, 0x20, 0x20, 1, 0x0d, 0xb8]].concat()
 }
 
 /// An OPEN without four-octet AS numbers.
-pub(in super::super) fn two_octet_open() -> Vec<u8> {
-    let families = [capability(1, &[0, 1, 0, 1]), capability(1, &[0, 2, 0, 1]), capability(2, &[])].concat();
+pub(in crate::scenarios) fn two_octet_open() -> Vec<u8> {
+    let families = [
+        capability(MULTIPROTOCOL, &[0, 1, 0, 1]),
+        capability(MULTIPROTOCOL, &[0, 2, 0, 1]),
+        capability(REFRESH_CAPABILITY, &[]),
+    ]
+    .concat();
     open_with(AS, HOLD, &families)
 }
 
-pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
+/// The two length fields of an UPDATE must fit the message (RFC 7606 §4).
+pub(in crate::scenarios) fn framing(site: &mut Site) -> Result<()> {
     let cases = [
         refused("withdrawn routes longer than the message", message(UPDATE, &[0, 9, 0, 0]), MALFORMED_LIST, &[]),
         refused("withdrawn routes over the attributes' length", message(UPDATE, &[0, 1, 0, 0]), MALFORMED_LIST, &[]),
@@ -132,7 +140,8 @@ pub(in super::super) fn framing(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
-pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
+/// A route without a mandatory attribute is treated as withdrawn (RFC 7606 §3).
+pub(in crate::scenarios) fn mandatory(site: &mut Site) -> Result<()> {
     let cases = [
         withdrawn("no attributes at all", route_with(&[]), "ORIGIN (1) is missing"),
         withdrawn("no ORIGIN", route_with(&[as_path(), next_hop()]), "ORIGIN (1) is missing"),
@@ -153,7 +162,8 @@ pub(in super::super) fn mandatory(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
-pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
+/// Only the first copy of an attribute counts, but a repeated multiprotocol attribute ends the session (RFC 7606 §3).
+pub(in crate::scenarios) fn duplicates(site: &mut Site) -> Result<()> {
     let withdrawal = unreach(b"\x20\x20\x01\x0d\xb8");
     let cases = [
         discarded("ORIGIN", route(&origin()), "ORIGIN (1) appears twice"),
@@ -174,7 +184,8 @@ pub(in super::super) fn duplicates(site: &mut Site) -> Result<()> {
     run_cases(site, &cases)
 }
 
-pub(in super::super) fn unknown_well_known(site: &mut Site) -> Result<()> {
+/// An unknown attribute ends the session unless it is optional (RFC 4271 §6.3).
+pub(in crate::scenarios) fn unknown_well_known(site: &mut Site) -> Result<()> {
     let cases = [
         unknown_refused("transitive, as well-known ones are", WELL_KNOWN, &[1, 2, 3]),
         unknown_refused("without any flag", 0, &[]),
@@ -195,7 +206,8 @@ fn unknown_refused(name: &'static str, flags: u8, value: &[u8]) -> Case {
     refused(name, route(&unknown), UNKNOWN_WELL_KNOWN, &unknown)
 }
 
-pub(in super::super) fn nlri(site: &mut Site) -> Result<()> {
+/// A prefix that cannot be parsed ends the session (RFC 7606 §5.3).
+pub(in crate::scenarios) fn nlri(site: &mut Site) -> Result<()> {
     let cases = [
         refused("33 bits", route_to(&[33, 10, 0, 0, 0, 0]), INVALID_NETWORK, &[]),
         refused("255 bits", route_to(&[255]), INVALID_NETWORK, &[]),

@@ -40,12 +40,14 @@ enum Transition {
 /// vipcast and a client-go contender on one node, competing for one Lease.
 pub(super) struct Contest {
     node: u8,
+    /// The name of the Lease.
     lease: String,
     version: Version,
     pub(super) timing: Timing,
     gobgpd: Rc<Router>,
     vipcast: Option<Rc<Process>>,
     contender: Option<Contender>,
+    /// The history of leadership. A process's log is added when it is replaced, and at the end.
     changes: Vec<Change>,
 }
 
@@ -79,8 +81,8 @@ impl Contest {
         format!("{:?} client-go {duration}/{deadline}/{retry}", self.version)
     }
 
-    pub(super) fn print_timing(&self, what: &str, time: Duration) {
-        println!("    figure: {}: {what}: {:.3} s", self.name(), time.as_secs_f64());
+    pub(super) fn print_timing(&self, label: &str, time: Duration) {
+        println!("    figure: {}: {label}: {:.3} s", self.name(), time.as_secs_f64());
     }
 
     pub(super) fn lease(&self, cluster: &Cluster) -> Result<Lease> {
@@ -130,7 +132,7 @@ impl Contest {
     /// Waits until vipcast sees the contender as the holder and has a session, then checks that it advertises nothing.
     pub(super) fn wait_vipcast_follows(&self) -> Result<()> {
         let line = self.vipcast_line(&event("leader_changed"))?;
-        ensure!(text(&line, "holder") == IDENTITY, "{line}");
+        ensure!(text(&line, "holder") == IDENTITY, "the log line is {line}");
         self.gobgpd.wait_established(node_address(self.node), TIMEOUT)?;
         self.expect_no_route()
     }
@@ -204,6 +206,7 @@ impl Contest {
             match message.as_str() {
                 "started leading" => self.record(IDENTITY, Transition::Started, time),
                 "stopped leading" => self.record(IDENTITY, Transition::Stopped, time),
+                // Other events, such as "new leader", do not change this candidate's role.
                 _ => {}
             }
         }
@@ -269,12 +272,10 @@ pub(super) fn wait_takeovers(
     contests: &[Contest],
     successor: impl Fn(&Contest) -> String,
 ) -> Result<Vec<Duration>> {
+    // A takeover overwrites the renewal time, so keep the last version that each previous holder wrote.
     let mut last: Vec<Lease> = contests.iter().map(|contest| contest.lease(cluster)).collect::<Result<_>>()?;
-    let longest = contests
-        .iter()
-        .map(|contest| contest.timing.lease() + contest.timing.max_poll_interval())
-        .max()
-        .unwrap_or_default();
+    let bounds = contests.iter().map(|contest| contest.timing.lease() + contest.timing.max_poll_interval());
+    let longest = bounds.max().unwrap_or_default();
     let mut delays: Vec<Option<Duration>> = vec![None; contests.len()];
     wait::until("all Leases to be taken over", longest + TIMEOUT, || {
         for ((contest, last), takeover) in contests.iter().zip(&mut last).zip(&mut delays) {

@@ -11,11 +11,24 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
+
+/// One of the two processes on the node, and the router that it peers with.
+#[derive(Clone, Copy)]
+struct Instance<'a> {
+    vipcast: &'a Process,
+    router: &'a Router,
+}
+
+impl Instance<'_> {
+    fn has_stepped_down(self) -> bool {
+        !self.vipcast.logged(&event("duplicate_identity")).is_empty()
+    }
+}
 
 /// A second vipcast with the same node name and VIP runs on the same node, but peers with another router. The process
 /// that first sees the other's write steps down and never touches the address.
@@ -30,33 +43,36 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
     let second_spec = cluster.spec(1, &[&bird])?.flag("logFormat", "json");
     let second = second_spec.start_as("twin", cluster.site.node(1)?)?;
 
-    // Either process may step down. Each poll swaps them and checks the first, so the loser ends up in front.
-    let mut pair = [(&*first, &gobgpd), (&second, &bird)];
-    let [(loser, losers_router), (winner, winners_router)] = wait::until("one process to step down", TIMEOUT, || {
-        pair.reverse();
-        let [(candidate, _), _] = pair;
-        ensure!(!candidate.logged(&event("duplicate_identity")).is_empty(), "no duplicate_identity event");
-        Ok(pair)
+    // Either process may step down.
+    let first = Instance { vipcast: &first, router: &gobgpd };
+    let second = Instance { vipcast: &second, router: &bird };
+    let (loser, winner) = wait::until("one process to step down", TIMEOUT, || {
+        if second.has_stepped_down() {
+            return Ok((second, first));
+        }
+        ensure!(first.has_stepped_down(), "no duplicate_identity event");
+        Ok((first, second))
     })?;
 
     bird.wait_established(node_address(1), TIMEOUT)?;
-    winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    losers_router.wait_gone(PREFIX, None, TIMEOUT)?;
+    winner.router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    loser.router.wait_gone(PREFIX, None, TIMEOUT)?;
 
+    // The loser's error names the winner's instance, and the loser keeps its session.
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
     let instance = lease.annotation("vipcast.io/instance").unwrap_or_default().to_owned();
-    let line = duplicate_line(loser)?;
+    let line = duplicate_line(loser.vipcast)?;
     ensure!(text(&line, "level") == "ERROR" && text(&line, "instance") == instance, "{line} but {:#}", lease.0);
-    loser.alive()?;
-    ensure!(losers_router.session(node_address(1))?.established, "the loser's session is down");
+    loser.vipcast.alive()?;
+    ensure!(loser.router.session(node_address(1))?.established, "the loser's session is down");
 
     // When the loser exits, the winner's lease, route and address are not affected.
-    loser.terminate(TIMEOUT)?;
+    loser.vipcast.terminate(TIMEOUT)?;
     let lease = cluster.wait_holder("n1", TIMEOUT)?;
-    ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "{:#}", lease.0);
-    winners_router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    ensure!(lease.annotation("vipcast.io/instance") == Some(&instance), "the Lease changed hands: {:#}", lease.0);
+    winner.router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     expect_address_untouched(cluster, &monitor)?;
-    winner.alive()
+    winner.vipcast.alive()
 }
 
 /// A client-go candidate, such as kube-vip, holds the lease under the node's name. vipcast reports this, withdraws the
@@ -75,7 +91,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 
     let line = duplicate_line(&vipcast)?;
-    ensure!(text(&line, "level") == "ERROR", "{line}");
+    ensure!(text(&line, "level") == "ERROR", "the log line is {line}");
     duplicate.process().alive()?;
     ensure!(gobgpd.session(node_address(1))?.established, "vipcast's session is down");
 

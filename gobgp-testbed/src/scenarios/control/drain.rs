@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::{Control, MASKED, vip};
+use super::{Control, MASKED, take_events, vip};
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -33,8 +33,9 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
     let n1_path = external(node_address(1), None);
     let n2_path = external(node_address(2), None);
 
+    // Both nodes advertise, and n1's route is the best.
     let started = clock::now();
-    let first = start(site, 1, &[&frr, &bird], &option)?;
+    let n1 = start(site, 1, &[&frr, &bird], &option)?;
     for router in [&frr, &bird] {
         wait_paths(router, PREFIX, std::slice::from_ref(&n1_path))?;
     }
@@ -47,8 +48,9 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
     site.lab.client_via(Kind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    let watches = [&frr, &bird].map(|router| Watch::new(&first, router.kind().address()));
+    let watches = [&frr, &bird].map(|router| Watch::new(&n1, router.kind().address()));
 
+    // During the grace period, FRR prefers n2 and BIRD sees no change.
     let control = Control::of(site.node(1)?);
     let drain_start = clock::now();
     control.run_ok(&["drain", "--timeout", "0"])?;
@@ -103,7 +105,7 @@ fn expect_drained_status(control: &Control, started: Duration) -> Result<()> {
         "address": "10.88.0.40", "wanted": false, "bound": false, "announced_to": [], "withdrawing_from": [],
         "why_not": "this node is drained",
     });
-    ensure!(document.pointer("/vips/0") == Some(&withdrawn), "{document:#}");
+    ensure!(document.pointer("/vips/0") == Some(&withdrawn), "the document is {document:#}");
     Ok(())
 }
 
@@ -112,7 +114,10 @@ fn wait_restored(router: &Router) -> Result<()> {
     wait::until("n1's route to return without the community", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
         let restored = paths.iter().find(|path| path.next_hop == node_address(1));
-        ensure!(restored.is_some_and(|path| path.communities.is_empty()) && paths.len() == 2, "{paths:?}");
+        ensure!(
+            restored.is_some_and(|path| path.communities.is_empty()) && paths.len() == 2,
+            "the paths are {paths:?}"
+        );
         Ok(())
     })
 }
@@ -137,6 +142,7 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     let vipcast = restart_vipcast(site, &vipcast, &spec)?;
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))?;
 
+    // After a persistent drain, the next process binds and advertises nothing.
     control.run_ok(&["drain", "--persistent"])?;
     let vipcast = restart_vipcast(site, &vipcast, &spec)?;
     frr.wait_established(node_address(1), TIMEOUT)?;
@@ -144,8 +150,11 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
         "drained": true, "by_hand": true, "persistent": true, "cordoned": false, "since": MASKED, "done": true,
     });
     let mut document = control.wait(started, "/drain", &persistent)?;
-    let events = super::take_events(&mut document)?;
-    ensure!(!events.iter().any(|event| event.starts_with("address: ") || event.starts_with("route: ")), "{events:#?}");
+    let events = take_events(&mut document)?;
+    ensure!(
+        !events.iter().any(|event| event.starts_with("address: ") || event.starts_with("route: ")),
+        "the Events are {events:#?}"
+    );
     wait_paths(&frr, PREFIX, &[])?;
 
     // An undrain also applies to the next process.

@@ -6,11 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::{CommandOutput, Control, MASKED, expect_status_table, peer, take_events, vip, with};
+use super::client::CommandOutput;
+use super::status::expect_status_table;
+use super::{Control, MASKED, peer, take_events, vip, with};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
+use crate::parts::api::NODES;
 use crate::parts::router::{Conf, Kind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
@@ -51,6 +54,7 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     bird.wait_established(node_address(2), TIMEOUT)?;
     expect_leader_and_follower(n1, n2, started)?;
 
+    // The drain of the leader is a handover.
     let drain_start = clock::now();
     n1.drain()?;
     print_timing("drain duration on the leader", clock::since(drain_start));
@@ -58,16 +62,17 @@ pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     wait_paths(&bird, PREFIX, &[external(node_address(2), Some(fence(cluster)?.med))])?;
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
+    // Both nodes report it.
     let mut document = n1.wait(started, "/leadership/holder", &json!("n2"))?;
     let events = take_events(&mut document)?;
     expect_handover_events(&events)?;
 
     let text_at = |pointer: &str| document.pointer(pointer).and_then(Value::as_str);
-    ensure!(text_at("/fitness/state") == Some("drained"), "{document:#}");
-    ensure!(text_at("/vips/0/why_not") == Some("n2 holds the lease"), "{document:#}");
+    ensure!(text_at("/fitness/state") == Some("drained"), "the document is {document:#}");
+    ensure!(text_at("/vips/0/why_not") == Some("n2 holds the lease"), "the document is {document:#}");
     let document = n2.wait(started, "/leadership/role", &json!("holder"))?;
     let last_holder = document.pointer("/leadership/last_holder").cloned().context("no last holder")?;
-    ensure!(last_holder == json!({"node": "n1", "fenced": true}), "{last_holder}");
+    ensure!(last_holder == json!({"node": "n1", "fenced": true}), "the last holder is {last_holder}");
 
     // No other node can take over, so the VIP stays and the command reports why.
     n2.wait(started, "/leadership/fit_others", &json!([]))?;
@@ -132,12 +137,10 @@ fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> 
 }
 
 fn expect_part(document: &Value, name: &str, expected: Value) -> Result<()> {
-    let found = document.get(name).unwrap_or(&Value::Null);
-    ensure!(*found == expected, "{name}: {found:#} instead of {expected:#}");
+    let actual = document.get(name).unwrap_or(&Value::Null);
+    ensure!(*actual == expected, "{name}: {actual:#} instead of {expected:#}");
     Ok(())
 }
-
-const NODES: &str = "/api/v1/nodes";
 
 /// With `--drainOnCordon`, a cordoned node is drained.
 pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
@@ -153,6 +156,7 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     // The Node does not exist yet. vipcast logs a warning and continues.
     vipcast.wait_log(&event("cordon_watch_failed").level("WARN").field_has("reason", "n1"), TIMEOUT)?;
 
+    // A cordon drains the node.
     let cordoned_node =
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"unschedulable": true}});
     cluster.api(1)?.create(NODES, &cordoned_node)?;
@@ -164,9 +168,10 @@ pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
 
     // A manual undrain does not override the cordon.
     let output = control.run(&["undrain"])?;
-    ensure!(output.code == 0 && output.out.contains("cordoned"), "{output:?}");
+    ensure!(output.code == 0 && output.out.contains("cordoned"), "the output is {output:?}");
     control.wait(started, "/drain", &cordoned)?;
 
+    // The drain ends with the cordon.
     cluster.api(1)?.delete(&format!("{NODES}/n1"))?;
     let schedulable_node = with(cordoned_node, json!({"spec": {"unschedulable": false}}));
     cluster.api(1)?.create(NODES, &schedulable_node)?;

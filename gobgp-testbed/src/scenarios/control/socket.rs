@@ -10,7 +10,8 @@ use anyhow::{Result, ensure};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 use serde_json::json;
 
-use super::{CommandOutput, Control, vip};
+use super::client::CommandOutput;
+use super::{Control, vip};
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::router::{Conf, Kind, Path};
@@ -48,6 +49,7 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
         expect_output(control.run(&args)?, &failure(&absent))?;
     }
 
+    // Only root may use the socket.
     let started = clock::now();
     let first = site.vipcast(1, &site.spec(1, &[&bird]))?;
     control.wait(started, "/node", &json!("n1"))?;
@@ -71,16 +73,18 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     let output = control.run(&["status"])?;
 
     // The second process may already have taken over.
-    ensure!(output.code == 0 || output == failure(&stale), "{output:?}");
+    ensure!(output.code == 0 || output == failure(&stale), "the output is {output:?}");
     let killed = clock::now();
     control.wait(started, "/node", &json!("n2"))?;
     print_timing("first process killed to the second serving the socket", clock::since(killed));
 
+    // A request to a frozen process times out.
     second.freeze()?;
     let timed_out = format!("request to {path} timed out after 5 s; vipcast may be hung or stopped");
     expect_output(control.run(&["status"])?, &failure(&timed_out))?;
     second.thaw()?;
 
+    // A clean exit removes the socket.
     second.term()?;
     second.wait_exit(TIMEOUT)?;
     ensure!(!control.socket.exists(), "the socket is left behind");
@@ -137,7 +141,7 @@ pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
     let request_start = clock::now();
     wait::until("a response despite the idle clients", Duration::from_secs(60), || {
         let output = control.run(&["status", "--json"])?;
-        ensure!(output.code == 0, "{output:?}");
+        ensure!(output.code == 0, "the output is {output:?}");
         Ok(())
     })?;
     print_timing(&format!("response time with {} idle clients", connections.len()), clock::since(request_start));

@@ -1,4 +1,7 @@
 //! The AS-path fence across successive leaders.
+//!
+//! The first leader prepends a *margin* of four steps, and each takeover uses one. Once they are used up, the fence is
+//! *exhausted*. The margin is restored when no router can have a stale route any more.
 
 use std::rc::Rc;
 use std::thread::sleep;
@@ -91,9 +94,11 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Resul
         ensure!(responders == [Some(successor)], "after the move, replies came from {responders:?}");
     }
 
+    // The Lease tells the next leader which path it has to beat.
     let recorded = ["as", "prepend"].map(|key| lease.annotation(&format!("vipcast.io/{key}")).map(str::to_owned));
     ensure!(recorded == [Some(NODE_AS.to_string()), Some(prepend.to_string())], "the Lease records {recorded:?}");
 
+    // The former leader rejoins, and its stale route disappears.
     cluster.site.lab.heal_all()?;
     fabric.leaf_of(holder).wait_gone(PREFIX, Some(node_address(holder)), TIMEOUT)?;
     fabric.leaf_of(holder).wait_established(node_address(holder), TIMEOUT)?;
@@ -135,19 +140,22 @@ const SHORT_HOLD: u16 = 3;
 /// After one takeover, the full margin is restored first in the advertised path and then in the Lease.
 pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
     let router = cluster.site.router(Kind::Bird, Conf { hold: SHORT_HOLD, ..Conf::new(Kind::Bird) })?;
-    let one = start_with_short_hold_time(cluster, &router, 1)?;
+    let n1 = start_with_short_hold_time(cluster, &router, 1)?;
     wait_length(&router, 1, FULL_LENGTH)?;
     start_with_short_hold_time(cluster, &router, 2)?;
     router.wait_established(node_address(2), TIMEOUT)?;
 
-    one.kill();
+    n1.kill();
     wait_length(&router, 2, SUCCESSOR_LENGTH)?;
     let taken_over = clock::now();
     wait_length(&router, 2, FULL_LENGTH)?;
     print_timing("from the take-over to the long path", clock::since(taken_over));
 
     let before = recorded_prepend(cluster)?;
-    ensure!(before.as_deref() == Some("9"), "the Lease records {before:?} while the short path may still be installed");
+    ensure!(
+        before == Some((FULL_PREPEND - FENCE_STEP).to_string()),
+        "the Lease records {before:?} while the short path may still be installed"
+    );
     wait_full_prepend_recorded(cluster)?;
     print_timing("from the take-over to the long path in the record", clock::since(taken_over));
     Ok(())
@@ -168,15 +176,15 @@ fn recorded_prepend(cluster: &Cluster) -> Result<Option<String>> {
 fn wait_full_prepend_recorded(cluster: &Cluster) -> Result<()> {
     wait::until("the Lease to record the long path", TIMEOUT, || {
         let prepend = recorded_prepend(cluster)?;
-        ensure!(prepend.as_deref() == Some("12"), "it records {prepend:?}");
+        ensure!(prepend == Some(FULL_PREPEND.to_string()), "it records {prepend:?}");
         Ok(())
     })
 }
 
 /// Waits until the best path leads to `node` and has `length` ASes.
 fn wait_length(router: &Router, node: u8, length: usize) -> Result<()> {
-    let what = format!("a path of {length} ASes to n{node} in {}", router.kind());
-    wait::until(&what, TIMEOUT, || expect_length(router, node, length))
+    let awaited = format!("a path of {length} ASes to n{node} in {}", router.kind());
+    wait::until(&awaited, TIMEOUT, || expect_length(router, node, length))
 }
 
 fn expect_length(router: &Router, node: u8, length: usize) -> Result<()> {
@@ -209,9 +217,9 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
             routers.push(cluster.site.router(kind, Conf { hold: LONG_HOLD, neighbors, ..Conf::new(kind) })?);
         }
 
-        let second = two_ases(cluster, &routers, fence)?;
+        let n2 = start_in_two_ases(cluster, &routers, fence)?;
         if fence == FenceSetting::Default {
-            second.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
+            n2.wait_log(&event("path_fence_enabled").field("node", "n1"), TIMEOUT)?;
             wait_full_prepend_recorded(cluster)?;
         }
 
@@ -233,7 +241,7 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Starts vipcast on n1, which leads, and on n2. Returns the process on n2.
-fn two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: FenceSetting) -> Result<Rc<Process>> {
+fn start_in_two_ases(cluster: &mut Cluster, routers: &[Rc<Router>], fence: FenceSetting) -> Result<Rc<Process>> {
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let mut vipcasts = Vec::new();
     for node in [1, 2] {

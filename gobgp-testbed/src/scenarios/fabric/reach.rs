@@ -16,6 +16,7 @@ use crate::wait;
 const VIPCAST: &str = "med=2499687482;local-pref=1795279813";
 /// The metrics of its successor.
 const SUCCESSOR: &str = "med=2499687476;local-pref=1795279819";
+/// kube-vip sets no metrics.
 const KUBE_VIP: &str = "";
 
 /// How the routers peer with the nodes.
@@ -28,48 +29,49 @@ enum Peering {
 struct Case {
     peering: Peering,
     /// The metrics of the leader that is partitioned.
-    first: &'static str,
+    predecessor: &'static str,
     /// The metrics of its successor.
-    second: &'static str,
+    successor: &'static str,
     /// Whether the routers switch to the successor.
     switches: bool,
 }
 
 const CASES: &[Case] = &[
-    Case { peering: Peering::Ebgp, first: VIPCAST, second: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ibgp, first: VIPCAST, second: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ebgp, first: KUBE_VIP, second: SUCCESSOR, switches: false },
-    Case { peering: Peering::Ebgp, first: VIPCAST, second: KUBE_VIP, switches: true },
-    Case { peering: Peering::Ibgp, first: KUBE_VIP, second: SUCCESSOR, switches: true },
-    Case { peering: Peering::Ibgp, first: VIPCAST, second: KUBE_VIP, switches: false },
+    Case { peering: Peering::Ebgp, predecessor: VIPCAST, successor: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: VIPCAST, successor: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ebgp, predecessor: KUBE_VIP, successor: SUCCESSOR, switches: false },
+    Case { peering: Peering::Ebgp, predecessor: VIPCAST, successor: KUBE_VIP, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: KUBE_VIP, successor: SUCCESSOR, switches: true },
+    Case { peering: Peering::Ibgp, predecessor: VIPCAST, successor: KUBE_VIP, switches: false },
 ];
 
+/// For each case, partitions n1 so that its route stays, starts n2, and checks which route BIRD and FRR use.
 pub(super) fn reach(site: &mut Site) -> Result<()> {
-    for &Case { peering, first, second, switches } in CASES {
+    for &Case { peering, predecessor, successor, switches } in CASES {
         site.reset()?;
         let routers = routers(site, peering)?;
-        start(site, 1, &routers, first)?;
+        start(site, 1, &routers, predecessor)?;
         for router in &routers {
             router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
         }
 
         let node = site.node(1)?.clone();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
-        start(site, 2, &routers, second)?;
+        start(site, 2, &routers, successor)?;
         for router in &routers {
             wait::until(&format!("both paths in {}", router.kind()), TIMEOUT, || {
                 let paths = router.paths(PREFIX)?;
-                ensure!(paths.len() == 2, "{paths:?}");
+                ensure!(paths.len() == 2, "the paths are {paths:?}");
                 Ok(())
             })?;
         }
 
         let best = if switches { 2 } else { 1 };
         let expect = || routers.iter().try_for_each(|router| expect_single_path(router, best));
-        let what = format!("{peering:?}, {second:?} after {first:?}: a single path through n{best}");
-        wait::until(&what, TIMEOUT, expect)?;
+        let awaited = format!("{peering:?}, {successor:?} after {predecessor:?}: a single path through n{best}");
+        wait::until(&awaited, TIMEOUT, expect)?;
         if !switches {
-            wait::holds(&what, CONVERGENCE, expect)?;
+            wait::holds(&awaited, CONVERGENCE, expect)?;
         }
     }
     Ok(())

@@ -55,6 +55,7 @@ enum Phase {
     Stopped,
 }
 
+/// Runs both programs with each case in ARP mode, on `lo`, and in BGP mode with a peer of any AS.
 pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let node = cluster.site.node(1)?.clone();
@@ -117,6 +118,8 @@ fn check_and_stop(process: &Process, expect: &impl Fn(Phase) -> Result<()>) -> R
     expect(Phase::Stopped)
 }
 
+/// Starts a program with the `base` environment and the settings of `case`: `name=value` is a variable, and anything
+/// else an argument.
 fn start(cluster: &Cluster, number: u8, program: Program, base: &Environment, case: &str) -> Result<Process> {
     let node = cluster.site.node(number)?;
     let path = match program {

@@ -1,33 +1,32 @@
 //! In anycast mode, the health check controls route advertisement.
 
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::host::Host;
-use crate::lab::{NODE_AS, VIP, node_address};
-use crate::parts::apiserver;
+use crate::lab::{NODE_AS, node_address};
+use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
 use crate::parts::router::{Conf, Kind, Path, Router};
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, Watch, external, print_timing, timed, wait_equal, wait_paths};
+use crate::scenarios::expect::{
+    LO, Undo, VIP_ADDRESS, Watch, counted_packets, external, print_timing, timed, wait_equal, wait_paths,
+};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
 const CHECK_ADDRESS: &str = "controlPlaneHealthCheckAddress";
-const LO: &str = "lo";
-const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
-/// The API server's port.
-const API_PORT: u16 = apiserver::PORT;
 /// How long the health check's connection is observed.
 const OBSERVATION: Duration = Duration::from_secs(5);
+
+/// The number of ASes in the path of an unhealthy node that fails open.
+const FAIL_OPEN_PATH_LENGTH: usize = 7;
 
 /// A configuration that checks the scenario's mock server once per second.
 fn checked_spec(site: &Site, number: u8, routers: &[&Router]) -> Spec {
@@ -49,6 +48,7 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     )?;
     ensure!(bird.paths(PREFIX)?.is_empty(), "an unhealthy node advertises");
 
+    // Each kind of failure removes the route and the address, and a successful check restores them.
     let session = Watch::new(&vipcast, bird.kind().address());
     timed("first successful check to route", || server.set(Response::Healthy), || wait_equal(&bird, &[1]))?;
     let failures = [
@@ -100,7 +100,7 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     let routers = [&gobgpd, &frr];
     let servers =
         [Healthz::start(site.node(1)?, Response::Healthy)?, Healthz::start(site.node(2)?, Response::Healthy)?];
-    let [first, second] = &servers;
+    let [n1_health, n2_health] = &servers;
     let peers: Vec<&Router> = routers.iter().map(|router| router.as_ref()).collect();
 
     let n1 = site.vipcast(1, &checked_spec(site, 1, &peers))?;
@@ -110,14 +110,14 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     }
 
     // The fail-open node is unhealthy: its route stays, but is less preferred.
-    second.set(Response::Unhealthy)?;
+    n2_health.set(Response::Unhealthy)?;
     for router in routers {
         let healthy = Path { best: true, ..external(node_address(1), None) };
         wait_paths(router, PREFIX, &[healthy, Path { best: false, ..last_resort(2) }])?;
     }
 
     // Both nodes are unhealthy: n1 withdraws its route, and only the fail-open route remains.
-    first.set(Response::Unhealthy)?;
+    n1_health.set(Response::Unhealthy)?;
     for router in routers {
         wait_paths(router, PREFIX, &[Path { best: true, ..last_resort(2) }])?;
     }
@@ -129,7 +129,7 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     for router in routers {
         router.wait_gone(PREFIX, None, TIMEOUT)?;
     }
-    first.set(Response::Healthy)?;
+    n1_health.set(Response::Healthy)?;
     for router in routers {
         wait_equal(router, &[1])?;
     }
@@ -138,7 +138,7 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
 
 /// The route of an unhealthy node that fails open, with a longer AS path and the highest MED.
 fn last_resort(number: u8) -> Path {
-    let as_path = vec![NODE_AS; 7];
+    let as_path = vec![NODE_AS; FAIL_OPEN_PATH_LENGTH];
     Path { as_path, ..external(node_address(number), Some(u32::MAX)) }
 }
 
@@ -148,6 +148,7 @@ pub(super) fn with_own_check(cluster: &Cluster, number: u8, routers: &[&Router])
     Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
 }
 
+/// n1's API server is killed and restarted, and n2's is frozen and thawed. Each node's route follows its own server.
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let mut vipcasts: Vec<Rc<Process>> = Vec::new();
@@ -160,26 +161,20 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let sessions: Vec<Watch<'_>> = vipcasts.iter().map(|vipcast| Watch::new(vipcast, bird.kind().address())).collect();
     expect_connection_reuse(cluster)?;
 
-    let server = cluster.servers.get_mut(0).context("no API server")?;
-    timed(
-        "API server killed to no route",
-        || {
-            server.kill();
-            Ok(())
-        },
-        || wait_equal(&bird, &[2]),
-    )?;
+    let killed = clock::now();
+    cluster.server(1)?.kill();
+    wait_equal(&bird, &[2])?;
+    print_timing("API server killed to no route", clock::since(killed));
     let node = cluster.site.node(1)?.clone();
     wait::until("the address to be unbound", TIMEOUT, || node.expect_unbound(LO, VIP_ADDRESS))?;
 
-    cluster.servers.get_mut(0).context("no API server")?.restart()?;
-    let server = cluster.servers.first().context("no API server")?;
-    server.wait_ready(TIMEOUT * 4)?;
+    cluster.server(1)?.restart()?;
+    cluster.server(1)?.wait_ready(TIMEOUT * 4)?;
     let ready = clock::now();
     wait_equal(&bird, &[1, 2])?;
     print_timing("API server ready to the route", clock::since(ready));
 
-    let server = cluster.servers.get(1).context("no API server")?;
+    let server = cluster.server(2)?;
     timed("API server frozen to no route", || server.process()?.freeze(), || wait_equal(&bird, &[1]))?;
     timed("API server thawed to the route", || server.process()?.thaw(), || wait_equal(&bird, &[1, 2]))?;
     sessions.iter().try_for_each(Watch::expect_unchanged)
@@ -192,29 +187,25 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
         node,
         &format!(
             "counter made {{ }}; counter used {{ }}; chain out {{ type filter hook output priority 0; \
-             ip daddr 127.0.0.1 tcp dport {API_PORT} tcp flags & (syn|ack) == syn counter name made; \
-             ip daddr 127.0.0.1 tcp dport {API_PORT} tcp flags & psh == psh counter name used; }}"
+             ip daddr 127.0.0.1 tcp dport {PORT} tcp flags & (syn|ack) == syn counter name made; \
+             ip daddr 127.0.0.1 tcp dport {PORT} tcp flags & psh == psh counter name used; }}"
         ),
     )?;
 
     let min_requests = OBSERVATION.as_secs() - 1;
     wait::until("several health checks", TIMEOUT, || {
-        let used = counted_packets(node, "used")?;
+        let used = counted_packets(node, "scenario", "used")?;
         ensure!(used >= min_requests, "{used} requests");
         Ok(())
     })?;
 
-    let new_connections = counted_packets(node, "made")?;
-    println!("    figure: {} requests on {new_connections} new connections", counted_packets(node, "used")?);
+    let new_connections = counted_packets(node, "scenario", "made")?;
+    println!(
+        "    figure: {} requests on {new_connections} new connections",
+        counted_packets(node, "scenario", "used")?
+    );
     ensure!(new_connections == 0, "{new_connections} connections were made for {min_requests} checks");
     Ok(())
-}
-
-/// The value of a named nftables counter.
-fn counted_packets(node: &Host, counter: &str) -> Result<u64> {
-    let text = node.exec("nft", &["list", "counter", "inet", "scenario", counter])?;
-    let mut tokens = text.split_whitespace().skip_while(|token| *token != "packets");
-    Ok(tokens.nth(1).context("no counter")?.parse()?)
 }
 
 /// A certificate that cannot be verified is logged as an error, and the node advertises nothing.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -19,7 +19,7 @@ const CLAIM_DELAY: Duration = Duration::from_secs(28);
 /// The node's own API server is down, but it could write the lease through the others at any time.
 pub(in crate::scenarios) fn unhealthy_last(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    cluster.servers.get_mut(0).context("no API server")?.kill();
+    cluster.server(1)?.kill();
 
     // The kubeconfig names another node's API server.
     let spec = cluster.spec(1, &[&bird])?.flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
@@ -28,17 +28,19 @@ pub(in crate::scenarios) fn unhealthy_last(cluster: &mut Cluster) -> Result<()> 
     bird.wait_established(node_address(1), TIMEOUT)?;
     unhealthy.wait_log(&event("unhealthy").field_has("reason", "Connection refused"), TIMEOUT)?;
 
+    // It leaves the free lease to others at first, then serves as a last resort.
     wait::holds("the lease to have no holder", CLAIM_DELAY.saturating_sub(clock::since(started)), || {
         let lease = cluster.lease()?;
-        ensure!(lease.is_none(), "{lease:?}");
+        ensure!(lease.is_none(), "the Lease is {lease:?}");
         let paths = bird.paths(PREFIX)?;
-        ensure!(paths.is_empty(), "{paths:?}");
+        ensure!(paths.is_empty(), "the paths are {paths:?}");
         Ok(())
     })?;
 
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("start to route with no healthier candidate", clock::since(started));
 
+    // A healthy node takes over.
     let healthy = cluster.site.vipcast(2, &cluster.spec(2, &[&bird])?)?;
     cluster.wait_holder("n2", TIMEOUT * 2)?;
     bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;

@@ -31,7 +31,7 @@ pub(in crate::scenarios) fn with_credentials(cluster: &mut Cluster) -> Result<()
         json!([{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:authenticated"}]);
     let before = set_subjects(cluster, &authenticated, "false")?;
 
-    let server = cluster.servers.first_mut().context("no API server")?;
+    let server = cluster.server(1)?;
     let outcome = server.run_with(&["--anonymous-auth=false"]).and_then(|()| check_nodes(cluster, &bird));
 
     // Restore the binding for later scenarios.

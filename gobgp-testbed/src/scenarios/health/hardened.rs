@@ -5,16 +5,17 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::capture;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{VIP, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::pki::Pair;
 use crate::parts::router::{Conf, Kind, Router};
 use crate::process::Process;
+use crate::scenarios::expect::management_address;
 use crate::scenarios::{TIMEOUT, services};
 use crate::site::PREFIX;
 use crate::wait;
@@ -28,6 +29,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     create_certificates(&dir, &cluster.pki.ca)?;
     let address = restart_api_server(cluster, &dir)?;
 
+    // The kubeconfig has relative paths, and trusts both CAs.
     let kubeconfig = dir.join("admin.conf");
     let ca = cluster.pki.ca.display().to_string();
     let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
@@ -62,7 +64,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
 /// As on a worker, nothing listens on n2's loopback at the API port. The kubeconfig's server has no scheme.
 fn expect_quiet_worker(cluster: &mut Cluster, bird: &Router, kubeconfig: &Path) -> Result<()> {
     let spec = services::spec(cluster, 2, &[bird])?.flag("port", PORT + 1);
-    let server = Net::Management.v4(13);
+    let server = management_address(3);
     let admin = cluster.pki.client("worker", Some("system:masters"))?;
     cluster.pki.kubeconfig(kubeconfig, &format!("{server}:{PORT}"), &admin)?;
 
@@ -102,9 +104,9 @@ fn create_certificates(dir: &Path, cluster_ca: &Path) -> Result<()> {
 
 /// Returns the only address at which n1's API server now listens.
 fn restart_api_server(cluster: &mut Cluster, dir: &Path) -> Result<String> {
-    let ip = Net::Management.v4(11);
+    let ip = management_address(1);
     let dir = dir.display();
-    cluster.servers.first_mut().context("n1 has no API server")?.run_with(&[
+    cluster.server(1)?.run_with(&[
         &format!("--bind-address={ip}"),
         &format!("--tls-cert-file={dir}/server.crt"),
         &format!("--tls-private-key-file={dir}/server.key"),

@@ -68,7 +68,7 @@ fn wait_health(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
     wait::until(&format!("n{number} to report {expected}"), TIMEOUT, || {
         let (code, lease) = cluster.api(2)?.request("GET", &path, None)?;
         let health = lease.pointer("/metadata/annotations/vipcast.io~1fitness").and_then(Value::as_str);
-        ensure!(code == 200 && health == Some(expected), "{code} {health:?}");
+        ensure!(code == 200 && health == Some(expected), "the API answered {code}, with the health {health:?}");
         Ok(())
     })
 }
@@ -82,7 +82,7 @@ impl Fixture {
                 let paths = router.paths(PREFIX)?;
                 ensure!(
                     paths.len() == 1 && paths.iter().all(|path| path.next_hop == node_address(leader)),
-                    "{paths:?}"
+                    "the paths are {paths:?}"
                 );
                 Ok(())
             })?;
@@ -120,7 +120,7 @@ impl Fixture {
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let fixture = fixture(cluster, |spec| spec)?;
     let start = clock::now();
-    cluster.servers.get_mut(0).context("no API server")?.kill();
+    cluster.server(1)?.kill();
     let leader = fixture.wait_moved(cluster)?;
     println!("    figure: API server killed to the VIP on n{leader} alone: {:.2?}", clock::since(start));
     fixture.expect_leader_stays(cluster, leader)?;
@@ -131,8 +131,8 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     // There is no failback when n1 becomes healthy again.
-    cluster.servers.get_mut(0).context("no API server")?.restart()?;
-    cluster.servers.first().context("no API server")?.wait_ready(TIMEOUT * 4)?;
+    cluster.server(1)?.restart()?;
+    cluster.server(1)?.wait_ready(TIMEOUT * 4)?;
     fixture.expect_leader_stays(cluster, leader)
 }
 
@@ -145,28 +145,29 @@ pub(in crate::scenarios) fn uplink(cluster: &mut Cluster) -> Result<()> {
     let start = clock::now();
     cluster.site.lab.drop_carrier(&node, Net::Data)?;
     let leader = cluster.wait_holder_other_than(1, TIMEOUT)?;
-    let first = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
-    println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first.saturating_sub(start));
+    let first_reply = fixture.probe.wait_reply(leader, start, TIMEOUT)?;
+    println!("    figure: carrier lost to the first answer by n{leader}: {:.2?}", first_reply.saturating_sub(start));
     let vipcast = fixture.vipcasts.first().context("no vipcast")?;
     vipcast.wait_log_since(mark, &event("serving_degraded").field_has("reason", "no carrier on data0"), TIMEOUT)?;
     fixture.expect_leader_stays(cluster, leader)?;
 
+    // There is no failback when the carrier returns.
     cluster.site.lab.restore_carrier(&node, Net::Data)?;
     vipcast.wait_log_since(mark, &event("serving_recovered"), TIMEOUT * 2)?;
     fixture.expect_leader_stays(cluster, leader)?;
 
-    let replies = fixture.probe.replies_by_node(first)?;
+    let replies = fixture.probe.replies_by_node(first_reply)?;
     ensure!(replies.keys().all(|node| *node == Some(leader)), "other nodes replied after n{leader}: {replies:?}");
     Ok(())
 }
 
 /// The leader's health check fails at random half of the time. The other nodes stay healthy.
 pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Response::Healthy)?;
+    let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
-    let first = servers.first().context("no server")?;
-    first.set(Response::Flapping)?;
+    let leader_health = servers.first().context("no server")?;
+    leader_health.set(Response::Flapping)?;
 
     let start = clock::now();
     wait::holds("at most one move", FLAPPING, || {
@@ -179,7 +180,7 @@ pub(in crate::scenarios) fn one_flaps(cluster: &mut Cluster) -> Result<()> {
 
 /// The health checks of all nodes fail half of the time.
 pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Response::Healthy)?;
+    let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
     let start = clock::now();
@@ -197,7 +198,7 @@ pub(in crate::scenarios) fn all_flap(cluster: &mut Cluster) -> Result<()> {
 
 /// If no node is healthy, the leader keeps the lease.
 pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
-    let servers = servers(cluster, Response::Healthy)?;
+    let servers = start_health_servers(cluster, Response::Healthy)?;
     let fixture = fixture(cluster, with_mock_check)?;
     let before = Fixture::moves(cluster)?;
 
@@ -229,6 +230,7 @@ fn with_mock_check(spec: Spec) -> Spec {
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
 
-fn servers(cluster: &Cluster, response: Response) -> Result<Vec<Healthz>> {
+/// Starts a mock health endpoint on each node.
+fn start_health_servers(cluster: &Cluster, response: Response) -> Result<Vec<Healthz>> {
     cluster.site.lab.nodes.iter().map(|node| Healthz::start(node, response)).collect()
 }

@@ -8,13 +8,14 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, VIP, node_address};
+use crate::lab::{VIP, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::router::{Conf, Kind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::expect::management_address;
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::PREFIX;
 use crate::{clock, paths, wait};
 
@@ -26,21 +27,22 @@ pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let spec = cluster.spec(1, &[&bird])?.switch("services").flag("k8sConfigPath", cluster.kubeconfig(2)?.display());
 
+    // The proxy answers on loopback but would not at the VIP, so the node must not lead.
     let started = clock::now();
     let worker = cluster.site.vipcast(1, &spec)?;
     worker.wait_log(&event("unhealthy").field_has("reason", format!("not at {VIP}:{PORT}")), TIMEOUT)?;
     Control::of(&node).wait(started, "/fitness/state", &json!("services-only"))?;
     wait::holds("the worker to leave the lease free", Duration::from_secs(2), || {
         let lease = cluster.lease()?;
-        ensure!(lease.is_none(), "{lease:?}");
+        ensure!(lease.is_none(), "the Lease is {lease:?}");
         Ok(())
     })?;
     worker.terminate(TIMEOUT)?;
 
+    // `check` warns about the same.
     let findings = inspect(&node, &spec)?.checks;
     let finding = findings.get("health check").context("no health check")?;
-    let (result, message) = finding;
-    ensure!(result == "warning" && message.contains("loopback"), "{finding:?}");
+    ensure!(finding.verdict == Verdict::Warning && finding.text.contains("loopback"), "check reported {finding:?}");
 
     // With vipcast's load balancer, clients reach the API through the same node.
     cluster.site.vipcast(1, &spec.switch("enableLoadBalancer"))?;
@@ -52,7 +54,7 @@ pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
 fn start_proxy(cluster: &Cluster) -> Result<Process> {
     let node = cluster.site.node(1)?;
     let proxy = node.spawn("api-proxy", &paths::debian("/usr/bin/python3", "python3")?, |command| {
-        command.args(["-c", include_str!("proxy.py"), &Net::Management.v4(12).to_string(), &PORT.to_string()]);
+        command.args(["-c", include_str!("proxy.py"), &management_address(2).to_string(), &PORT.to_string()]);
     })?;
     let url = format!("https://127.0.0.1:{PORT}/readyz");
     wait::until("the proxy to forward", TIMEOUT, || node.exec("curl", &["-fsSk", "-m", "2", &url]))?;

@@ -21,6 +21,7 @@ pub(super) const ALL_VALUES: &str = "config.vips={192.0.2.75},config.services.en
     extraEnv[0].name=a,extraEnv[0].value=b,extraVolumes[0].name=hooks,extraVolumes[0].hostPath.path=/opt/hooks,\
     extraVolumeMounts[0].name=hooks,extraVolumeMounts[0].mountPath=/hooks";
 
+/// A directory below docs/.
 pub(super) fn docs(directory: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(directory)
 }
@@ -34,21 +35,23 @@ pub(super) fn render(host: &Host, chart: &Path, values: &str) -> Result<Vec<Valu
     Ok(objects)
 }
 
-fn find<'a>(objects: &'a [Value], kind: &str) -> Result<&'a Value> {
+fn find_kind<'a>(objects: &'a [Value], kind: &str) -> Result<&'a Value> {
     objects.iter().find(|object| object.get("kind") == Some(&json!(kind))).with_context(|| format!("no {kind}"))
 }
 
-/// `base` has the objects of the kustomize base, which a unit test compares with `vipcast manifest`.
+/// Lints the chart, and checks its output for default, invalid and special values. `base` has the objects of the
+/// kustomize base, which a unit test compares with `vipcast manifest`.
 pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
     let chart = docs("chart");
     host.exec(paths::cached("helm")?, &["lint", "--strict", &chart.display().to_string()])?;
 
     let defaults = render(host, &chart, "livenessProbe.enabled=false")?;
     for kind in ["DaemonSet", "ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
-        let rendered = find(&defaults, kind)?;
-        ensure!(rendered == find(base, kind)?, "the chart's {kind} differs from that of kustomize: {rendered:#}");
+        let rendered = find_kind(&defaults, kind)?;
+        ensure!(rendered == find_kind(base, kind)?, "the chart's {kind} differs from that of kustomize: {rendered:#}");
     }
 
+    // Invalid values fail with an error that contains this text.
     for (values, expected) in [
         ("config.vipz[0]=192.0.2.75", "vipz"),
         ("config.vips={192.0.2.75},staticPodVIP=192.0.2.75", "remove config.vips"),
@@ -57,9 +60,10 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
         ("podMonitor.enabled=true,extraEnv[0].name=prometheus_server", "set config.control.http instead"),
     ] {
         let error = render(host, &chart, values).err().with_context(|| format!("Helm accepted {values}"))?;
-        ensure!(error.to_string().contains(expected), "{values}: {error}");
+        ensure!(error.to_string().contains(expected), "unexpected error for {values}: {error}");
     }
 
+    // A pool that only an override names is readable too.
     let objects = render(host, &chart, "config.overrides[0].nodes=n1,config.overrides[0].services.pool=lb/edge")?;
     let rules = cluster_rules(&objects)?;
     let pools = json!(["kubevip", "edge"]);
@@ -75,35 +79,46 @@ pub(super) fn check(host: &Host, base: &[Value]) -> Result<()> {
 fn check_scheduling(host: &Host, chart: &Path) -> Result<()> {
     let liveness = format!("{CONTAINER}/livenessProbe");
     let command = format!("{liveness}/exec");
-    for (values, field, is_expected) in [
-        ("livenessProbe.periodSeconds=5", command.as_str(), true),
-        ("livenessProbe.httpGet.port=2112", command.as_str(), false),
-        (r"config.vips={192.0.2.75},config.services=null,nodeSelector.kubernetes\.io/os=linux", AFFINITY, true),
-        ("config.vips={192.0.2.75},config.services=null", AFFINITY, true),
-        ("config.vips={192.0.2.75},config.services=null,nodeSelector.role=edge", AFFINITY, false),
-        ("config.vips={192.0.2.75}", AFFINITY, false),
-        ("config.vips={192.0.2.75}", liveness.as_str(), true),
-        ("config.provider.annotations=example.com", liveness.as_str(), false),
-    ] {
-        let objects = render(host, chart, values)?;
-        let found = find(&objects, "DaemonSet")?.pointer(field);
-        ensure!(found.is_some() == is_expected, "with {values}, {field} is {found:?}");
-    }
-    Ok(())
+    let expect_present = |values: &str, field: &str| {
+        ensure!(daemon_set_field(host, chart, values, field)?.is_some(), "with {values}, {field} is missing");
+        Ok(())
+    };
+    let expect_absent = |values: &str, field: &str| {
+        let actual = daemon_set_field(host, chart, values, field)?;
+        ensure!(actual.is_none(), "with {values}, {field} is {actual:?}");
+        Ok(())
+    };
+
+    expect_present("livenessProbe.periodSeconds=5", &command)?;
+    expect_absent("livenessProbe.httpGet.port=2112", &command)?;
+
+    expect_present(r"config.vips={192.0.2.75},config.services=null,nodeSelector.kubernetes\.io/os=linux", AFFINITY)?;
+    expect_present("config.vips={192.0.2.75},config.services=null", AFFINITY)?;
+    expect_absent("config.vips={192.0.2.75},config.services=null,nodeSelector.role=edge", AFFINITY)?;
+    expect_absent("config.vips={192.0.2.75}", AFFINITY)?;
+
+    expect_present("config.vips={192.0.2.75}", &liveness)?;
+    expect_absent("config.provider.annotations=example.com", &liveness)
+}
+
+/// Renders the chart, and returns the DaemonSet's field at this JSON pointer.
+fn daemon_set_field(host: &Host, chart: &Path, values: &str, pointer: &str) -> Result<Option<Value>> {
+    let objects = render(host, chart, values)?;
+    Ok(find_kind(&objects, "DaemonSet")?.pointer(pointer).cloned())
 }
 
 /// The PodMonitor scrapes the port that vipcast listens on, and Helm leaves the rules' own templates alone.
 fn check_monitoring(host: &Host, chart: &Path) -> Result<()> {
     for (values, port) in [("staticPodVIP=192.0.2.75", 2113), ("config.control.http=[::]:9100", 9100)] {
         let objects = render(host, chart, &format!("podMonitor.enabled=true,prometheusRule.enabled=true,{values}"))?;
-        let name = find(&objects, "PodMonitor")?.pointer("/spec/podMetricsEndpoints/0/port");
-        let ports = find(&objects, "DaemonSet")?.pointer(&format!("{CONTAINER}/ports"));
+        let name = find_kind(&objects, "PodMonitor")?.pointer("/spec/podMetricsEndpoints/0/port");
+        let ports = find_kind(&objects, "DaemonSet")?.pointer(&format!("{CONTAINER}/ports"));
         ensure!(
             ports == Some(&json!([{"name": name, "containerPort": port}])),
             "with {values}, the ports are {ports:?}"
         );
 
-        let rules = find(&objects, "PrometheusRule")?.get("spec");
+        let rules = find_kind(&objects, "PrometheusRule")?.get("spec");
         ensure!(rules == documents(RULES)?.first(), "the PrometheusRule differs from docs/alerts.yaml: {rules:?}");
     }
     Ok(())
@@ -115,7 +130,10 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     let (generated, _) = run(host, &["manifest", "rbac", "--metallbNamespace", "metallb-system"])?;
     let generated = documents(&generated)?;
     for kind in ["Role", "RoleBinding"] {
-        ensure!(find(&objects, kind)? == find(&generated, kind)?, "the chart's {kind} differs from the generated one");
+        ensure!(
+            find_kind(&objects, kind)? == find_kind(&generated, kind)?,
+            "the chart's {kind} differs from the generated one"
+        );
     }
 
     let granted = cluster_rules(&objects)?;
@@ -124,7 +142,7 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
     missing.retain(|rule| !granted.contains(rule) && rule.get("resources") != Some(&json!(["nodes"])));
     ensure!(missing.is_empty(), "the chart's ClusterRole lacks {missing:?}");
 
-    let config = find(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
+    let config = find_kind(&objects, "ConfigMap")?.pointer("/data/config.yaml").and_then(Value::as_str);
     let file = host.file("chart-config.yaml");
     fs::write(&file, config.context("no config.yaml")?)?;
     let (from_file, _) = run(host, &["manifest", "rbac", "--config-file", &file.display().to_string()])?;
@@ -133,10 +151,11 @@ fn check_metallb(host: &Host, chart: &Path) -> Result<()> {
 }
 
 fn cluster_rules(objects: &[Value]) -> Result<Vec<Value>> {
-    let role = find(objects, "ClusterRole")?;
+    let role = find_kind(objects, "ClusterRole")?;
     role.get("rules").and_then(Value::as_array).cloned().context("no rules")
 }
 
+/// The chart renders as a dependency, which adds the values `enabled` and `global`.
 fn check_subchart(host: &Host, chart: &Path) -> Result<()> {
     let parent = host.file("parent-chart");
     fs::create_dir_all(parent.join("charts"))?;
@@ -146,6 +165,6 @@ fn check_subchart(host: &Host, chart: &Path) -> Result<()> {
     fs::write(parent.join("Chart.yaml"), metadata.to_string())?;
 
     let objects = render(host, &parent, "vipcast.enabled=true,global.any=value")?;
-    find(&objects, "DaemonSet")?;
+    find_kind(&objects, "DaemonSet")?;
     Ok(())
 }

@@ -14,6 +14,7 @@ use crate::parts::router::{Conf, Kind, Router};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::MAIN_SLICE;
 use crate::site::PREFIX;
 
 /// The BGP password of the manifests that also peer with BIRD.
@@ -43,7 +44,7 @@ pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
 
     // Only the Services manifest announces this Service.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;
-    service.set_endpoints("a", &[ready_on("n1")])?;
+    service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     for file in PAST_VERSIONS {
         let text = fs::read_to_string(golden(&format!("inputs/{file}.yaml")))?;
         let object = documents(&text)?.into_iter().next().context("an empty file")?;
@@ -79,7 +80,7 @@ fn expect_announced_until_exit(
     }
 
     process.terminate(TIMEOUT)?;
-    cluster.site.node(1)?.expect_address(Net::Data.device(), lan::vip(), false)?;
+    cluster.site.node(1)?.expect_unbound(Net::Data.device(), lan::vip())?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)
 }
 

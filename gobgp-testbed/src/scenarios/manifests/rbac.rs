@@ -25,7 +25,9 @@ const ALL_REQUESTS_SENT: Duration = Duration::from_secs(5);
 /// One verb of a rule.
 #[derive(Clone, Debug)]
 struct Permission {
+    /// The index of the rule in the role.
     rule: usize,
+    /// The index of the verb in that rule.
     verb: usize,
     /// The API server's error message when this permission is missing.
     denial: String,
@@ -111,6 +113,7 @@ fn start(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Proce
     kubelet.start(documents(&yaml)?.first().context("nothing printed")?)
 }
 
+/// Elects a leader and hands over on a cordon. No request may be denied.
 fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let nodes =
@@ -127,11 +130,12 @@ fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
 
     wait::holds("nothing is refused", ALL_REQUESTS_SENT, || {
         let refused = nodes.iter().map(Process::output).find(|output| output.contains(DENIED));
-        ensure!(refused.is_none(), "{}", refused.unwrap_or_default());
+        ensure!(refused.is_none(), "a request was denied:\n{}", refused.unwrap_or_default());
         Ok(())
     })
 }
 
+/// Runs vipcast once without each permission of `role`. Each run must log the matching denial.
 fn expect_minimal(cluster: &mut Cluster, api: &Api, role: &Value) -> Result<()> {
     let mut permissions = list_permissions(role)?;
 

@@ -13,6 +13,12 @@ use crate::paths;
 /// Query for a server-side dry run that rejects unknown fields.
 const DRY_RUN: &str = "?dryRun=All&fieldValidation=Strict";
 
+// HTTP status codes.
+const OK: u16 = 200;
+const CREATED: u16 = 201;
+const CONFLICT: u16 = 409;
+const UNPROCESSABLE: u16 = 422;
+
 /// The API server accepts every golden manifest. The DaemonSet can replace kube-vip's unless the selectors differ.
 pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
@@ -31,16 +37,18 @@ pub(super) fn validate(cluster: &mut Cluster) -> Result<()> {
         let file = path.display().to_string();
         for object in documents(&fs::read_to_string(&path)?).with_context(|| file.clone())? {
             let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(&object)?), Some(&object))?;
+
+            // The lab already has kube-vip's account and role.
             let is_account = name(&object) == "kube-vip" && object.get("kind") == Some(&"ServiceAccount".into());
-            let already_exists = code == 409 && (is_account || name(&object).starts_with("system:kube-vip"));
-            ensure!(code == 201 || already_exists, "{file}: the API server answered {code} {response}");
+            let already_exists = code == CONFLICT && (is_account || name(&object).starts_with("system:kube-vip"));
+            ensure!(code == CREATED || already_exists, "{file}: the API server answered {code} {response}");
             count += 1;
         }
     }
 
     println!("    figure: {count} objects accepted by the API server");
-    expect_replacement(&api, "1.2.3-daemonset", 200)?;
-    expect_replacement(&api, "0.3.7-daemonset", 422)
+    expect_replacement(&api, "1.2.3-daemonset", OK)?;
+    expect_replacement(&api, "0.3.7-daemonset", UNPROCESSABLE)
 }
 
 /// The API server accepts everything that kustomize and Helm render.
@@ -57,8 +65,8 @@ pub(super) fn packages(cluster: &mut Cluster) -> Result<()> {
         // The API server lacks the types of the Prometheus Operator.
         for object in objects.iter().filter(|object| object.get("kind") != Some(&"PodMonitor".into())) {
             let (code, response) = api.request("POST", &format!("{}{DRY_RUN}", collection(object)?), Some(object))?;
-            let already_exists = code == 409 && name(object).contains("kube-");
-            ensure!(code == 201 || already_exists, "{program}: the API server answered {code} {response}");
+            let already_exists = code == CONFLICT && name(object).contains("kube-");
+            ensure!(code == CREATED || already_exists, "{program}: the API server answered {code} {response}");
         }
         println!("    figure: {} objects of {program}", objects.len());
     }
@@ -74,12 +82,15 @@ fn expect_replacement(api: &Api, fixture: &str, expected: u16) -> Result<()> {
     let object_path = format!("{}/{}", collection(&old)?, name(&old));
     api.delete(&object_path)?;
     let (code, response) = api.request("POST", &collection(&old)?, Some(&old))?;
-    ensure!(code == 201, "{fixture}: the API server answered {code} {response}");
+    ensure!(code == CREATED, "{fixture}: the API server answered {code} {response}");
 
     let (code, response) =
         api.request("PUT", &format!("{object_path}{DRY_RUN}"), Some(&read("manifests/daemonset.yaml")?))?;
     api.delete(&object_path)?;
     ensure!(code == expected, "replacing {fixture}: {code} {response}");
-    ensure!(code == 200 || response.to_string().contains("field is immutable"), "{response}");
+    ensure!(
+        code == OK || response.to_string().contains("field is immutable"),
+        "rejected for another reason: {response}"
+    );
     Ok(())
 }

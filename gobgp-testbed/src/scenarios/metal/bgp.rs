@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::super::TIMEOUT;
-use super::super::expect::{expect_not_logged, external, print_timing, wait_paths};
-use super::{TOKEN, with_metal_api};
+use super::with_metal_api;
 use crate::clock;
 use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address};
-use crate::parts::metal::{Metal, neighbor, state};
+use crate::parts::metal::{Metal, TOKEN, neighbor, state};
 use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{expect_not_logged, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 
 const PASSWORD: &str = "md5-of-the-project";
+
+/// With the three nodes, enough devices for three pages of the API's list.
+const OTHER_DEVICES: usize = 60;
 /// The longest retry interval after an error that needs operator action.
 const RETRY_BOUND: Duration = Duration::from_secs(30);
 
@@ -28,7 +31,7 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     let kind = Kind::Gobgpd;
     let router = site.router_on(&far_router, kind, Conf { neighbors: vec![node_neighbor], ..Conf::new(kind) })?;
 
-    let metal = Metal::start(site, &state(60, &[]))?;
+    let metal = Metal::start(site, &state(OTHER_DEVICES, &[]))?;
     let spec = with_metal_api(site.spec(1, &[]), &metal);
     let started = clock::now();
     let vipcast = site.vipcast(1, &spec)?;
@@ -37,6 +40,7 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     vipcast.wait_log(&event("startup_waiting").mentions("N1.example.com").mentions("BGP is not enabled"), TIMEOUT)?;
     print_timing("start to the report that BGP is disabled", clock::since(started));
 
+    // Enable BGP for the device, with a multihop peer and a password.
     metal.set_neighbors(1, &[neighbor(node_address(1), NODE_AS, &[peer], kind.asn(), Some(PASSWORD), true)])?;
     let started = clock::now();
     router.wait_best(PREFIX, node_address(1), RETRY_BOUND + TIMEOUT)?;
@@ -48,8 +52,6 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     ensure!(pages == 3, "expected three pages for 63 devices: {requests:#?}");
     expect_not_logged(&vipcast, &[TOKEN, PASSWORD])?;
 
-    vipcast.term()?;
-    let status = vipcast.wait_exit(Duration::from_secs(10))?;
-    ensure!(status.success(), "vipcast ended with {status}");
+    vipcast.terminate(Duration::from_secs(10))?;
     wait_paths(&router, PREFIX, &[])
 }

@@ -1,19 +1,21 @@
 //! An Elastic IP is assigned only to the leader's device.
+//!
+//! The provider routes an Elastic IP to the device (a node) to which it is assigned. Each assignment has its own ID,
+//! and a new leader deletes the previous assignment before it creates one.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::super::TIMEOUT;
-use super::super::expect::{expect_not_logged, print_timing};
-use super::super::pair::{LO, VIP_ADDRESS};
-use super::{TOKEN, block, with_metal_api};
+use super::{RESERVATION_LENGTH, with_metal_api};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::lab::{Net, node_address};
-use crate::parts::metal::{Effect, Fault, Metal, state};
+use crate::lab::{VIP, node_address};
+use crate::parts::metal::{Effect, Fault, Metal, TOKEN, state};
 use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{LO, VIP_ADDRESS, expect_not_logged, print_timing};
 use crate::{clock, wait};
 
 /// The longest time for the leader, which backs off its checks, to notice a lost assignment.
@@ -21,9 +23,13 @@ const RECHECK_BOUND: Duration = Duration::from_secs(40);
 /// Delays a DELETE until its sender has timed out and the next leader has the address.
 const DELETE_DELAY: Duration = Duration::from_secs(12);
 
+// The API's status codes for a DELETE.
+const DELETED: u16 = 204;
+const NOT_FOUND: u16 = 404;
+
+/// Starts the mock API with a reservation for the VIP and an unrelated one.
 fn start_api(cluster: &mut Cluster) -> Result<Metal> {
-    let (address, cidr) = block();
-    Metal::start(&mut cluster.site, &state(0, &[(&address, cidr), ("147.75.2.0", 30)]))
+    Metal::start(&mut cluster.site, &state(0, &[(&VIP.to_string(), RESERVATION_LENGTH), ("147.75.2.0", 30)]))
 }
 
 /// Starts vipcast as an old manifest would: BGP off, and ARP on although it has no effect here.
@@ -36,117 +42,139 @@ fn start(cluster: &mut Cluster, metal: &Metal, number: u8) -> Result<Rc<Process>
 fn wait_assigned(cluster: &Cluster, metal: &Metal, node: u8, within: Duration) -> Result<String> {
     let host = cluster.site.node(node)?;
     wait::until(&format!("the Elastic IP at n{node}"), within, || {
-        let found = metal.assignment(VIP_ADDRESS)?;
-        let (id, assignee) = found.context("the address is unassigned")?;
+        let (id, assignee) = metal.assignment(VIP_ADDRESS)?.context("the address is unassigned")?;
         ensure!(assignee == node, "the address is assigned to n{assignee}");
         host.expect_bound(LO, VIP_ADDRESS)?;
         Ok(id)
     })
 }
 
+/// Fails unless the assignment with this ID is current and belongs to `node`.
 fn expect_assigned(metal: &Metal, node: u8, id: &str) -> Result<()> {
-    let found = metal.assignment(VIP_ADDRESS)?;
-    ensure!(found == Some((id.to_owned(), node)), "{found:?}");
+    let assignment = metal.assignment(VIP_ADDRESS)?;
+    ensure!(assignment == Some((id.to_owned(), node)), "the assignment is {assignment:?} instead of {id} at n{node}");
     Ok(())
 }
 
 /// Returns the node's mutating requests so far, each with its status code.
-fn changes(metal: &Metal, node: u8) -> Vec<String> {
-    let from = format!("{} ", node_address(node));
-    let all = metal.requests().into_iter();
-    let of_node = all.filter_map(|line| line.strip_prefix(&from).map(str::to_owned));
-    of_node.filter(|line| !line.starts_with("GET")).collect()
+fn mutations(metal: &Metal, node: u8) -> Vec<String> {
+    let client = format!("{} ", node_address(node));
+    let requests = metal.requests();
+    let from_node = requests.iter().filter_map(|line| line.strip_prefix(&client));
+    from_node.filter(|request| !request.starts_with("GET")).map(str::to_owned).collect()
 }
 
+/// The entry in [`mutations`] for the deletion of an assignment.
+fn deletion(id: &str, status: u16) -> String {
+    format!("DELETE /metal/v1/ips/{id} {status}")
+}
+
+/// The assignment moves with a handover, and the last node removes it when it exits.
 pub(super) fn follows_the_lease(cluster: &mut Cluster) -> Result<()> {
     let metal = start_api(cluster)?;
     let started = clock::now();
-    let one = start(cluster, &metal, 1)?;
+    let n1 = start(cluster, &metal, 1)?;
     wait_assigned(cluster, &metal, 1, TIMEOUT)?;
     print_timing("from the start to the assignment", clock::since(started));
-    one.wait_log(&event("elastic_ip_assigned"), TIMEOUT)?;
-    let output = one.output();
-    let bound_at = event("address_bound").position(&output)?;
-    let assigned_at = event("elastic_ip_assigned").position(&output)?;
-    ensure!(bound_at < assigned_at, "assigned before it was bound: {output}");
+    expect_bound_before_assigned(&n1)?;
 
-    let two = start(cluster, &metal, 2)?;
-    two.wait_log(&event("metal_device_found"), TIMEOUT)?;
-    one.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    // A second node becomes a candidate, and leaves the lease with n1.
+    let n2 = start(cluster, &metal, 2)?;
+    n2.wait_log(&event("metal_device_found"), TIMEOUT)?;
+    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     cluster.wait_holder("n1", Duration::ZERO)?;
 
     // On a graceful shutdown, the successor has the address before the former leader exits.
-    let started = clock::now();
-    one.term()?;
-    let id = wait_assigned(cluster, &metal, 2, TIMEOUT)?;
-    print_timing("from SIGTERM to the assignment at the successor", clock::since(started));
-    let status = one.wait_exit(Duration::from_secs(30))?;
+    let terminated = clock::now();
+    n1.term()?;
+    let n2_assignment = wait_assigned(cluster, &metal, 2, TIMEOUT)?;
+    print_timing("from SIGTERM to the assignment at the successor", clock::since(terminated));
+    let status = n1.wait_exit(TIMEOUT)?;
     ensure!(status.success(), "vipcast ended with {status}");
     cluster.site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
-    expect_assigned(&metal, 2, &id)?;
-    ensure!(changes(&metal, 1).len() == 1, "n1 made a change after handing over: {:?}", changes(&metal, 1));
+    expect_assigned(&metal, 2, &n2_assignment)?;
+    let by_n1 = mutations(&metal, 1);
+    ensure!(by_n1.len() == 1, "n1 made a change after handing over: {by_n1:?}");
 
     // The last node removes its own assignment.
-    two.term()?;
-    let status = two.wait_exit(Duration::from_secs(30))?;
-    ensure!(status.success(), "vipcast ended with {status}");
-    ensure!(metal.holder(VIP_ADDRESS)?.is_none(), "the address is still assigned to n{:?}", metal.holder(VIP_ADDRESS)?);
+    n2.terminate(TIMEOUT)?;
+    let assignee = metal.holder(VIP_ADDRESS)?;
+    ensure!(assignee.is_none(), "the address is still assigned to n{assignee:?}");
     cluster.wait_holder("", Duration::ZERO)?;
-    let expected = format!("DELETE /metal/v1/ips/{id} 204");
-    ensure!(changes(&metal, 2).last() == Some(&expected), "{:?}", changes(&metal, 2));
-    [one, two].iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[TOKEN]))
+    let by_n2 = mutations(&metal, 2);
+    ensure!(by_n2.last() == Some(&deletion(&n2_assignment, DELETED)), "n2 did not end with its deletion: {by_n2:?}");
+
+    [n1, n2].iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[TOKEN]))
 }
 
+/// Traffic arrives as soon as the address is assigned, so it must be bound first.
+fn expect_bound_before_assigned(vipcast: &Process) -> Result<()> {
+    vipcast.wait_log(&event("elastic_ip_assigned"), TIMEOUT)?;
+    let output = vipcast.output();
+    let bound_at = event("address_bound").position(&output)?;
+    let assigned_at = event("elastic_ip_assigned").position(&output)?;
+    ensure!(bound_at < assigned_at, "assigned before it was bound: {output}");
+    Ok(())
+}
+
+/// Neither a late request nor a resumed process of a former leader takes the address from the current one.
 pub(super) fn stale_leaders(cluster: &mut Cluster) -> Result<()> {
     let metal = start_api(cluster)?;
-    let one = start(cluster, &metal, 1)?;
-    let first = wait_assigned(cluster, &metal, 1, TIMEOUT)?;
-
-    // n1 shuts down without a successor. The API delays its DELETE, so n1 exits before it completes.
-    let delayed_delete =
-        Fault { from: Some(Net::Data.v4(11).into()), ..Fault::always("DELETE", Effect::Delay(DELETE_DELAY)) };
-    metal.set_faults(&[delayed_delete])?;
-    one.term()?;
-    let started = clock::now();
-    one.wait_exit(Duration::from_secs(30))?;
-    one.wait_log(&event("shutdown_elastic_ip_timeout"), TIMEOUT)?;
-    expect_assigned(&metal, 1, &first)?;
-
-    let two = start(cluster, &metal, 2)?;
-    let second = wait_assigned(cluster, &metal, 2, TIMEOUT)?;
-    print_timing("lease release to reassignment (approximate)", clock::since(started));
-    let removed = format!("DELETE /metal/v1/ips/{first} 204");
-    ensure!(changes(&metal, 2).first() == Some(&removed), "{:?}", changes(&metal, 2));
-
-    // The delayed DELETE names an assignment that no longer exists.
-    let late = format!("DELETE /metal/v1/ips/{first} 404");
-    wait::until("n1's removal to be carried out", DELETE_DELAY + TIMEOUT, || {
-        ensure!(changes(&metal, 1).last() == Some(&late), "{:?}", changes(&metal, 1));
-        Ok(())
-    })?;
-    expect_assigned(&metal, 2, &second)?;
-    metal.set_faults(&[])?;
+    let n2 = survives_late_deletion(cluster, &metal)?;
 
     // A frozen leader must not reclaim the address when it resumes after a takeover.
-    two.freeze()?;
-    let started = clock::now();
-    let one = start(cluster, &metal, 1)?;
-    let third = wait_assigned(cluster, &metal, 1, Duration::from_secs(30))?;
-    print_timing("freeze to assignment at a newly started node", clock::since(started));
+    n2.freeze()?;
+    let frozen = clock::now();
+    let n1 = start(cluster, &metal, 1)?;
+    let assignment = wait_assigned(cluster, &metal, 1, TIMEOUT)?;
+    print_timing("freeze to assignment at a newly started node", clock::since(frozen));
 
-    let before = changes(&metal, 2);
-    two.thaw()?;
+    let before_thaw = mutations(&metal, 2);
+    n2.thaw()?;
     wait_unbound(cluster, 2)?;
-    wait::holds("the address to stay at n1", Duration::from_secs(5), || expect_assigned(&metal, 1, &third))?;
-    ensure!(changes(&metal, 2) == before, "the former leader made a change: {:?}", changes(&metal, 2));
+    wait::holds("the address to stay at n1", Duration::from_secs(5), || expect_assigned(&metal, 1, &assignment))?;
+    let after_thaw = mutations(&metal, 2);
+    ensure!(after_thaw == before_thaw, "the former leader made a change: {after_thaw:?}");
 
     // n1 still holds the lease, so it restores an assignment that was removed externally.
-    let started = clock::now();
-    let (status, _) = metal.request("DELETE", &format!("/ips/{third}"), None)?;
-    ensure!(status == 204, "{status}");
+    let removed = clock::now();
+    let (status, _) = metal.request("DELETE", &format!("/ips/{assignment}"), None)?;
+    ensure!(status == DELETED, "failed to delete the assignment: status {status}");
     wait_assigned(cluster, &metal, 1, RECHECK_BOUND)?;
-    print_timing("external removal to reassignment", clock::since(started));
-    one.alive()
+    print_timing("external removal to reassignment", clock::since(removed));
+    n1.alive()
+}
+
+/// n1 shuts down, and the API executes its DELETE only after n2 has taken over. Returns the process on n2.
+fn survives_late_deletion(cluster: &mut Cluster, metal: &Metal) -> Result<Rc<Process>> {
+    let n1 = start(cluster, metal, 1)?;
+    let n1_assignment = wait_assigned(cluster, metal, 1, TIMEOUT)?;
+
+    // n1 has no successor, so it deletes its assignment. It exits before the request completes.
+    let delayed_delete = Fault { from: Some(node_address(1)), ..Fault::always("DELETE", Effect::Delay(DELETE_DELAY)) };
+    metal.set_faults(&[delayed_delete])?;
+    n1.term()?;
+    let terminated = clock::now();
+    n1.wait_exit(TIMEOUT)?;
+    n1.wait_log(&event("shutdown_elastic_ip_timeout"), TIMEOUT)?;
+    expect_assigned(metal, 1, &n1_assignment)?;
+
+    // n2 replaces the assignment.
+    let n2 = start(cluster, metal, 2)?;
+    let n2_assignment = wait_assigned(cluster, metal, 2, TIMEOUT)?;
+    print_timing("lease release to reassignment (approximate)", clock::since(terminated));
+    let by_n2 = mutations(metal, 2);
+    ensure!(by_n2.first() == Some(&deletion(&n1_assignment, DELETED)), "n2 did not start with a deletion: {by_n2:?}");
+
+    // The delayed DELETE names an assignment that no longer exists.
+    wait::until("n1's removal to be carried out", DELETE_DELAY + TIMEOUT, || {
+        let by_n1 = mutations(metal, 1);
+        ensure!(by_n1.last() == Some(&deletion(&n1_assignment, NOT_FOUND)), "n1's requests are {by_n1:?}");
+        Ok(())
+    })?;
+    expect_assigned(metal, 2, &n2_assignment)?;
+    metal.set_faults(&[])?;
+    Ok(n2)
 }
 
 fn wait_unbound(cluster: &Cluster, node: u8) -> Result<()> {

@@ -5,23 +5,24 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::super::expect::expect_not_logged;
-use super::{TOKEN, WRONG_TOKEN, block, with_metal_api};
+use super::{RESERVATION_LENGTH, WRONG_TOKEN, with_metal_api};
 use crate::events::{event, field};
 use crate::lab::VIP;
-use crate::parts::metal::{Effect, Fault, Metal, PROJECT, device, state};
+use crate::parts::metal::{Effect, Fault, Metal, PROJECT, TOKEN, device, state};
 use crate::parts::vipcast::Spec;
+use crate::scenarios::expect::expect_not_logged;
 use crate::site::Site;
 use crate::wait;
 
 /// The request timeout plus a margin.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An API fault, a change to the flags, and the expected log message. `P` stands for the project ID, `#` for a number.
+/// A cause of an error, and the message that vipcast must log for it.
 struct Case {
     fault: Option<Fault>,
-    spec: fn(Spec) -> Spec,
-    line: &'static str,
+    configure: fn(Spec) -> Spec,
+    /// `P` stands for the project ID, and `#` for a number.
+    message: &'static str,
 }
 
 const TOKEN_REJECTED: &str = "failed to list the devices of project P: the API rejected the token (401: Invalid \
@@ -30,69 +31,70 @@ const TOKEN_REJECTED: &str = "failed to list the devices of project P: the API r
 
 /// Errors caused by the flags.
 const FLAG_ERRORS: &[Case] = &[
-    Case { fault: None, spec: |spec| spec.env("PACKET_AUTH_TOKEN", WRONG_TOKEN), line: TOKEN_REJECTED },
+    Case { fault: None, configure: |spec| spec.env("PACKET_AUTH_TOKEN", WRONG_TOKEN), message: TOKEN_REJECTED },
     Case {
         fault: None,
-        spec: |spec| spec.without("metalProjectID").flag("metalProject", "other"),
-        line: "failed to find the project: project \"other\" not found (the token can read bare metal); set \
+        configure: |spec| spec.without("metalProjectID").flag("metalProject", "other"),
+        message: "failed to find the project: project \"other\" not found (the token can read bare metal); set \
              --metalProjectID (vip_packetprojectid), or use a token with access to it",
     },
     Case {
         fault: None,
-        spec: |spec| spec.flag("metalProjectID", "00000000-0000-4000-8000-000000000000"),
-        line: "failed to list the devices of project 00000000-0000-4000-8000-000000000000: not found, or not visible \
-             to this token (404: Not found)",
+        configure: |spec| spec.flag("metalProjectID", "00000000-0000-4000-8000-000000000000"),
+        message: "failed to list the devices of project 00000000-0000-4000-8000-000000000000: not found, or not \
+             visible to this token (404: Not found)",
     },
     Case {
         fault: None,
-        spec: |spec| spec.flag("metalDevice", "n9"),
-        line: "failed to find this node's device: no device in the project is named n9 (found N1.example.com, \
+        configure: |spec| spec.flag("metalDevice", "n9"),
+        message: "failed to find this node's device: no device in the project is named n9 (found N1.example.com, \
              N2.example.com, N3.example.com); set --metalDevice (metal_device) to this node's ID",
     },
     Case {
         fault: None,
-        spec: |spec| spec.flag("address", "10.88.0.41"),
-        line: "failed to find the Elastic IP 10.88.0.41: no IP reservation in the project contains 10.88.0.41 (found \
-             10.88.0.40/32); reserve an Elastic IP, or correct --address",
+        configure: |spec| spec.flag("address", "10.88.0.41"),
+        message: "failed to find the Elastic IP 10.88.0.41: no IP reservation in the project contains 10.88.0.41 \
+             (found 10.88.0.40/32); reserve an Elastic IP, or correct --address",
     },
     Case {
         fault: None,
-        spec: |spec| spec.flag("metalCA", "/nowhere/ca.crt"),
-        line: "failed to list the devices of project P: --metalCA (metal_ca) /nowhere/ca.crt: no such file; check \
+        configure: |spec| spec.flag("metalCA", "/nowhere/ca.crt"),
+        message: "failed to list the devices of project P: --metalCA (metal_ca) /nowhere/ca.crt: no such file; check \
                the path and that it is mounted into the pod",
     },
 ];
 
+/// The start of the request that lists the devices, which is the first that vipcast sends.
 const DEVICES: &str = "GET /metal/v1/projects/";
 
 /// Errors caused by the API.
 const API_ERRORS: &[Case] = &[
     Case {
         fault: Some(Fault::always(DEVICES, Effect::Status(403, "You are not authorized"))),
-        spec: |spec| spec,
-        line: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
+        configure: |spec| spec,
+        message: "failed to list the devices of project P: permission denied (403: You are not authorized); use a \
              read-write user or project token",
     },
     Case {
         fault: Some(Fault::always(DEVICES, Effect::Status(503, "maintenance"))),
-        spec: |spec| spec,
-        line: "failed to list the devices of project P: API server error (503: maintenance)",
+        configure: |spec| spec,
+        message: "failed to list the devices of project P: API server error (503: maintenance)",
     },
     Case {
         fault: Some(Fault { times: Some(1), ..Fault::always(DEVICES, Effect::RateLimit(2)) }),
-        spec: |spec| spec,
-        line: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying in \
-             2 s",
+        configure: |spec| spec,
+        message: "failed to list the devices of project P: API rate limit exceeded (429: Too many requests); retrying \
+             in 2 s",
     },
     Case {
         fault: Some(Fault::always(DEVICES, Effect::InvalidJson)),
-        spec: |spec| spec,
-        line: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
+        configure: |spec| spec,
+        message: "failed to list the devices of project P: invalid API response of # bytes (line 1, column #)",
     },
     Case {
         fault: Some(Fault::always(DEVICES, Effect::Delay(Duration::from_secs(12)))),
-        spec: |spec| spec,
-        line: "failed to list the devices of project P: timed out after 10s",
+        configure: |spec| spec,
+        message: "failed to list the devices of project P: timed out after 10s",
     },
 ];
 
@@ -120,9 +122,9 @@ fn spec(site: &Site, metal: &Metal) -> Spec {
         .env("bgp_enable", "false")
 }
 
+/// Starts a new vipcast for each cause, and checks the first error that it logs.
 pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
-    let (address, cidr) = block();
-    let metal = Metal::start(site, &state(0, &[(&address, cidr)]))?;
+    let metal = Metal::start(site, &state(0, &[(&VIP.to_string(), RESERVATION_LENGTH)]))?;
 
     // Run this first, because it would count a delayed request from another case as a retry.
     honors_retry_after(site, &metal)?;
@@ -133,6 +135,7 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
         expect_interruption(site, &metal, interruption)?;
     }
 
+    // Without the mock's CA, the error suggests both possible remedies.
     let output = first_error(site, &metal, &[], |spec| spec.without("metalCA"))?;
     let expected =
         "(behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in --metalAPI)";
@@ -141,11 +144,11 @@ pub(super) fn errors_are_reported(site: &mut Site) -> Result<()> {
 }
 
 fn expect_error(site: &mut Site, metal: &Metal, case: &Case) -> Result<()> {
-    let mut expected = with_project_id(case.line);
-    let mut output = first_error(site, metal, case.fault.as_slice(), case.spec)?;
+    let mut expected = with_project_id(case.message);
+    let mut output = first_error(site, metal, case.fault.as_slice(), case.configure)?;
 
     // Ignore the response's length and the position of the syntax error.
-    if case.line.contains('#') {
+    if case.message.contains('#') {
         output = without_numbers(&output, PROJECT);
         expected = without_numbers(&expected, PROJECT);
     }
@@ -182,6 +185,7 @@ fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn
     field(&line, "message").context(line)
 }
 
+/// Removes all digits and `#` placeholders, except those in `keep`.
 fn without_numbers(text: &str, keep: &str) -> String {
     text.replace(keep, "P").chars().filter(|c| !c.is_ascii_digit() && *c != '#').collect()
 }
@@ -196,7 +200,7 @@ fn honors_retry_after(site: &mut Site, metal: &Metal) -> Result<()> {
     let mark = vipcast.log().mark();
     wait::holds("no request before Retry-After", Duration::from_millis(2500), || {
         let requests = metal.requests().split_off(earlier_requests);
-        ensure!(requests.len() == 1, "{requests:#?}");
+        ensure!(requests.len() == 1, "the requests are {requests:#?}");
         Ok(())
     })?;
     vipcast.wait_log_since(mark, &event("metal_device_found").field("device", device(1)), ERROR_TIMEOUT)?;

@@ -18,7 +18,8 @@ use crate::parts::metallb::{self, Crds, Installation};
 use crate::scenarios::TIMEOUT;
 use crate::{paths, wait};
 
-const SEEDS: &str = "1";
+/// Used unless `TESTBED_SEEDS` is set.
+const DEFAULT_SEEDS: &str = "1";
 const EDITS_PER_SEED: usize = 30;
 /// The name of the objects that show that MetalLB has processed an edit.
 const MARKER: &str = "marker";
@@ -29,6 +30,7 @@ struct Step {
     expected: Expected,
 }
 
+/// What vipcast must make of an edit.
 enum Expected {
     /// What MetalLB made of it.
     Same(Snapshot),
@@ -43,9 +45,10 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     outcome.and(clear(&installation.api))
 }
 
+/// Records each seed against MetalLB, then replays the recordings against vipcast. The two never run at the same time.
 fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Vantage) -> Result<()> {
     let api = installation.api.clone();
-    let seeds = paths::seeds().unwrap_or_else(|| SEEDS.to_owned());
+    let seeds = paths::seeds().unwrap_or_else(|| DEFAULT_SEEDS.to_owned());
 
     let mut recordings = Vec::new();
     let programs = (installation.start_controller()?, installation.start_speakers(cluster)?);
@@ -71,6 +74,7 @@ fn compare(cluster: &mut Cluster, installation: &mut Installation, vantage: &Van
     Ok(())
 }
 
+/// Performs a recorded edit, and checks the result against the recording.
 fn replay(api: &Api, vantage: &Vantage, step: &Step) -> Result<()> {
     perform(api, &step.edit)?;
     match &step.expected {
@@ -117,6 +121,7 @@ struct Recorder<'a> {
 }
 
 impl Recorder<'_> {
+    /// Generates the edits of a seed, and notes the state in which MetalLB settles after each.
     fn record(&mut self, seed: u64) -> Result<Vec<Step>> {
         let mut generator = Generator::new(seed);
         let mut steps = Vec::new();
@@ -128,25 +133,26 @@ impl Recorder<'_> {
                 _ => generator.next(&state.pending()),
             };
             let before = state;
-            state = self.run(&edit, &generator)?;
+            state = self.settle(&edit, &generator)?;
 
-            let spared = spared(&edit, &before, &state);
-            if spared.is_empty() {
+            let kept = kept_by_vipcast(&edit, &before, &state);
+            if kept.is_empty() {
                 steps.push(Step { edit, expected: Expected::Same(state.clone()) });
                 continue;
             }
 
             // Without these Services, both programs are in the same state again.
-            println!("      deliberate difference: only MetalLB renumbers {spared:?}");
+            println!("      deliberate difference: only MetalLB renumbers {kept:?}");
             steps.push(Step { edit, expected: Expected::Unchanged(before) });
-            let edit = generator.delete_services(&spared);
-            state = self.run(&edit, &generator)?;
+            let edit = generator.delete_services(&kept);
+            state = self.settle(&edit, &generator)?;
             steps.push(Step { edit, expected: Expected::Same(state.clone()) });
         }
         Ok(steps)
     }
 
-    fn run(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
+    /// Performs an edit, and returns the state once MetalLB has processed it and two snapshots agree.
+    fn settle(&mut self, edit: &Edit, generator: &Generator) -> Result<Snapshot> {
         println!("    MetalLB: {}", edit.summary);
         perform(self.api, edit)?;
         self.pass_marker(&generator.included_nodes())?;
@@ -189,7 +195,7 @@ impl Recorder<'_> {
 }
 
 /// The live Services that MetalLB has renumbered or cleared, but whose addresses vipcast keeps; see docs/metallb.md.
-fn spared(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
+fn kept_by_vipcast(edit: &Edit, before: &Snapshot, after: &Snapshot) -> BTreeSet<String> {
     let mut renumbered = after.renumbered_since(before);
     match edit.intent {
         Intent::Admission => {}

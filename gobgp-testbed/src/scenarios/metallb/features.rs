@@ -2,6 +2,8 @@
 //!
 //! n1 and n2 share a rack and serve the control-plane VIP. n3 has another router and AS. All peer with a spine.
 
+mod objects;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use self::objects::{FAR_LEAF, FAR_LEAF_AS, FAR_NODE_AS, SPINE, SPINE_AS, configuration, pool, secret, spine_peer};
 use super::{arp_observer, connection, expect_routes, l2_owners, wait_l2_owner, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -24,26 +27,25 @@ use crate::parts::router::{Conf, Kind, Neighbor, Router};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, expect_not_logged, print_timing};
+use crate::scenarios::expect::{MAIN_SLICE, Undo, expect_not_logged, neighbor_host, print_timing, wait_warning};
 use crate::scenarios::monitoring::expect_metrics;
 use crate::{clock, wait};
 
 /// The addresses of the pool `lan`.
 const WEB: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const TAKEN: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
-/// The first address of the pool `routed`.
+/// The first addresses of the pool `routed`.
 const ROUTED: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
+const ROUTED_SECOND: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
+const ROUTED_THIRD: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 3);
 
-/// The host numbers of the additional routers.
-const FAR_LEAF: u8 = 6;
-const SPINE: u8 = 7;
-const FAR_LEAF_AS: u32 = 65010;
-const SPINE_AS: u32 = 65020;
-const FAR_NODE_AS: u32 = 65100;
+/// The TCP-MD5 password of the far leaf.
 const PASSWORD: &str = "rack-three-secret";
-const POOL: &str = "metallb.io/address-pool";
+const POOL_ANNOTATION: &str = "metallb.io/address-pool";
+/// The annotation that lets Services share an address.
 const SHARING_KEY: (&str, &str) = ("metallb.io/allow-shared-ip", "web");
 
+/// Runs the steps in order, because each starts from the state that the previous one left.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut fixture = Fixture::start(cluster)?;
     fixture.racks()?;
@@ -60,6 +62,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     fixture.vipcasts.iter().try_for_each(|vipcast| expect_not_logged(vipcast, &[PASSWORD, "(403 "]))
 }
 
+/// Three routers and three nodes, which serve the Service `web` by ARP and the Service `routed` by BGP.
 struct Fixture {
     installation: Installation,
     near_leaf: Rc<Router>,
@@ -72,48 +75,6 @@ struct Fixture {
     routed: Service,
 }
 
-fn pool(name: &str, addresses: &str) -> Value {
-    object("IPAddressPool", name, json!({"addresses": [addresses]}))
-}
-
-fn spine_peer(hold_time: &str) -> Value {
-    let spec =
-        json!({"myASN": NODE_AS, "peerASN": SPINE_AS, "peerAddress": Net::Data.v4(SPINE), "holdTime": hold_time});
-    object("BGPPeer", "spine", spec)
-}
-
-fn secret(password: &str) -> Value {
-    let metadata = json!({"name": "far-leaf", "namespace": NAMESPACE});
-    let data = json!({"password": password});
-    json!({
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "type": "kubernetes.io/basic-auth",
-        "metadata": metadata,
-        "stringData": data,
-    })
-}
-
-fn configuration() -> Vec<Value> {
-    let near = json!({
-        "myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address(),
-        "nodeSelectors": [{"matchExpressions": [{"key": "rack", "operator": "In", "values": ["r1", "r2"]}]}],
-    });
-    let far = json!({
-        "myASN": FAR_NODE_AS, "peerASN": FAR_LEAF_AS, "peerAddress": Net::Data.v4(FAR_LEAF),
-        "nodeSelectors": [{"matchLabels": {"rack": "r3"}}], "passwordSecret": {"name": "far-leaf"},
-    });
-    vec![
-        pool("lan", "10.77.0.100/31"),
-        pool("routed", "10.90.0.1-10.90.0.9"),
-        object("L2Advertisement", "lan", json!({"ipAddressPools": ["lan"]})),
-        object("BGPAdvertisement", "routed", json!({"ipAddressPools": ["routed"]})),
-        object("BGPPeer", "near-leaf", near),
-        object("BGPPeer", "far-leaf", far),
-        spine_peer("90s"),
-    ]
-}
-
 fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: Conf) -> Result<Rc<Router>> {
     let host = cluster.site.host(name, number)?;
     cluster.site.router_on(&host, Kind::Bird, Conf { router_id: Net::Data.v4(number), no_kernel_routes: true, ..conf })
@@ -122,20 +83,12 @@ fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: Conf) -> Re
 fn create_service(installation: &Installation, name: &str, annotations: &[(&str, &str)], port: u16) -> Result<Service> {
     let ports = json!({"ports": [{"name": "http", "protocol": "TCP", "port": port}]});
     let service = Service::create(&installation.api, name, annotations, &ports)?;
-    service.set_endpoints("a", &[ready_on("n3")])?;
+    service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Ok(service)
 }
 
 fn wait_address(service: &Service, address: Ipv4Addr) -> Result<()> {
     service.wait_status(&[&address.to_string()], TIMEOUT)
-}
-
-fn wait_warning(what: &str, mut events: impl FnMut() -> Result<Vec<String>>, text: &str) -> Result<()> {
-    wait::until(&format!("a warning on {what} about {text:?}"), TIMEOUT, || {
-        let events = events()?;
-        ensure!(events.iter().any(|event| event.starts_with("Warning") && event.contains(text)), "{events:#?}");
-        Ok(())
-    })
 }
 
 /// The status that a node reports for the Service `routed`.
@@ -156,6 +109,8 @@ impl Fixture {
             Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(3)) };
         let far_conf = Conf { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
         let installation = Installation::new(cluster, Crds::Vipcast)?;
+
+        // `racks` checks that this password fails, and then corrects it.
         installation.api.apply(&secret("outdated"))?;
         configuration().iter().try_for_each(|object| installation.api.apply(object))?;
 
@@ -163,11 +118,11 @@ impl Fixture {
             near_leaf: cluster.site.router(Kind::Bird, conf.clone())?,
             far_leaf: start_router(cluster, "rack", FAR_LEAF, far_conf)?,
             spine: start_router(cluster, "spine", SPINE, Conf { asn: SPINE_AS, ..conf })?,
-            neighbor: cluster.site.host("neighbour", 70)?,
+            neighbor: neighbor_host(&mut cluster.site)?,
             observer: arp_observer(&mut cluster.site)?,
             vipcasts: Vec::new(),
-            web: create_service(&installation, "web", &[(POOL, "lan"), SHARING_KEY], 80)?,
-            routed: create_service(&installation, "routed", &[(POOL, "routed")], 80)?,
+            web: create_service(&installation, "web", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], 80)?,
+            routed: create_service(&installation, "routed", &[(POOL_ANNOTATION, "routed")], 80)?,
             installation,
         };
         fixture.start_vipcast(cluster)?;
@@ -180,6 +135,7 @@ impl Fixture {
         self.vipcasts.clear();
         for number in 1..=3 {
             let mut spec = self.installation.spec(cluster, number)?;
+            // Only n1 and n2 serve the control-plane VIP.
             if number != 3 {
                 spec = spec
                     .switch("controlplane")
@@ -195,6 +151,7 @@ impl Fixture {
         Ok(())
     }
 
+    /// Fails unless each router has `routed` from its nodes, and one node answers ARP for `web`.
     fn expect_served(&self) -> Result<()> {
         expect_routes(&self.near_leaf, ROUTED, &[1, 2])?;
         expect_routes(&self.far_leaf, ROUTED, &[3])?;
@@ -215,7 +172,7 @@ impl Fixture {
         self.installation.api.apply(&secret(PASSWORD))?;
         self.wait_served()?;
         let path = self.far_leaf.wait_best(&format!("{ROUTED}/32"), node_address(3), TIMEOUT)?;
-        ensure!(path.as_path == [FAR_NODE_AS], "{path:?}");
+        ensure!(path.as_path == [FAR_NODE_AS], "the path is {path:?}");
 
         wait::until("the control-plane VIP", TIMEOUT, || {
             self.near_leaf.best(&format!("{VIP}/32"))?.context("no route")
@@ -225,6 +182,7 @@ impl Fixture {
         Ok(())
     }
 
+    /// Identifies each node's session with its leaf.
     fn leaf_sessions(&self) -> Result<Vec<String>> {
         let sessions = [(&self.near_leaf, 1), (&self.near_leaf, 2), (&self.far_leaf, 3)];
         sessions.iter().map(|(router, number)| connection(router, *number)).collect()
@@ -241,11 +199,10 @@ impl Fixture {
             self.expect_served()
         })?;
 
-        let second = Ipv4Addr::new(10, 90, 0, 2);
-        let service = create_service(&self.installation, "brief", &[(POOL, "routed")], 80)?;
-        wait_routes(&self.near_leaf, second, &[1, 2])?;
+        let service = create_service(&self.installation, "brief", &[(POOL_ANNOTATION, "routed")], 80)?;
+        wait_routes(&self.near_leaf, ROUTED_SECOND, &[1, 2])?;
         service.delete()?;
-        wait_routes(&self.near_leaf, second, &[])?;
+        wait_routes(&self.near_leaf, ROUTED_SECOND, &[])?;
         ensure!(self.leaf_sessions()? == leaves, "{leaves:?} became {:?}", self.leaf_sessions()?);
 
         let set_rack = |rack: &str| api.merge(&format!("{NODES}/n3"), &json!({"metadata": {"labels": {"rack": rack}}}));
@@ -257,17 +214,16 @@ impl Fixture {
 
     /// No node answers for an address while another host uses it.
     fn conflict(&self) -> Result<()> {
-        let change = |verb: &str| format!("address {verb} {TAKEN}/24 dev {}", Net::Data.device());
-        let other_host = Undo::ip(&self.neighbor, &change("add"), &change("del"))?;
+        let other_host = Undo::address(&self.neighbor, &format!("{TAKEN}/24"), Net::Data.device())?;
         let request = [("metallb.universe.tf/loadBalancerIPs", &*TAKEN.to_string())];
         let service = create_service(&self.installation, "taken", &request, 80)?;
-        wait_warning("the Service", || service.events(), &TAKEN.to_string())?;
+        wait_warning(|| service.events(), &TAKEN.to_string())?;
         ensure!(l2_owners(&self.observer, TAKEN)?.is_empty(), "a node answers for another host's address");
         drop(other_host);
         wait_l2_owner(&self.observer, TAKEN).map(drop)
     }
 
-    /// The API servers listen on all addresses of their nodes.
+    /// The API servers listen on all addresses of their nodes, but must not be reachable at those of Services.
     fn hidden_listeners(&self, cluster: &Cluster) -> Result<()> {
         let owner = wait_l2_owner(&self.observer, WEB)?;
         wait::until("the node's own address to connect", TIMEOUT, || {
@@ -284,10 +240,10 @@ impl Fixture {
         wait::until(&format!("the {resource} of {service}"), TIMEOUT, || {
             let selector = format!("?labelSelector=metallb.io/service-name={service}");
             let objects = self.installation.api.list(&(metallb::collection(resource) + &selector))?;
-            let found: Vec<&Value> = objects.iter().filter_map(|object| object.get("status")).collect();
+            let statuses: Vec<&Value> = objects.iter().filter_map(|object| object.get("status")).collect();
             ensure!(
-                found.len() == expected.len() && expected.iter().all(|status| found.contains(&status)),
-                "{found:?}"
+                statuses.len() == expected.len() && expected.iter().all(|status| statuses.contains(&status)),
+                "the status objects have {statuses:?}"
             );
             Ok(())
         })
@@ -301,6 +257,7 @@ impl Fixture {
         self.wait_status("servicel2statuses", "web", &[status])
     }
 
+    /// MetalLB's status objects and pool metrics reflect the announcements.
     fn status(&self, cluster: &Cluster) -> Result<()> {
         self.wait_l2_status()?;
         let expected = [bgp_status("n1", "near-leaf"), bgp_status("n2", "near-leaf"), bgp_status("n3", "far-leaf")];
@@ -320,12 +277,12 @@ impl Fixture {
 
     /// A shared address has one owner, and stays up while either Service has an endpoint.
     fn shared_address(&self) -> Result<()> {
-        let mail = create_service(&self.installation, "mail", &[(POOL, "lan"), SHARING_KEY], 25)?;
+        let mail = create_service(&self.installation, "mail", &[(POOL_ANNOTATION, "lan"), SHARING_KEY], 25)?;
         wait_address(&mail, WEB)?;
-        mail.set_endpoints("a", &[])?;
+        mail.set_endpoints(MAIN_SLICE, &[])?;
         wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())?;
-        mail.set_endpoints("a", &[ready_on("n1")])?;
-        self.web.set_endpoints("a", &[ready_on("n2")])?;
+        mail.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+        self.web.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
         mail.delete()?;
         wait::holds("the shared address", Duration::from_millis(500), || self.expect_served())
     }
@@ -335,15 +292,15 @@ impl Fixture {
         let api = &self.installation.api;
         api.apply(&pool("routed", "10.90.0.300/24"))?;
         let events = format!("/api/v1/namespaces/{NAMESPACE}/events");
-        wait_warning("the pool", || api.events(&events, "IPAddressPool", "routed"), "10.90.0.300")?;
+        wait_warning(|| api.events(&events, "IPAddressPool", "routed"), "10.90.0.300")?;
         let tagged = json!({"ipAddressPools": ["routed"], "communities": ["65000:9"]});
         api.apply(&object("BGPAdvertisement", "routed", tagged))?;
 
-        let service = create_service(&self.installation, "later", &[(POOL, "routed")], 80)?;
-        wait_address(&service, Ipv4Addr::new(10, 90, 0, 2))?;
+        let service = create_service(&self.installation, "later", &[(POOL_ANNOTATION, "routed")], 80)?;
+        wait_address(&service, ROUTED_SECOND)?;
         wait::until("the new community", TIMEOUT, || {
-            let path = self.far_leaf.best("10.90.0.2/32")?.context("no route")?;
-            ensure!(path.communities.contains("65000:9"), "{path:?}");
+            let path = self.far_leaf.best(&format!("{ROUTED_SECOND}/32"))?.context("no route")?;
+            ensure!(path.communities.contains("65000:9"), "the path is {path:?}");
             Ok(())
         })?;
         service.delete()?;
@@ -351,6 +308,7 @@ impl Fixture {
         self.wait_served()
     }
 
+    /// Another node answers ARP within a second after the owner is cut off from all networks.
     fn failover(&self, cluster: &mut Cluster) -> Result<()> {
         let owner = wait_l2_owner(&self.observer, WEB)?;
         let responders = Responders::watch(&mut cluster.site, vec![WEB])?;
@@ -358,7 +316,7 @@ impl Fixture {
         cluster.site.lab.cut_all(&[cluster.site.node(owner)?.clone()], &[Net::Data, Net::Management])?;
         let outcome = wait::until("another node to answer", TIMEOUT, || {
             let is_taken_over =
-                responders.since(from)?.iter().any(|sample| sample.nodes.iter().any(|node| *node != owner));
+                responders.since(from)?.iter().flat_map(|sample| &sample.nodes).any(|node| *node != owner);
             ensure!(is_taken_over, "none does");
             Ok(())
         });
@@ -373,6 +331,7 @@ impl Fixture {
         self.wait_l2_status()
     }
 
+    /// The Services stay announced while no node reaches an API server.
     fn api_outage(&self, cluster: &Cluster) -> Result<()> {
         let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {} drop; }}", apiserver::PORT);
         let nodes = &cluster.site.lab.nodes;
@@ -388,8 +347,8 @@ impl Fixture {
 
     /// After a restart, a waiting Service does not take an address that another has.
     fn restart_with_pending_service(&mut self, cluster: &mut Cluster) -> Result<()> {
-        let pending = create_service(&self.installation, "a-pending", &[(POOL, "lan")], 80)?;
-        wait_warning("the Service", || pending.events(), "lan")?;
+        let pending = create_service(&self.installation, "a-pending", &[(POOL_ANNOTATION, "lan")], 80)?;
+        wait_warning(|| pending.events(), "lan")?;
         for vipcast in &self.vipcasts {
             vipcast.terminate(TIMEOUT)?;
         }
@@ -403,6 +362,7 @@ impl Fixture {
         self.expect_addresses()
     }
 
+    /// Fails unless both Services still have their first addresses.
     fn expect_addresses(&self) -> Result<()> {
         self.web.wait_status(&[&WEB.to_string()], Duration::ZERO)?;
         self.routed.wait_status(&[&ROUTED.to_string()], Duration::ZERO)
@@ -417,14 +377,14 @@ impl Fixture {
         wait::holds("the Services without pools", Duration::from_secs(1), || self.expect_served())?;
         api.apply(&pool("renamed", "10.90.0.1-10.90.0.9"))?;
         let service = create_service(&self.installation, "newcomer", &[], 80)?;
-        wait_address(&service, Ipv4Addr::new(10, 90, 0, 2))?;
+        wait_address(&service, ROUTED_SECOND)?;
 
         self.installation.delete_crds()?;
         wait::holds("the addresses without CRDs", Duration::from_secs(2), || self.expect_addresses())?;
         self.installation.install_crds(Crds::Vipcast)?;
         configuration().iter().try_for_each(|object| api.apply(object))?;
-        let service = create_service(&self.installation, "last", &[(POOL, "routed")], 80)?;
-        wait_address(&service, Ipv4Addr::new(10, 90, 0, 3))?;
+        let service = create_service(&self.installation, "last", &[(POOL_ANNOTATION, "routed")], 80)?;
+        wait_address(&service, ROUTED_THIRD)?;
         self.wait_served()?;
         self.expect_addresses()
     }

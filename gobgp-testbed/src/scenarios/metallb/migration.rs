@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use self::guide::Guide;
-use self::traffic::{BGP_CLUSTER, Traffic};
+use self::traffic::{BGP_CLUSTER, Program, Traffic};
 use super::{connection, wait_routes};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -38,6 +38,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     outcome.and(migration.clean_up())
 }
 
+/// The guide, and the cluster and router that it is applied to.
 struct Migration {
     guide: Guide,
     installation: Installation,
@@ -51,6 +52,7 @@ struct Metallb {
 }
 
 impl Migration {
+    /// Installs MetalLB, migrates to vipcast and rolls back. Every command of the guide must have run by then.
     fn there_and_back(&mut self, cluster: &mut Cluster) -> Result<()> {
         self.install()?;
         let selectors = self.selectors()?;
@@ -97,6 +99,8 @@ impl Migration {
         Ok(Metallb { controller, speakers })
     }
 
+    /// Follows the guide from MetalLB to vipcast, and returns vipcast's processes. Each `guide.run` selects a command
+    /// block by a fragment of its text.
     fn migrate(&mut self, cluster: &Cluster, metallb: Metallb, traffic: &Traffic) -> Result<Vec<Process>> {
         let vipcasts = traffic.measure("starting vipcast", || {
             println!("{}", self.guide.run_check()?);
@@ -108,7 +112,7 @@ impl Migration {
 
         traffic.measure("L2 to vipcast", || {
             self.guide.run("l2advertisements vipcast")?;
-            traffic.wait_bound(cluster, true)
+            traffic.wait_served_by(cluster, Program::Vipcast)
         })?;
         traffic.measure("BGP to vipcast", || self.hand_over_sessions("\"$NODE\" vipcast"))?;
 
@@ -122,6 +126,7 @@ impl Migration {
         Ok(vipcasts)
     }
 
+    /// Follows the guide back, and returns MetalLB's processes.
     fn roll_back(&mut self, cluster: &Cluster, vipcasts: &[Process], traffic: &Traffic) -> Result<Metallb> {
         let speakers = traffic.measure("starting MetalLB", || {
             self.guide.run("-f metallb-values.yaml")?;
@@ -133,7 +138,7 @@ impl Migration {
 
         traffic.measure("L2 to MetalLB", || {
             self.guide.run("l2advertisements back")?;
-            traffic.wait_bound(cluster, false)
+            traffic.wait_served_by(cluster, Program::Metallb)
         })?;
         traffic.measure("BGP to MetalLB", || self.hand_over_sessions("\"$NODE\" back"))?;
 
@@ -190,6 +195,7 @@ impl Migration {
         Ok(())
     }
 
+    /// Identifies each node's session with the router.
     fn connections(&self) -> Result<Vec<String>> {
         (1..=3).map(|number| connection(&self.router, number)).collect()
     }

@@ -1,11 +1,25 @@
 //! VIPs on recreated interfaces, bridges, VLANs and bonds.
 
-use super::*;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{PING_INTERVAL, start_nodes};
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::{Net, node_ipv4};
 use crate::outcome::timing;
 use crate::parts::machine;
+use crate::parts::probe::Probe;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{management_address, neighbor_host, print_timing};
+use crate::{clock, lan, paths, wait};
 
+const BRIDGE: &str = "br-lan";
+
+/// The leader's LAN interface is deleted and created again. The VIP must come back without a restart.
 pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
-    let mut lan = start(cluster, Vec::new())?;
+    let mut lan = start_nodes(cluster, Vec::new())?;
     let holder = lan.settle(Duration::ZERO)?;
     let probe = lan.start_probe(lan::vip())?;
     probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
@@ -16,41 +30,43 @@ pub(super) fn interface_recreated(cluster: &mut Cluster) -> Result<()> {
     cluster.site.lab.renew_uplink(&node, holder)?;
 
     let from = clock::now();
-    let next = wait::until("an answer", TIMEOUT, || {
+    let reply = wait::until("an answer", TIMEOUT, || {
         let replies = probe.replies()?;
         replies.iter().find(|reply| reply.sent > from).copied().context("no reply yet")
     })?;
-    print_timing("interface recreated to first reply", next.received - from);
+    print_timing("interface recreated to first reply", reply.received - from);
     lan.settle(Duration::ZERO).map(drop)
 }
 
+/// Moves n1's uplink and address to a bridge, runs [`serve_on_bridge`], and restores the uplink.
 pub(super) fn bridge(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let uplink = Net::Data.device();
-    let port = "br-lan";
-    let node_ip = Net::Data.v4(11);
-    node.ip(&format!("link add {port} type bridge"))?;
-    node.ip(&format!("link set {uplink} master {port}"))?;
-    node.ip(&format!("link set {port} up"))?;
-    node.ip(&format!("address del {node_ip}/24 dev {uplink}"))?;
-    node.ip(&format!("address add {node_ip}/24 dev {port}"))?;
 
-    let outcome = serve_on_bridge(cluster, &node, port);
-    node.ip(&format!("link del {port}"))?;
+    let node_ip = node_ipv4(1);
+    node.ip(&format!("link add {BRIDGE} type bridge"))?;
+    node.ip(&format!("link set {uplink} master {BRIDGE}"))?;
+    node.ip(&format!("link set {BRIDGE} up"))?;
+    node.ip(&format!("address del {node_ip}/24 dev {uplink}"))?;
+    node.ip(&format!("address add {node_ip}/24 dev {BRIDGE}"))?;
+
+    let outcome = serve_on_bridge(cluster, &node);
+    node.ip(&format!("link del {BRIDGE}"))?;
     cluster.site.lab.renew_uplink(&node, 1)?;
     outcome
 }
 
-fn serve_on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()> {
-    let neighbor = cluster.site.host("neighbour", 70)?;
-    let spec = cluster.lan_spec(1, port)?.flag("address", lan::vip()).flag("vipSubnet", 24);
+/// A VIP with the LAN's prefix length stays up, and does not displace the node's address as the primary one.
+fn serve_on_bridge(cluster: &mut Cluster, node: &Host) -> Result<()> {
+    let neighbor = neighbor_host(&mut cluster.site)?;
+    let spec = cluster.lan_spec(1, BRIDGE)?.flag("address", lan::vip()).flag("vipSubnet", 24);
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let probe = Probe::start(&neighbor, lan::vip(), Duration::from_millis(10))?;
+    let probe = Probe::start(&neighbor, lan::vip(), PING_INTERVAL)?;
 
     // An address left by an earlier scenario may still answer, so check the bridge first.
     wait::until("the address on the bridge", TIMEOUT, || {
-        let output = node.ip(&format!("-4 address show dev {port}"))?;
-        ensure!(output.contains(&format!("{}/24", lan::vip())), "{output}");
+        let output = node.ip(&format!("-4 address show dev {BRIDGE}"))?;
+        ensure!(output.contains(&format!("{}/24", lan::vip())), "the output is {output}");
         Ok(())
     })?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
@@ -62,20 +78,20 @@ fn serve_on_bridge(cluster: &mut Cluster, node: &Host, port: &str) -> Result<()>
     timing!(outage < Duration::from_millis(200), "the outage lasted {outage:?}");
 
     // Remove and restore the node's address, as a DHCP client may. It must be primary again and outlive the VIP.
-    let node_ip = Net::Data.v4(11);
-    node.ip(&format!("address del {node_ip}/24 dev {port}"))?;
-    wait::until("the VIP to remain without the node's address", TIMEOUT, || node.expect_bound(port, lan::vip()))?;
-    node.ip(&format!("address add {node_ip}/24 dev {port}"))?;
-    let primary = node.ip(&format!("-4 address show dev {port} primary to {node_ip}"))?;
+    let node_ip = node_ipv4(1);
+    node.ip(&format!("address del {node_ip}/24 dev {BRIDGE}"))?;
+    wait::until("the VIP to remain without the node's address", TIMEOUT, || node.expect_bound(BRIDGE, lan::vip()))?;
+    node.ip(&format!("address add {node_ip}/24 dev {BRIDGE}"))?;
+    let primary = node.ip(&format!("-4 address show dev {BRIDGE} primary to {node_ip}"))?;
     ensure!(primary.contains(&node_ip.to_string()), "the node's address is not primary: {primary}");
 
     vipcast.term()?;
     vipcast.wait_exit(TIMEOUT)?;
-    node.expect_bound(port, node_ip.into())
+    node.expect_bound(BRIDGE, node_ip.into())
 }
 
 /// Builds a VLAN on a bridge that holds a pod and a bond of two links to a switch, and pings the VIP from that VLAN.
-const BOND: &str = "\
+const BOND_SCRIPT: &str = "\
 set -e
 heard() { ip netns exec lan ping -qc 1 -W 1 192.168.50.75 >/dev/null; }
 ip link set lo up
@@ -125,8 +141,9 @@ echo \"seen: vipcast ended with $?\"
 heard || echo 'seen: nobody answers'
 ";
 
+/// Runs [`BOND_SCRIPT`] in a virtual machine, and compares what it reports in lines that start with `seen:`.
 pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
-    let health_url = format!("https://{}:6443/readyz", Net::Management.v4(11));
+    let health_url = format!("https://{}:6443/readyz", management_address(1));
     let spec = cluster
         .lan_spec(1, "br1.100")?
         .flag("address", "192.168.50.75")
@@ -135,9 +152,10 @@ pub(super) fn vlan_on_bond(cluster: &mut Cluster) -> Result<()> {
 
     let program = paths::vipcast()?.display().to_string();
     let args = spec.args().join(" ");
-    let script = BOND.replace("$ARGS", &args).replace("$PROGRAM", &program);
+    let script = BOND_SCRIPT.replace("$ARGS", &args).replace("$PROGRAM", &program);
     let machine = machine::start(cluster.site.node(1)?, &script)?;
     machine.wait_exit(Duration::from_secs(120))?;
+
     let expected = [
         "br1.100 192.168.50.75/32",
         "it answers by the other link",

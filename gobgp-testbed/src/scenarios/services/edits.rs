@@ -1,23 +1,45 @@
 //! Pool addresses survive restarts and edits, and unusable addresses are never assigned.
 
-use super::lan::{lan_spec, wait_owner};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::observe::wait_owner;
 use super::pool::POOL;
-use super::*;
+use super::{SERVICES_LEASE, lan_address, lan_spec};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::Net;
 use crate::outcome::timing;
-use crate::parts::service::{SERVICES as DEFAULT_NAMESPACE, ready_on};
-use crate::scenarios::expect::Undo;
+use crate::parts::api::Api;
+use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_NAMESPACE, Service, ready_on};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, Undo, neighbor_host, timed};
+use crate::wait;
 
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
+/// The pool's only IPv6 address.
 const IPV6_ADDRESS: &str = "fd90::1";
 
-fn lan(host: u8) -> String {
-    Net::Data.v4(host).to_string()
+/// The host numbers of the pool's IPv4 addresses, in the order in which they are allocated.
+const POOL_FIRST: u8 = 130;
+const POOL_SECOND: u8 = 131;
+const POOL_THIRD: u8 = 132;
+const POOL_FOURTH: u8 = 133;
+const POOL_LAST: u8 = 139;
+
+/// An address in the nodes' LAN, as it appears in a Service.
+fn lan_ip(host: u8) -> String {
+    lan_address(host).to_string()
 }
 
 fn ports(port: u16) -> Value {
     json!([{"name": "http", "protocol": "TCP", "port": port}])
 }
 
+/// A Service without a selector or a requested address.
 fn manifest(metadata: &Value, port: u16) -> Value {
     let spec = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports(port)});
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
@@ -27,44 +49,48 @@ fn manifest(metadata: &Value, port: u16) -> Value {
 fn wait_allocated(service: &Service, addresses: &[&str]) -> Result<()> {
     wait::until(&format!("{} to be annotated with {addresses:?}", service.name), TIMEOUT * 2, || {
         let object = service.object()?;
-        let found = object.pointer("/metadata/annotations").and_then(|all| all.get(ADDRESSES));
-        ensure!(found == Some(&json!(addresses.join(","))), "the annotation is {found:?}");
+        let annotation = object.pointer("/metadata/annotations").and_then(|all| all.get(ADDRESSES));
+        ensure!(annotation == Some(&json!(addresses.join(","))), "the annotation is {annotation:?}");
         Ok(())
     })?;
     service.wait_status(addresses, TIMEOUT)
 }
 
+/// Waits until the Service is refused this address, and has none in its status.
 fn wait_refused(service: &Service, address: &str, reason: &str) -> Result<()> {
     service.wait_event(&format!("Warning Refused: {address} {reason}; choose a different address"), TIMEOUT)?;
     service.wait_status(&[], TIMEOUT)
 }
 
+/// The Service `web` keeps its pool address through a restart of vipcast and through edits, and it is never unbound.
 pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     api.grant_events()?;
-    let data = json!({"range-global": format!("{}\n{} - {}\n{IPV6_ADDRESS}\n", lan(130), lan(131), lan(139))});
-    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": data}))?;
+    let range = format!("{} - {}", lan_ip(POOL_SECOND), lan_ip(POOL_LAST));
+    let pool = json!({"range-global": format!("{}\n{range}\n{IPV6_ADDRESS}\n", lan_ip(POOL_FIRST))});
+    api.create(POOL, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "kubevip"}, "data": pool}))?;
 
+    // A waiting Service gets its address as soon as there is a leader.
     let spec = lan_spec(cluster, 1)?.flag("servicesPool", "kubevip");
     let older = Service::create(&api, "older", &[], &json!({"ports": ports(81)}))?;
-    let first = cluster.site.vipcast(1, &spec)?;
-    wait::until("the Services lease", TIMEOUT, || {
-        api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("no Lease")
-    })?;
-    let elapsed = timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan(130)]))?;
+    let first_process = cluster.site.vipcast(1, &spec)?;
+    wait::until("the Services lease", TIMEOUT, || api.lease_at(SERVICES_LEASE)?.context("no Lease"))?;
+    let elapsed =
+        timed("lease creation to first allocation", || Ok(()), || wait_allocated(&older, &[&lan_ip(POOL_FIRST)]))?;
     timing!(elapsed < Duration::from_secs(1), "the first allocation took {elapsed:?}");
 
     let web = Service::create(&api, "web", &[], &json!({}))?;
-    let address = lan(131);
-    web.set_endpoints("a", &[ready_on("n1")])?;
+    let address = lan_ip(POOL_SECOND);
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     wait_allocated(&web, &[&address])?;
 
     // Sharing web's address frees a lower one, which a new allocation would choose.
     older.patch(&json!({"spec": {"loadBalancerIP": address}}))?;
     wait_allocated(&older, &[&address])?;
 
-    first.term()?;
-    first.wait_exit(TIMEOUT)?;
+    // The next process has only the Services to learn the assignments from.
+    first_process.term()?;
+    first_process.wait_exit(TIMEOUT)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let ip: IpAddr = address.parse()?;
     vipcast.wait_log(&event("garp_sent"), TIMEOUT)?;
@@ -92,38 +118,40 @@ pub(super) fn edits(cluster: &mut Cluster) -> Result<()> {
     api.delete(&format!("{POOL}/kubevip"))
 }
 
-/// Another load balancer has .130 and another host has .132.
+/// Addresses that another load balancer or host has, and the subnet's broadcast address, are refused or skipped.
 fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
     Service::create(api, "foreign", &[], &json!({"loadBalancerClass": "metallb.io/metallb"}))?;
-    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan(130), "ipMode": "VIP"}]}}});
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": lan_ip(POOL_FIRST), "ipMode": "VIP"}]}}});
     api.merge(&format!("{DEFAULT_NAMESPACE}/foreign/status"), &status)?;
-    let taken = Service::at(api, "taken", &lan(130))?;
-    wait_refused(&taken, &lan(130), "is assigned to default/foreign by another load balancer")?;
-    let broadcast = Service::at(api, "broadcast", &lan(255))?;
-    wait_refused(&broadcast, &lan(255), "is the broadcast address of a node's subnet")?;
+    let taken = Service::at(api, "taken", &lan_ip(POOL_FIRST))?;
+    wait_refused(&taken, &lan_ip(POOL_FIRST), "is assigned to default/foreign by another load balancer")?;
+    let broadcast = Service::at(api, "broadcast", &lan_ip(255))?;
+    wait_refused(&broadcast, &lan_ip(255), "is the broadcast address of a node's subnet")?;
 
-    let neighbor = cluster.site.host("neighbour", 70)?;
-    let change = |verb: &str| format!("address {verb} {}/24 dev {}", lan(132), Net::Data.device());
-    let _occupied = Undo::ip(&neighbor, &change("add"), &change("del"))?;
+    // The allocator skips an address that a host on the LAN answers for.
+    let neighbor = neighbor_host(&mut cluster.site)?;
+    let _occupied = Undo::address(&neighbor, &format!("{}/24", lan_ip(POOL_THIRD)), Net::Data.device())?;
     let next = Service::create(api, "next", &[], &json!({}))?;
-    next.set_endpoints("a", &[ready_on("n1")])?;
-    wait_allocated(&next, &[&lan(133)])?;
-    wait_owner(cluster, lan(133).parse()?).map(drop)
+    next.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    wait_allocated(&next, &[&lan_ip(POOL_FOURTH)])?;
+    wait_owner(cluster, lan_address(POOL_FOURTH)).map(drop)
 }
 
 /// Strict mode refuses new addresses outside the pool, and sharing across namespaces without the owner's consent.
 fn strict(api: &Api) -> Result<()> {
-    let outside = lan(140);
-    let shared = lan(139);
+    let outside = lan_ip(POOL_LAST + 1);
+    let shared = lan_ip(POOL_LAST);
     let existing = Service::at(api, "existing", &outside)?;
     existing.wait_status(&[&outside], TIMEOUT)?;
     api.merge(&format!("{POOL}/kubevip"), &json!({"data": {"strict": "true"}}))?;
 
+    // An address outside the pool stays with a Service that has it, but no other Service gets one.
     let reason = "is outside pool range-global (strict mode)";
     let remedy = "add it to the pool or choose a different address";
     existing.wait_event(&format!("Warning Refused: {outside} {reason} but stays assigned; {remedy}"), TIMEOUT)?;
-    wait_refused(&Service::at(api, "outside", &lan(141))?, &lan(141), reason)?;
+    wait_refused(&Service::at(api, "outside", &lan_ip(POOL_LAST + 2))?, &lan_ip(POOL_LAST + 2), reason)?;
 
+    // Sharing across namespaces needs an annotation on the Service that has the address.
     let owner = format!("{OTHER_NAMESPACE}/owner");
     api.create(OTHER_NAMESPACE, &manifest(&json!({"name": "owner", "annotations": {ADDRESSES: shared}}), 443))?;
     wait::until("the owner to have its address", TIMEOUT, || {

@@ -1,72 +1,49 @@
-//! Services in ARP mode.
+//! The owner of a Service in ARP mode: election, handover and failover.
 
+use std::net::IpAddr;
+use std::rc::Rc;
 use std::thread::sleep;
+use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
 
-use super::*;
-use crate::host::Host;
+use super::observe::{expect_bound_on, owners, wait_bound_on, wait_host, wait_owner};
+use super::{CONTROL_PLANE_HOST, WEB_HOST, lan_address, lan_spec};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::Net;
 use crate::lan::AddressMonitor;
-use crate::parts::service::ready_on;
-use crate::scenarios::expect::Undo;
+use crate::parts::api::LEASE;
+use crate::parts::probe::Probe;
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, dual_stack, neighbor_host, policy_local, print_timing, wait_first_reply};
+use crate::{clock, wait};
 
-/// Configures a node that announces Services by ARP.
-pub(super) fn lan_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
-    let spec = cluster.spec(number, &[])?.without("bgp").without("address").without("controlplane");
-    Ok(spec.switch("arp").switch("services").flag("interface", Net::Data.device()))
-}
-
-/// Returns the nodes that have the address on their LAN interface.
-pub(super) fn owners(cluster: &Cluster, address: IpAddr) -> Result<Vec<u8>> {
-    let mut owners = Vec::new();
-    for number in 1..=3 {
-        if cluster.site.node(number)?.addresses(Net::Data.device())?.contains(&address) {
-            owners.push(number);
-        }
-    }
-
-    Ok(owners)
-}
-
-/// Waits until exactly one node has the address, and returns it.
-pub(super) fn wait_owner(cluster: &Cluster, address: IpAddr) -> Result<u8> {
-    wait::until(&format!("one node to have {address}"), TIMEOUT, || match owners(cluster, address)?[..] {
-        [owner] => Ok(owner),
-        ref nodes => bail!("the address is bound on {nodes:?}"),
-    })
-}
-
-/// Waits until the Service's `vipHost` annotation names this node.
-pub(super) fn wait_host(service: &Service, number: u8) -> Result<()> {
-    wait::until(&format!("the Service to name n{number}"), TIMEOUT, || {
-        let object = service.object()?;
-        let host = object.pointer("/metadata/annotations/kube-vip.io~1vipHost").and_then(Value::as_str);
-        ensure!(host == Some(&format!("n{number}")), "got {host:?}");
-        Ok(())
-    })
-}
-
-pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
-    let neighbor = cluster.site.host("neighbour", 70)?;
-    let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
-    let address = IpAddr::V4(Net::Data.v4(76));
+/// One node serves both addresses of a dual-stack Service, through the loss of the control-plane lease, a crash and a
+/// change of address.
+pub(super) fn one_owner(cluster: &mut Cluster) -> Result<()> {
+    let neighbor = neighbor_host(&mut cluster.site)?;
+    let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
+    let address = lan_address(WEB_HOST);
     let api = cluster.api(1)?;
     api.grant_events()?;
 
-    let ipv6 = IpAddr::V6(Net::Data.v6(76));
-    let families = json!({"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]});
-    let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{address},{ipv6}"))], &families)?;
-    web.set_endpoints("a", &[ready_on("n3")])?;
+    let ipv6 = IpAddr::V6(Net::Data.v6(WEB_HOST));
+    let web = Service::create(&api, "web", &[(ADDRESSES, &format!("{address},{ipv6}"))], &dual_stack())?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     web.set_endpoints6("six", &[ready_on("n3")])?;
 
-    let policy = json!({"externalTrafficPolicy": "Local"});
-    let unservable = Service::create(&api, "far", &[(ADDRESSES, &Net::Data.v4(77).to_string())], &policy)?;
-    unservable.set_endpoints("a", &[ready_on("n9")])?;
+    // The only endpoint of this Service is on a node without vipcast.
+    let unservable_ip = lan_address(WEB_HOST + 1).to_string();
+    let unservable = Service::create(&api, "far", &[(ADDRESSES, &unservable_ip)], &policy_local())?;
+    unservable.set_endpoints(MAIN_SLICE, &[ready_on("n9")])?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
-        let spec = lan_spec(cluster, number)?.switch("controlplane").flag("address", control_plane_vip);
-        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+        vipcasts.push(start_with_control_plane(cluster, number, control_plane_vip)?);
     }
 
     let holder = wait_owner(cluster, address)?;
@@ -87,9 +64,10 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     ensure!(probe.lost(from)? == 0, "{} pings to the Service were lost", probe.lost(from)?);
 
     let reason = "externalTrafficPolicy is Local and the endpoints are on n9; run vipcast there, or move the pods";
-    unservable.wait_event(&format!("Warning NotServed: no node can serve {}: {reason}", Net::Data.v4(77)), TIMEOUT)?;
+    unservable.wait_event(&format!("Warning NotServed: no node can serve {unservable_ip}: {reason}"), TIMEOUT)?;
     unservable.delete()?;
 
+    // After a crash of the owner, another node takes both addresses over.
     let from = clock::now();
     vipcasts.get(usize::from(holder) - 1).context("no vipcast")?.kill();
     let next = wait::until("another node to take over", TIMEOUT, || {
@@ -101,110 +79,32 @@ pub(super) fn lan(cluster: &mut Cluster) -> Result<()> {
     wait_host(&web, next)?;
 
     let probe6 = Probe::start(&neighbor, ipv6, Duration::from_millis(20))?;
-    wait::until("an answer by IPv6", TIMEOUT, || probe6.replies()?.first().copied().context("no reply yet"))?;
+    wait_first_reply(&probe6)?;
     print_timing("Service outage after SIGKILL", probe.longest_gap(from, clock::now())?);
 
-    let other = IpAddr::V4(Net::Data.v4(79));
-    web.set_address(Some(&format!("{other},{ipv6}")))?;
-    wait_gone(cluster, address)?;
-    web.wait_status(&[&other.to_string(), &ipv6.to_string()], TIMEOUT)?;
-    let both = [wait_owner(cluster, other)?, wait_owner(cluster, ipv6)?];
-    ensure!(both == [next; 2], "n{next} does not have both addresses");
+    change_ipv4_address(cluster, &web, [address, ipv6], next)
+}
+
+/// Replaces the Service's IPv4 address, which must go to the node that has its IPv6 address. Then deletes the Service.
+fn change_ipv4_address(cluster: &Cluster, web: &Service, [old_ip, ipv6]: [IpAddr; 2], owner: u8) -> Result<()> {
+    let new_ip = lan_address(79);
+    web.set_address(Some(&format!("{new_ip},{ipv6}")))?;
+    wait_bound_on(cluster, old_ip, &[])?;
+    web.wait_status(&[&new_ip.to_string(), &ipv6.to_string()], TIMEOUT)?;
+    let both = [wait_owner(cluster, new_ip)?, wait_owner(cluster, ipv6)?];
+    ensure!(both == [owner; 2], "n{owner} does not have both addresses");
 
     web.delete()?;
-    wait_gone(cluster, other)
+    wait_bound_on(cluster, new_ip, &[])
 }
 
-/// Waits until no node has the address.
-fn wait_gone(cluster: &Cluster, address: IpAddr) -> Result<()> {
-    wait::until(&format!("{address} to be gone"), TIMEOUT, || {
-        let bound_on = owners(cluster, address)?;
-        ensure!(bound_on.is_empty(), "the address is bound on {bound_on:?}");
-        Ok(())
-    })
-}
-
-/// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
-pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
-    let other_host = cluster.site.host("neighbour", 70)?;
-    let control_plane_vip = IpAddr::V4(Net::Data.v4(75));
-    let foreign_ip = IpAddr::V4(Net::Data.v4(78));
-    let change = |verb: &str| format!("address {verb} {foreign_ip}/24 dev {}", Net::Data.device());
-    let conflict = Undo::ip(&other_host, &change("add"), &change("del"))?;
-    let api = cluster.api(1)?;
-    api.grant_events()?;
-
-    // Two vipcasts run on the first node, as a static pod and a DaemonSet would.
-    let control = lan_spec(cluster, 1)?.without("services").switch("controlplane").flag("address", control_plane_vip);
-    let control = control.start_as("control-plane", cluster.site.node(1)?)?;
-    wait_owner(cluster, control_plane_vip)?;
-
-    let first = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
-    let lease = format!("{LEASES}/plndr-svcs-lock");
-    wait::until("n1 to hold the Services lease with nothing unserved", TIMEOUT, || {
-        let lease = api.lease_at(&lease)?.context("there is no Lease")?;
-        ensure!(lease.holder() == "n1" && lease.annotation("vipcast.io/unserved").is_none(), "{lease:?}");
-        Ok(())
-    })?;
-
-    let foreign_service = ready_service(&api, "theirs", foreign_ip)?;
-    let vip_service = ready_service(&api, "plane", control_plane_vip)?;
-    wait_refused(&foreign_service, "--arpTakeAddress")?;
-    wait_refused(&vip_service, "in use by another vipcast on this node")?;
-
-    let second = lan_spec(cluster, 2)?.start_as("services", cluster.site.node(2)?)?;
-    first.kill();
-    for address in [control_plane_vip, foreign_ip] {
-        second.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), TIMEOUT)?;
-    }
-
-    for vipcast in [&first, &second] {
-        vipcast.never_logged(&event("address_bound"))?;
-    }
-
-    ensure!(wait_owner(cluster, control_plane_vip)? == 1, "the control plane lost its virtual IP");
-
-    drop(conflict);
-    control.term()?;
-    for (service, address) in [(&foreign_service, foreign_ip), (&vip_service, control_plane_vip)] {
-        ensure!(wait_owner(cluster, address)? == 2, "n2 does not own {address}");
-        service.wait_status(&[&address.to_string()], TIMEOUT)?;
-        service.delete()?;
-    }
-
-    // The node has bound the address before, but the other host has taken it back since.
-    wait_gone(cluster, foreign_ip)?;
-    let _conflict = Undo::ip(&other_host, &change("add"), &change("del"))?;
-    let later = ready_service(&api, "later", foreign_ip)?;
-    wait_refused(&later, "--arpTakeAddress")?;
-    ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
-    later.delete()
-}
-
-/// Creates a Service with a ready endpoint on n3.
-fn ready_service(api: &Api, name: &str, address: IpAddr) -> Result<Service> {
-    let service = Service::at(api, name, &address.to_string())?;
-    service.set_endpoints("a", &[ready_on("n3")])?;
-    Ok(service)
-}
-
-/// Waits until the Service is refused for this reason and has no address in its status.
-fn wait_refused(service: &Service, reason: &str) -> Result<()> {
-    wait::until("an Event that names the address owner", TIMEOUT, || {
-        let events = service.events()?;
-        let is_refused = events.iter().any(|event| event.starts_with("Warning Refused: ") && event.contains(reason));
-        ensure!(is_refused, "the Events are {events:#?}");
-        Ok(())
-    })?;
-    service.wait_status(&[], TIMEOUT)
-}
-
+/// n1 holds both leases and three addresses on two LANs. It hands them over to n2, which is then killed.
 pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     // Each probe needs its own host, because ping receives the replies to every other ping on that host.
     let ops = cluster.site.lab.ops.clone();
-    let hosts = [cluster.site.host("neighbour", 70)?, cluster.site.host("neighbour2", 71)?, ops];
-    let all = [Net::Data.v4(75), Net::Data.v4(76), Net::Management.v4(77)].map(IpAddr::V4);
-    let [control_plane_vip, address, other_lan_ip] = all;
+    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", 71)?, ops];
+    let vips = [lan_address(CONTROL_PLANE_HOST), lan_address(WEB_HOST), Net::Management.v4(77).into()];
+    let [control_plane_vip, address, other_lan_ip] = vips;
     let api = cluster.api(1)?;
     let other_lan_ip = other_lan_ip.to_string();
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
@@ -215,10 +115,10 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
         Service::create(&api, "apart", &other_lan_annotations, &json!({}))?,
     ];
     for service in &services {
-        service.set_endpoints("a", &[ready_on("n1"), ready_on("n2")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n2")])?;
     }
 
-    let first = start_with_control_plane(cluster, 1, control_plane_vip)?;
+    let n1 = start_with_control_plane(cluster, 1, control_plane_vip)?;
     for address in [control_plane_vip, address] {
         wait_owner(cluster, address)?;
     }
@@ -227,31 +127,32 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
         wait_host(service, 1)?;
     }
 
-    let second = start_with_control_plane(cluster, 2, control_plane_vip)?;
-    wait_candidate(&first, first.start_offset(), "n2")?;
+    let n2 = start_with_control_plane(cluster, 2, control_plane_vip)?;
+    wait_candidate(&n1, n1.start_offset(), "n2")?;
 
-    let probes = hosts.iter().zip(all).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
+    let probes = hosts.iter().zip(vips).map(|(host, address)| Probe::start(host, address, Duration::from_millis(5)));
     let probes = probes.collect::<Result<Vec<_>>>()?;
     for probe in &probes {
         probe.wait_reply(1, Duration::ZERO, TIMEOUT)?;
     }
 
+    // After SIGTERM, all three addresses move without loss.
     let from = clock::now();
-    first.term()?;
-    first.wait_exit(TIMEOUT)?;
-    for (probe, address) in probes.iter().zip(all) {
+    n1.term()?;
+    n1.wait_exit(TIMEOUT)?;
+    for (probe, address) in probes.iter().zip(vips) {
         probe.wait_reply(2, from, TIMEOUT)?;
         print_timing(&format!("{address}: outage"), probe.longest_gap(from, clock::now())?);
         ensure!(probe.lost(from)? == 0, "{} pings to {address} were lost", probe.lost(from)?);
     }
 
     // After SIGKILL, the kernel expires the addresses of both leases before the next leader binds them.
-    let mark = second.log().mark();
+    let mark = n2.log().mark();
     start_with_control_plane(cluster, 1, control_plane_vip)?;
-    wait_candidate(&second, mark, "n1")?;
+    wait_candidate(&n2, mark, "n1")?;
     let killed = clock::now();
-    second.kill();
-    for (probe, address) in probes.iter().zip(all) {
+    n2.kill();
+    for (probe, address) in probes.iter().zip(vips) {
         probe.wait_reply(1, killed, TIMEOUT)?;
         print_timing(&format!("{address}: outage after killing n2"), probe.longest_gap(killed, clock::now())?);
         let dual_owned = monitor.dual_owned_for(address, killed)?;
@@ -261,6 +162,7 @@ pub(super) fn leaving(cluster: &mut Cluster) -> Result<()> {
     services.iter().try_for_each(Service::delete)
 }
 
+/// Starts a node that serves Services and the control-plane VIP `vip`.
 fn start_with_control_plane(cluster: &mut Cluster, number: u8, vip: IpAddr) -> Result<Rc<Process>> {
     let spec = lan_spec(cluster, number)?.switch("controlplane").flag("address", vip);
     cluster.site.vipcast(number, &spec)
@@ -275,21 +177,24 @@ fn wait_candidate(holder: &Process, mark: u64, node: &str) -> Result<()> {
     })
 }
 
+/// With `--servicesElection`, Services spread over nodes that join, and one with policy Local follows its endpoint.
 pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
+    const SERVICE_COUNT: u8 = 16;
+    const IDLE_SECONDS: u64 = 5;
+
     let api = cluster.api(1)?;
-    let address = |number: u8| IpAddr::V4(Net::Data.v4(100 + number));
+    let address = |number: u8| lan_address(100 + number);
     let mut services = Vec::new();
-    for number in 0..16 {
+    for number in 0..SERVICE_COUNT {
         let service = Service::at(&api, &format!("web-{number}"), &address(number).to_string())?;
-        service.set_endpoints("a", &[ready_on("n1")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
         services.push(service);
     }
 
-    let policy = json!({"externalTrafficPolicy": "Local"});
-    let local_address = IpAddr::V4(Net::Data.v4(99));
+    let local_address = lan_address(99);
     let first_address = address(0);
-    let local = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy)?;
-    local.set_endpoints("a", &[ready_on("n3")])?;
+    let local = Service::create(&api, "local", &[(ADDRESSES, &local_address.to_string())], &policy_local())?;
+    local.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     for number in 1..=3 {
         let spec = lan_spec(cluster, number)?.switch("servicesElection");
         cluster.site.vipcast(number, &spec)?;
@@ -300,77 +205,28 @@ pub(super) fn per_service_election(cluster: &mut Cluster) -> Result<()> {
 
     let start = clock::now();
     wait::until("each node to serve some Services", TIMEOUT * 3, || {
-        let owners = (0..16).map(|number| owners(cluster, address(number))).collect::<Result<Vec<_>>>()?;
+        let owners = (0..SERVICE_COUNT).map(|number| owners(cluster, address(number))).collect::<Result<Vec<_>>>()?;
         let counts = [1, 2, 3].map(|node| owners.iter().filter(|nodes| nodes[..] == [node]).count());
-        ensure!(counts.iter().all(|count| *count > 0) && counts.iter().sum::<usize>() == 16, "{counts:?}");
+        ensure!(counts.iter().all(|count| *count > 0), "the nodes serve {counts:?} Services");
+        ensure!(counts.iter().sum::<usize>() == usize::from(SERVICE_COUNT), "only {counts:?} have one owner");
         println!("    figure: Services on n1, n2, n3: {counts:?}");
         Ok(())
     })?;
     print_timing("spread over the nodes after", clock::since(start));
-    wait_sole_owner(cluster, local_address, 3, TIMEOUT)?;
+    wait_bound_on(cluster, local_address, &[3])?;
 
     let before = total_requests(cluster)?;
-    sleep(Duration::from_secs(5));
+    sleep(Duration::from_secs(IDLE_SECONDS));
     let after = total_requests(cluster)?;
-    println!("    figure: total API requests per second: {}", (after - before) / 5);
+    println!("    figure: total API requests per second: {}", (after - before) / IDLE_SECONDS);
 
-    local.set_endpoints("a", &[ready_on("n2")])?;
-    wait_sole_owner(cluster, local_address, 2, TIMEOUT * 2)?;
+    local.set_endpoints(MAIN_SLICE, &[ready_on("n2")])?;
+    wait::until("the address to follow the endpoint", TIMEOUT * 2, || expect_bound_on(cluster, local_address, &[2]))?;
     local.delete()?;
     services.iter().try_for_each(Service::delete)
-}
-
-fn wait_sole_owner(cluster: &Cluster, address: IpAddr, node: u8, within: Duration) -> Result<()> {
-    wait::until(&format!("{address} to be on n{node}"), within, || {
-        let bound_on = owners(cluster, address)?;
-        ensure!(bound_on == [node], "the address is bound on {bound_on:?}");
-        Ok(())
-    })
-}
-
-/// Requests `/healthz` from vipcast's status port at this address.
-fn query_health(client: &Host, address: IpAddr) -> Result<String> {
-    let url = format!("http://{address}:2112/healthz");
-    client.exec("curl", &["--silent", "--show-error", "--max-time", "1", &url])
 }
 
 /// The number of requests that all API servers have handled.
 fn total_requests(cluster: &Cluster) -> Result<u64> {
     (1..=3).map(|number| cluster.api(number)?.request_count()).sum()
-}
-
-/// Tests the port filter against vipcast's own status port, 2112, which listens on all addresses.
-pub(super) fn ports(cluster: &mut Cluster) -> Result<()> {
-    let neighbor = cluster.site.host("neighbour", 70)?;
-    let address = IpAddr::V4(Net::Data.v4(77));
-    let api = cluster.api(1)?;
-    let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[ready_on("n1")])?;
-
-    let spec = lan_spec(cluster, 1)?.switch("onlyAllowTrafficServicePorts").env("svc_leasename", "other-lock");
-    let vipcast = cluster.site.vipcast(1, &spec)?;
-    wait_owner(cluster, address)?;
-
-    let lease = api.lease_at(&format!("{LEASES}/other-lock"))?.context("no Lease has the configured name")?;
-    ensure!(lease.holder() == "n1", "the holder is {:?}", lease.holder());
-    Probe::start(&neighbor, address, Duration::from_millis(20))?.wait_reply(1, Duration::ZERO, TIMEOUT)?;
-
-    ensure!(query_health(&neighbor, node_address(1))? == "OK\n", "the node's own address does not answer");
-    ensure!(query_health(&neighbor, address).is_err(), "a port outside the Service is reachable");
-
-    let ports = [80, 2112].map(|port| json!({"name": format!("p{port}"), "protocol": "TCP", "port": port}));
-    web.patch(&json!({"spec": {"ports": ports}}))?;
-    wait::until("the port added to the Service to answer", TIMEOUT, || {
-        ensure!(query_health(&neighbor, address)? == "OK\n", "unexpected message");
-        Ok(())
-    })?;
-
-    vipcast.kill();
-    let node = cluster.site.node(1)?;
-    wait::until("the filter rules to be removed", TIMEOUT, || {
-        let tables = node.exec("nft", &["list", "tables"])?;
-        ensure!(!tables.contains("vipcast"), "the tables are {tables}");
-        Ok(())
-    })?;
-    web.delete()
 }

@@ -1,19 +1,36 @@
 //! Services across node restarts and failures, and alongside the control plane and other load balancers.
 
-use super::lan::{lan_spec, owners, wait_owner};
-use super::*;
-use crate::lab::VIP;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::observe::{expect_bound_on, owners, status_document, wait_bound_on, wait_nodes, wait_owner};
+use super::{WEB_HOST, WEB_IP, host_prefix, lan_address, lan_spec, spec};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::{Net, node_address};
 use crate::outcome::timing;
+use crate::parts::api::{Api, LEASE};
 use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::service::{SERVICES, ready_on};
+use crate::parts::probe::Probe;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::{SERVICES, Service, ready_on};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, VIP_ADDRESS, Watch, print_timing, wait_first_reply};
+use crate::site::PREFIX;
+use crate::{clock, wait};
 
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
 pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let address = IpAddr::V4(VIP);
+    let address = VIP_ADDRESS;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[ready_on("n1")])?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
@@ -21,8 +38,9 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     }
     wait_nodes(&bird, &address.to_string(), &[1, 2, 3])?;
     let probe = Probe::start(&cluster.site.lab.client, address, Duration::from_millis(2))?;
-    wait::until("an answer", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
+    wait_first_reply(&probe)?;
 
+    // Restart one node after the other.
     let from = clock::now();
     for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
         vipcast.term()?;
@@ -35,12 +53,13 @@ pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
     print_timing("longest outage during a rolling restart", outage);
     timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
 
+    // Kill n1. Its session closes, so the router uses the other nodes.
     let from = clock::now();
     vipcasts.first().context("no vipcast")?.kill();
     wait_nodes(&bird, &address.to_string(), &[2, 3])?;
     wait::until("another node to answer", TIMEOUT, || {
         let replies = probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
-        ensure!(replies.keys().any(|node| *node != Some(1)), "{replies:?}");
+        ensure!(replies.keys().any(|node| *node != Some(1)), "the recent replies came from {replies:?}");
         Ok(())
     })?;
     print_timing("longest outage after killing one node", probe.longest_gap(from, clock::now())?);
@@ -58,8 +77,8 @@ fn start_binding(cluster: &mut Cluster, router: &Router, number: u8) -> Result<R
 pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
     let api = cluster.api(1)?;
-    let web = Service::at(&api, "web", ONE)?;
-    web.set_endpoints("a", &[ready_on("n1")])?;
+    let web = Service::at(&api, "web", WEB_IP)?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let mut spec = cluster.spec(number, &[&bird])?.switch("services");
@@ -70,7 +89,7 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
         vipcasts.push(cluster.site.vipcast(number, &spec)?);
     }
 
-    wait_nodes(&bird, ONE, &[1, 2, 3])?;
+    wait_nodes(&bird, WEB_IP, &[1, 2, 3])?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
     wait::until("n3 to serve only Services", TIMEOUT, || {
@@ -86,13 +105,13 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
     api.merge(LEASE, &rival)?;
     wait::until("the control plane's route to be withdrawn", TIMEOUT, || {
         let remaining = bird.paths(PREFIX)?;
-        ensure!(remaining.is_empty(), "{remaining:?}");
+        ensure!(remaining.is_empty(), "the router has {remaining:?}");
         Ok(())
     })?;
-    wait_nodes(&bird, ONE, &[1, 2, 3])?;
+    wait_nodes(&bird, WEB_IP, &[1, 2, 3])?;
     watches.iter().try_for_each(Watch::expect_unchanged)?;
     for vipcast in &vipcasts {
-        vipcast.never_logged(&event("route_withdrawn").field("prefix", prefix(ONE)))?;
+        vipcast.never_logged(&event("route_withdrawn").field("prefix", host_prefix(WEB_IP)))?;
     }
 
     web.delete()
@@ -105,24 +124,26 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
     let add_leftover =
         |number, address: IpAddr| cluster.site.node(number)?.ip(&format!("address add {address}/32 dev {device}"));
 
-    let address = IpAddr::V4(Net::Data.v4(76));
+    // In ARP mode, two nodes have the address. It stays only on the owner.
+    let address = lan_address(WEB_HOST);
     let web = service_with_status(&api, "web", address)?;
     for number in [1, 2] {
         add_leftover(number, address)?;
     }
 
-    let first = lan_spec(cluster, 1)?.start(cluster.site.node(1)?)?;
-    first.wait_log(&event("address_bound").vip(address), TIMEOUT)?;
-    let second = lan_spec(cluster, 2)?.start(cluster.site.node(2)?)?;
+    let n1 = lan_spec(cluster, 1)?.start(cluster.site.node(1)?)?;
+    n1.wait_log(&event("address_bound").vip(address), TIMEOUT)?;
+    let n2 = lan_spec(cluster, 2)?.start(cluster.site.node(2)?)?;
     ensure!(wait_owner(cluster, address)? == 1, "n1 lost the address");
-    for vipcast in [second, first] {
+    for vipcast in [n2, n1] {
         vipcast.term()?;
         vipcast.wait_exit(TIMEOUT)?;
     }
 
     web.delete()?;
 
-    let address: IpAddr = ONE.parse()?;
+    // In BGP mode, the address is recognized as a leftover, and is gone once the Service is deleted.
+    let address: IpAddr = WEB_IP.parse()?;
     let web = service_with_status(&api, "routed", address)?;
     add_leftover(1, address)?;
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
@@ -130,13 +151,9 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
 
     // The announcer looks for a leftover only while a Service claims the address.
     cluster.site.vipcast(1, &spec)?.wait_log(&event("address_leftover").vip(address), TIMEOUT)?;
-    wait_nodes(&bird, ONE, &[1])?;
+    wait_nodes(&bird, WEB_IP, &[1])?;
     web.delete()?;
-    wait::until("the address to be gone", TIMEOUT, || {
-        let remaining = owners(cluster, address)?;
-        ensure!(remaining.is_empty(), "the address is bound on {remaining:?}");
-        Ok(())
-    })
+    wait_bound_on(cluster, address, &[])
 }
 
 /// Creates a ready Service whose status already has its address, as kube-vip would have left it.
@@ -144,25 +161,26 @@ fn service_with_status(api: &Api, name: &str, address: IpAddr) -> Result<Service
     let service = Service::at(api, name, &address.to_string())?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": address}]}}});
     api.merge(&format!("{SERVICES}/{name}/status"), &ingress)?;
-    service.set_endpoints("a", &[ready_on("n3")])?;
+    service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     Ok(service)
 }
 
 /// kube-vip holds the Services lease on one node, and MetalLB handles the Services of its class.
 pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let address = IpAddr::V4(Net::Data.v4(76));
+    let address = lan_address(WEB_HOST);
     let web = Service::at(&api, "web", &address.to_string())?;
-    web.set_endpoints("a", &[ready_on("n3")])?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
 
     // MetalLB records its assignment in the status.
     let metallb_class = json!({"loadBalancerClass": "metallb.io/metallb"});
-    let metallb_ip = IpAddr::V4(Net::Data.v4(77));
+    let metallb_ip = lan_address(WEB_HOST + 1);
     let other = Service::create(&api, "other", &[], &metallb_class)?;
-    other.set_endpoints("a", &[ready_on("n3")])?;
+    other.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
     let ingress = json!({"status": {"loadBalancer": {"ingress": [{"ip": metallb_ip, "ipMode": "VIP"}]}}});
     api.merge(&format!("{SERVICES}/other/status"), &ingress)?;
 
+    // client-go's leader election stands in for kube-vip. While it holds the lease, no vipcast serves.
     let node = cluster.site.node(1)?;
     let config =
         CandidateConfig { lease: "plndr-svcs-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
@@ -173,12 +191,9 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
         cluster.site.vipcast(number, &spec)?;
     }
 
-    wait::holds("no vipcast to have the address", Duration::from_secs(7), || {
-        let remaining = owners(cluster, address)?;
-        ensure!(remaining.is_empty(), "the address is bound on {remaining:?}");
-        Ok(())
-    })?;
+    wait::holds("no vipcast to have the address", Duration::from_secs(7), || expect_bound_on(cluster, address, &[]))?;
 
+    // Once it stops, vipcast takes over its Service and leaves MetalLB's alone.
     kube_vip.process().term()?;
     let owner = wait_owner(cluster, address)?;
     ensure!(owner != 1, "the address is bound on n1");

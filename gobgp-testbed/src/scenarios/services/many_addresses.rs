@@ -1,14 +1,27 @@
 //! Many Service addresses on one node in ARP mode.
+//!
+//! Above [`FEW`] addresses, vipcast binds them as local routes instead of interface addresses.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::rc::Rc;
 use std::thread::sleep;
+use std::time::Duration;
 
-use super::lan::lan_spec;
-use super::*;
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::{WEB_HOST, lan_spec};
+use crate::cluster::Cluster;
 use crate::host::Host;
+use crate::lab::{Net, node_address, node_address6, node_host_number};
 use crate::parts::arp::{self, Observer};
-use crate::parts::service::ready_on;
+use crate::parts::probe::Probe;
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, NEIGHBOR, STATUS_PORT, neighbor_host, print_timing};
+use crate::{clock, wait};
 
 /// With up to this many Service addresses, a node binds each one on its interface.
 const FEW: usize = 64;
@@ -16,13 +29,12 @@ const FEW: usize = 64;
 const MANY: u32 = 200;
 /// Low enough for a takeover to last measurably long.
 const BURST_RATE: u32 = 1000;
-/// The observer's number on the data network.
-const NEIGHBOR: u8 = 70;
 
 /// The clients, and the addresses that they use.
 struct Clients {
     host: Host,
     observer: Observer,
+    /// The addresses of the IPv4 Services.
     all: Vec<Ipv4Addr>,
     /// One address of each family, which exist throughout.
     pinged: [IpAddr; 2],
@@ -47,6 +59,7 @@ impl Bindings {
     }
 
     fn read(node: &Host) -> Result<Self> {
+        // vipcast binds its addresses as deprecated, and marks its routes with protocol 118.
         let addresses = node.ip(&format!("address show dev {}", Net::Data.device()))?;
         let mut local_routes = 0;
         for family in ["-4", "-6"] {
@@ -57,29 +70,31 @@ impl Bindings {
     }
 }
 
+/// Grows from [`FEW`] to [`MANY`] addresses, fails over to n2, and shrinks again, while clients use the addresses.
 pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
-    let host = cluster.site.host("neighbour", NEIGHBOR)?;
+    let host = neighbor_host(&mut cluster.site)?;
     host.ip(&format!("route replace {}/16 dev {}", Net::Data.v4(0), Net::Data.device()))?;
     let observer = Observer::start(&host, NEIGHBOR)?;
     let all = (0..MANY).map(arp::address).collect();
-    let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(76).into()] };
+    let clients = Clients { host, observer, all, pinged: [arp::address(0).into(), Net::Data.v6(WEB_HOST).into()] };
 
     let [_, ipv6] = clients.pinged;
     let ipv6 = Service::create(&api, "six", &[(ADDRESSES, &ipv6.to_string())], &json!({"ipFamilies": ["IPv6"]}))?;
-    ipv6.set_endpoints6("a", &[ready_on("n3")])?;
+    ipv6.set_endpoints6(MAIN_SLICE, &[ready_on("n3")])?;
     let create = |numbers: Range<u32>| numbers.map(|n| arp::service(&api, n)).collect::<Result<Vec<_>>>();
     // The IPv6 Service counts too.
-    let few = u32::try_from(FEW)? - 1;
-    create(0..few)?;
+    let few_ipv4 = u32::try_from(FEW)? - 1;
+    create(0..few_ipv4)?;
 
     let n1 = cluster.site.node(1)?.clone();
     let n2 = cluster.site.node(2)?.clone();
-    let first = start(cluster, 1)?;
+    let n1_process = start_node(cluster, 1)?;
     wait_bound(&n1, Bindings::addresses(FEW))?;
 
+    // More Services turn all addresses into local routes.
     let more = clients.without_loss(|| {
-        let more = create(few..MANY)?;
+        let more = create(few_ipv4..MANY)?;
         wait_bound(&n1, Bindings::local_routes(clients.all.len() + 1))?;
         Ok(more)
     })?;
@@ -92,22 +107,23 @@ pub(super) fn many_addresses(cluster: &mut Cluster) -> Result<()> {
     clients.expect_idle_rate()?;
     clients.expect_served_with_arp_ignore(&n1)?;
 
-    start(cluster, 2)?;
-    clients.expect_takeover(&first)?;
+    start_node(cluster, 2)?;
+    clients.expect_takeover(&n1_process)?;
     clients.expect_served(2)?;
 
     // The next process removes the IPv6 route and the interface that the killed one leaves.
-    first.kill();
-    start(cluster, 1)?;
+    n1_process.kill();
+    start_node(cluster, 1)?;
     wait_bound(&n1, Bindings::NONE)?;
 
+    // With few Services, they become interface addresses again.
     clients.without_loss(|| {
         more.iter().try_for_each(Service::delete)?;
         wait_bound(&n2, Bindings::addresses(FEW))
     })
 }
 
-fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
+fn start_node(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
     let spec = lan_spec(cluster, number)?.flag("arpBurstRate", BURST_RATE);
     cluster.site.vipcast(number, &spec)
 }
@@ -115,8 +131,8 @@ fn start(cluster: &mut Cluster, number: u8) -> Result<Rc<Process>> {
 /// Waits until a node has the expected bindings. The extra interface must exist only if there are local routes.
 fn wait_bound(node: &Host, expected: Bindings) -> Result<()> {
     wait::until(&format!("{} to have {expected:?}", node.name()), TIMEOUT, || {
-        let found = Bindings::read(node)?;
-        ensure!(found == expected, "found {found:?}");
+        let actual = Bindings::read(node)?;
+        ensure!(actual == expected, "found {actual:?}");
 
         let interfaces = node.ip("link show")?.matches(": vipcast").count();
         ensure!(interfaces == usize::from(expected.local_routes > 0), "found {interfaces} extra interfaces");
@@ -135,6 +151,7 @@ fn expect_route_restored(node: &Host, address: IpAddr) -> Result<()> {
     })
 }
 
+/// The node's own connections to the LAN must not leave with a VIP.
 fn expect_vip_not_source(node: &Host) -> Result<()> {
     let peers: [IpAddr; 2] = [Net::Data.v4(NEIGHBOR).into(), Net::Data.v6(NEIGHBOR).into()];
     for (peer, node_ip) in peers.into_iter().zip([node_address(1), node_address6(1)]) {
@@ -177,11 +194,11 @@ impl Clients {
         for address in self.pinged {
             wait::until(&format!("n{node} to serve HTTP at {address}"), TIMEOUT, || {
                 self.host.ip(&format!("neighbor flush to {address}"))?;
-                let url = format!("http://{}/healthz", SocketAddr::new(address, 2112));
+                let url = format!("http://{}/healthz", SocketAddr::new(address, STATUS_PORT));
                 let body = self.host.exec("curl", &["--silent", "--show-error", "--max-time", "2", &url])?;
                 let entry = self.host.ip(&format!("neighbor show to {address}"))?;
                 // The node's MAC address ends with its host number.
-                let mac_suffix = format!(":4d:{:02x} ", 10 + node);
+                let mac_suffix = format!(":4d:{:02x} ", node_host_number(node));
                 ensure!(body == "OK\n" && entry.contains(&mac_suffix), "{body:?} from {entry}");
                 Ok(())
             })?;
@@ -207,12 +224,13 @@ impl Clients {
         Ok(())
     }
 
+    /// Measures the ARP packets per second during `window`.
     fn rate(&self, window: Duration) -> Result<f64> {
-        let wait = || {
+        let pause = || {
             sleep(window);
             Ok(())
         };
-        self.observer.rate_during(wait).map(|(rate, ())| rate)
+        self.observer.rate_during(pause).map(|(rate, ())| rate)
     }
 
     /// Freezes n1. Its kernel has stopped answering when n2 announces the addresses, and n2 keeps to the burst rate.
@@ -221,12 +239,12 @@ impl Clients {
         let frozen = clock::now();
         owner.freeze()?;
 
-        let (first, _) = self.observer.wait_announced(2, &[arp::address(0)], TIMEOUT)?;
+        let (announced_at, _) = self.observer.wait_announced(2, &[arp::address(0)], TIMEOUT)?;
         let owners = self.observer.sweep(&[arp::address(0)])?;
         ensure!(!owners.contains_key(&1), "the frozen node still answers: {owners:?}");
 
         let rate = self.rate(Duration::from_secs(1))?;
-        print_timing("takeover after freezing the owner", first.saturating_sub(frozen));
+        print_timing("takeover after freezing the owner", announced_at.saturating_sub(frozen));
         println!("    figure: ARP packets per second during the takeover: {rate:.0}");
         ensure!(rate <= f64::from(BURST_RATE) * 1.1, "{rate:.0} ARP packets per second during the takeover");
         Ok(())

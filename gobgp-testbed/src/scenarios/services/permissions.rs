@@ -1,28 +1,47 @@
 //! Services under accounts that lack some RBAC permissions.
 
-use super::*;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::observe::wait_nodes;
+use super::{OTHER_IP, WEB_IP, spec};
+use crate::cluster::Cluster;
 use crate::events::event;
 use crate::json::Lookup as _;
-use crate::parts::service::{SLICES, ready_on};
-use crate::paths;
+use crate::parts::api::{Api, NODES};
+use crate::parts::apiserver;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::{ADDRESSES, SLICES, Service, ready_on};
+use crate::parts::vipcast::Spec;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, management_address, policy_local, print_timing};
+use crate::{clock, paths, wait};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 const USER: &str = "restricted";
+
+const CORE_GROUP: &str = "";
+/// Makes [`grant`] create a ClusterRole.
+const ALL_NAMESPACES: Option<&str> = None;
+/// The RBAC rule that vipcast suggests when it cannot read EndpointSlices.
 const SLICE_RULE: &str = "{apiGroups: ['discovery.k8s.io'], resources: [endpointslices], verbs: [list, watch]}";
 
-/// `ONE` has policy Cluster and no endpoints. `TWO` has policy Local and a pod on n1, listed only in Endpoints.
+/// Runs vipcast under two roles that lack permissions.
+///
+/// The Service at [`WEB_IP`] has policy Cluster and no endpoints. The one at [`OTHER_IP`] has policy Local and a pod on
+/// n1, listed only in Endpoints. So the routes show which source of endpoints vipcast reads.
 pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
     let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
     let api = cluster.api(1)?;
-    let idle = Service::at(&api, "idle", ONE)?;
-    let local = Service::create(&api, "local", &[(ADDRESSES, TWO)], &json!({"externalTrafficPolicy": "Local"}))?;
+    let idle = Service::at(&api, "idle", WEB_IP)?;
+    let local = Service::create(&api, "local", &[(ADDRESSES, OTHER_IP)], &policy_local())?;
     let subsets = json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"port": 8080}]}]);
     api.create(ENDPOINTS, &json!({"metadata": {"name": "local"}, "subsets": subsets}))?;
     api.create(NODES, &json!({"metadata": {"name": "n1"}}))?;
 
     let kubeconfig = cluster.site.node(1)?.file("restricted.conf");
-    let server = format!("https://{}:6443", Net::Management.v4(11));
+    let server = format!("https://{}:{}", management_address(1), apiserver::PORT);
     cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.client(USER, None)?)?;
     let spec = spec(cluster, 1, &[&bird])?.flag("k8sConfigPath", kubeconfig.display());
 
@@ -35,9 +54,9 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
 /// A Role without endpoints, Nodes, Events or `update` on Services.
 fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
-    grant(&api, Some("default"), "", &["services"], &["get", "list", "watch"])?;
-    grant(&api, Some("default"), "", &["services/status"], &["update"])?;
-    grant(&api, None, "coordination.k8s.io", &["leases"], &["get", "list", "watch", "create", "update"])?;
+    grant(&api, Some("default"), CORE_GROUP, &["services"], &["get", "list", "watch"])?;
+    grant(&api, Some("default"), CORE_GROUP, &["services/status"], &["update"])?;
+    grant(&api, ALL_NAMESPACES, "coordination.k8s.io", &["leases"], &["get", "list", "watch", "create", "update"])?;
 
     // With an election the leader also tries to annotate the Service.
     let spec = spec.clone().env("svc_namespace", "default").switch("servicesElection");
@@ -55,9 +74,9 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
 
     // A denial that is retried until the grace period ends is logged as a failed call.
     vipcast.never_logged(&event("api_call_failed").field_has("reason", "[nodes]"))?;
-    wait_nodes(bird, ONE, &[1])?;
-    wait_nodes(bird, TWO, &[])?;
-    idle.wait_status(&[ONE], TIMEOUT)?;
+    wait_nodes(bird, WEB_IP, &[1])?;
+    wait_nodes(bird, OTHER_IP, &[])?;
+    idle.wait_status(&[WEB_IP], TIMEOUT)?;
     vipcast.wait_log(&event("service_status_failed").mentions("resources: [services], verbs: [update]"), TIMEOUT)?;
     vipcast.wait_log(&event("events_denied").mentions("resources: [events], verbs: [create]"), TIMEOUT)?;
     expect_check(cluster, &spec, &[("svc_namespace", "default")], "wrong", SLICE_RULE)?;
@@ -67,30 +86,36 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
 /// kube-vip's ClusterRole before 1.0, which has no EndpointSlices; they are then granted while vipcast runs.
 fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
-    grant(&api, None, "", &["nodes", "services", "services/status", "endpoints"], &["get", "list", "watch", "update"])?;
+    grant(
+        &api,
+        ALL_NAMESPACES,
+        CORE_GROUP,
+        &["nodes", "services", "services/status", "endpoints"],
+        &["get", "list", "watch", "update"],
+    )?;
     let spec = spec.clone().switch("drainOnCordon");
     let other_watches = api.open_watches("nodes")?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    wait_nodes(bird, TWO, &[1])?;
-    wait_nodes(bird, ONE, &[])?;
+    wait_nodes(bird, OTHER_IP, &[1])?;
+    wait_nodes(bird, WEB_IP, &[])?;
     vipcast.wait_log(&event("endpoints_fallback").level("INFO").mentions(SLICE_RULE), TIMEOUT)?;
-    vipcast.wait_log(&event("api_endpoints").mentions(Net::Management.v4(12)), TIMEOUT)?;
+    vipcast.wait_log(&event("api_endpoints").mentions(management_address(2)), TIMEOUT)?;
     expect_check(cluster, &spec, &[], "good", "\"remedy\":null")?;
 
-    // These fill the first page of the list, so the Service's slice is on the second.
+    // These 500 fill the first page of the list, so the Service's slice is on the second.
     for number in 0..500 {
         let metadata = json!({"name": format!("filler-{number}"), "labels": {"filler": "true"}});
         api.create(SLICES, &json!({"metadata": metadata, "addressType": "IPv4", "endpoints": []}))?;
     }
 
-    idle.set_endpoints("a", &[ready_on("n1")])?;
-    grant(&api, None, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
-    wait_nodes(bird, ONE, &[1])?;
-    wait_nodes(bird, TWO, &[])?;
+    idle.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    grant(&api, ALL_NAMESPACES, "discovery.k8s.io", &["endpointslices"], &["list", "watch"])?;
+    wait_nodes(bird, WEB_IP, &[1])?;
+    wait_nodes(bird, OTHER_IP, &[])?;
 
     // A cordon drains the node, through the Node watch that the Services already use.
     api.merge(&format!("{NODES}/n1"), &json!({"spec": {"unschedulable": true}}))?;
-    wait_nodes(bird, ONE, &[])?;
+    wait_nodes(bird, WEB_IP, &[])?;
     let watches = api.open_watches("nodes")?.saturating_sub(other_watches);
     ensure!(watches == 1, "Services and --drainOnCordon use {watches} Node watches");
     for warning in
@@ -124,7 +149,7 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
     let review = json!({"spec": {"user": USER, "resourceAttributes": attributes}});
     wait::until(&format!("{kind} {name} to take effect"), TIMEOUT, || {
         let (_, reply) = api.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", Some(&review))?;
-        ensure!(reply.pointer("/status/allowed") == Some(&json!(true)), "{reply}");
+        ensure!(reply.pointer("/status/allowed") == Some(&json!(true)), "the access review is {reply}");
         Ok(())
     })
 }
@@ -138,6 +163,6 @@ fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &
     let report: Value = serde_json::from_slice(&output.stdout)?;
     let check = report.items_at("/checks").iter().find(|check| check.text_at("/check") == "permissions");
     let check = check.with_context(|| format!("{report:#}"))?;
-    ensure!(check.text_at("/verdict") == verdict && check.to_string().contains(text), "{report:#}");
+    ensure!(check.text_at("/verdict") == verdict && check.to_string().contains(text), "the report is {report:#}");
     Ok(())
 }

@@ -1,9 +1,21 @@
 //! Pool allocation stays unique when the allocator moves between nodes.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
-use super::*;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{SERVICES_LEASE, spec};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::parts::api::Api;
 use crate::parts::prometheus::wait_alert;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::{ADDRESSES, Service};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::wait;
 
 /// The API path of the collection that holds the pool's ConfigMap.
 pub(in crate::scenarios) const POOL: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -44,30 +56,32 @@ fn cloud_provider_service(api: &Api) -> Result<Service> {
     Ok(service)
 }
 
+/// Forty Services fill the pool while the allocator changes twice. A further one waits for a free address.
 pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     make_pool(&api)?;
 
-    let first = start_allocator(cluster, &gobgpd, 1)?;
+    let n1 = start_allocator(cluster, &gobgpd, 1)?;
     wait_services_leader(&api, "n1")?;
-    let second = start_allocator(cluster, &gobgpd, 2)?;
-    first.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    let n2 = start_allocator(cluster, &gobgpd, 2)?;
+    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let create = |number: u8| Service::create(&api, &format!("web-{number}"), &[], &json!({}));
 
-    // Create Services during a handover and a crash. The next allocator must not reuse assigned or in-flight addresses.
+    // Create Services during a handover. The next allocator must not reuse assigned or in-flight addresses.
     let mut services = vec![cloud_provider_service(&api)?];
     services.extend((1..10).map(create).collect::<Result<Vec<_>>>()?);
-    first.term()?;
+    n1.term()?;
     services.extend((10..20).map(create).collect::<Result<Vec<_>>>()?);
-    first.wait_exit(TIMEOUT)?;
+    n1.wait_exit(TIMEOUT)?;
     wait_services_leader(&api, "n2")?;
     start_allocator(cluster, &gobgpd, 1)?;
     wait_unique_addresses(&services)?;
 
+    // The same with a crash.
     services.extend((20..30).map(create).collect::<Result<Vec<_>>>()?);
-    second.kill();
+    n2.kill();
     services.extend((30..40).map(create).collect::<Result<Vec<_>>>()?);
     wait_unique_addresses(&services)?;
 
@@ -94,6 +108,7 @@ pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
     services.iter().try_for_each(Service::delete)
 }
 
+/// Starts a node that allocates from the pool while it holds the Services lease.
 fn start_allocator(cluster: &mut Cluster, router: &Router, number: u8) -> Result<Rc<Process>> {
     let spec = spec(cluster, number, &[router])?.flag("servicesPool", "kubevip");
     let spec = spec.flag("leaseDuration", 5).flag("leaseRenewDuration", 3).flag("leaseRetry", 1);
@@ -102,7 +117,7 @@ fn start_allocator(cluster: &mut Cluster, router: &Router, number: u8) -> Result
 
 fn wait_services_leader(api: &Api, node: &str) -> Result<()> {
     wait::until(&format!("{node} to hold the Services' lease"), TIMEOUT, || {
-        let lease = api.lease_at(&format!("{LEASES}/plndr-svcs-lock"))?.context("there is no Lease")?;
+        let lease = api.lease_at(SERVICES_LEASE)?.context("there is no Lease")?;
         ensure!(lease.holder() == node, "the holder is {:?}", lease.holder());
         Ok(())
     })

@@ -1,45 +1,68 @@
 //! The options and annotations that select and configure Services.
 
-use super::*;
-use crate::parts::service::ready_on;
+use std::rc::Rc;
+use std::time::Duration;
 
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{host_prefix, spec};
+use crate::cluster::Cluster;
+use crate::lab::{NODE_AS, Net};
+use crate::parts::api::Api;
+use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{LO, MAIN_SLICE};
+use crate::wait;
+
+/// API paths.
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
 
-fn address(number: u8) -> String {
+/// The address of the Service with this number.
+fn service_ip(number: u8) -> String {
     format!("10.90.0.{number}")
 }
 
-/// Creates six Services, numbered by address: no class, the default class, another class, ignored, with Endpoints but
-/// no EndpointSlice, and in another namespace.
-fn services(api: &Api) -> Result<Vec<Service>> {
+/// Creates six Services, and returns those in the namespace `default`. They are numbered by address:
+///
+/// 1. has no class, and sets `LOCAL_PREF`;
+/// 2. has the default class, and names an interface and a lease;
+/// 3. has another class;
+/// 4. is annotated as ignored;
+/// 5. has Endpoints but no EndpointSlice;
+/// 6. is in another namespace, and needs no endpoints.
+fn create_services(api: &Api) -> Result<Vec<Service>> {
     let default_class = "kube-vip.io/kube-vip-class";
     let lan_annotations = [("kube-vip.io/serviceInterface", Net::Data.device()), ("kube-vip.io/leaseName", "shared")];
     let with_slices = [
-        create(api, "plain", 1, &[("vipcast.io/options", "local-pref=150")], Value::Null)?,
-        create(api, "ours", 2, &lan_annotations, json!(default_class))?,
-        create(api, "other", 3, &[], json!("example.com/other"))?,
-        create(api, "ignored", 4, &[("kube-vip.io/ignore", "true")], Value::Null)?,
+        create_service(api, "plain", 1, &[("vipcast.io/options", "local-pref=150")], Value::Null)?,
+        create_service(api, "ours", 2, &lan_annotations, json!(default_class))?,
+        create_service(api, "other", 3, &[], json!("example.com/other"))?,
+        create_service(api, "ignored", 4, &[("kube-vip.io/ignore", "true")], Value::Null)?,
     ];
     for service in &with_slices {
-        service.set_endpoints("a", &[ready_on("n1")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     }
 
-    let without_slice = create(api, "by-endpoints", 5, &[], Value::Null)?;
+    let without_slice = create_service(api, "by-endpoints", 5, &[], Value::Null)?;
     let subsets =
         json!([{"addresses": [{"ip": "10.244.0.1", "nodeName": "n1"}], "ports": [{"name": "http", "port": 8080}]}]);
     let meta = json!({"name": "by-endpoints"});
     api.create(ENDPOINTS, &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": meta, "subsets": subsets}))?;
 
-    let other_annotations = json!({ADDRESSES: address(6), "kube-vip.io/allow-reconcile-without-endpoints": "true"});
+    let other_annotations = json!({ADDRESSES: service_ip(6), "kube-vip.io/allow-reconcile-without-endpoints": "true"});
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let meta = json!({"name": "elsewhere", "annotations": other_annotations});
     api.create(OTHER_NAMESPACE, &json!({"apiVersion": "v1", "kind": "Service", "metadata": meta, "spec": spec}))?;
     Ok(with_slices.into_iter().chain([without_slice]).collect())
 }
 
-fn create(api: &Api, name: &str, number: u8, annotations: &[(&str, &str)], class: Value) -> Result<Service> {
-    let ip = address(number);
+fn create_service(api: &Api, name: &str, number: u8, annotations: &[(&str, &str)], class: Value) -> Result<Service> {
+    let ip = service_ip(number);
     let annotations = [&[(ADDRESSES, ip.as_str())], annotations].concat();
     Service::create(api, name, &annotations, &json!({"loadBalancerClass": class}))
 }
@@ -66,7 +89,7 @@ impl Case {
             Ok(())
         })?;
 
-        if let Some(path) = bird.best(&prefix(&address(1)))? {
+        if let Some(path) = bird.best(&host_prefix(&service_ip(1)))? {
             ensure!(path.local_pref == Some(150), "with {option} the first Service has {path:?}");
         }
         Ok(vipcast)
@@ -76,7 +99,7 @@ impl Case {
 fn advertised_services(bird: &Router) -> Result<Vec<u8>> {
     let mut advertised = Vec::new();
     for number in 1..=6 {
-        if !bird.paths(&prefix(&address(number)))?.is_empty() {
+        if !bird.paths(&host_prefix(&service_ip(number)))?.is_empty() {
             advertised.push(number);
         }
     }
@@ -89,13 +112,14 @@ fn stop(vipcast: &Process) -> Result<()> {
     Ok(())
 }
 
+/// Starts vipcast with one option after the other, and compares which Services it advertises.
 pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     // Use iBGP, so that LOCAL_PREF is sent.
     let bird = cluster.site.router(Kind::Bird, Conf { asn: NODE_AS, ..Conf::new(Kind::Bird) })?;
     let api = cluster.api(1)?;
     let node = cluster.site.node(1)?.clone();
-    let all = services(&api)?;
-    let plain = all.first().context("no Service")?;
+    let services = create_services(&api)?;
+    let plain = services.first().context("no Service")?;
     let base = spec(cluster, 1, &[])?.plain_peer(Kind::Bird.address(), NODE_AS);
 
     // This runs first, while no process has written a status.
@@ -120,13 +144,14 @@ pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
         stop(&vipcast)?;
     }
 
+    // Each address is bound on the interface that its Service names, or else on the default one.
     let attached = base.switch("servicesElection").switch("bgpAttachIPToInterface");
     let vipcast = Case::new("--servicesElection", attached, &[1, 2, 6]).start(cluster, &bird)?;
-    node.expect_bound(Net::Data.device(), address(2).parse()?)?;
-    node.expect_bound("lo", address(1).parse()?)?;
+    node.expect_bound(Net::Data.device(), service_ip(2).parse()?)?;
+    node.expect_bound(LO, service_ip(1).parse()?)?;
     stop(&vipcast)?;
 
-    all.iter().try_for_each(Service::delete)?;
+    services.iter().try_for_each(Service::delete)?;
     api.delete(&format!("{ENDPOINTS}/by-endpoints"))?;
     api.delete(&format!("{OTHER_NAMESPACE}/elsewhere"))
 }

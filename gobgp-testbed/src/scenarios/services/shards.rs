@@ -1,50 +1,64 @@
 //! A placement plan that is too large for one Lease: the upgrade from 79f0222, deleted Leases and the rollback.
 
 use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
 
-use super::lan::lan_spec;
-use super::*;
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::lan_spec;
+use crate::cluster::Cluster;
+use crate::events::event;
 use crate::outcome::skip;
+use crate::parts::api::{Api, LEASES};
 use crate::parts::arp;
-use crate::paths;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::{paths, wait};
 
-/// More than a plan holds before it is sharded.
-const SERVICES: u32 = 300;
-const PLAN: &str = "plndr-svcs-lock-placement.plan";
-const SHARD: &str = "plndr-svcs-lock-placement.shard-0";
+/// More than the 256 addresses above which the plan is sharded (docs/design/placement.md).
+const SERVICE_COUNT: u32 = 300;
+/// The Lease with the plan, which says which node serves which address.
+const PLAN_LEASE: &str = "plndr-svcs-lock-placement.plan";
+/// The first of the Leases that hold the parts of a sharded plan.
+const SHARD_LEASE: &str = "plndr-svcs-lock-placement.shard-0";
 
+/// Two nodes are upgraded from a release that cannot shard the plan, and rolled back. Each address keeps one owner.
 pub(super) fn shards(cluster: &mut Cluster) -> Result<()> {
     let Ok(older) = paths::cached("vipcast-79f0222") else {
         return skip("the release 79f0222 was not built, because this checkout lacks its commit");
     };
     let api = cluster.api(1)?;
-    for number in 0..SERVICES {
+    for number in 0..SERVICE_COUNT {
         arp::service(&api, number)?;
     }
     let older = older.as_path();
     let current = paths::vipcast()?;
 
-    let mut first = start(cluster, 1, older)?;
-    let mut second = start(cluster, 2, older)?;
+    let mut n1 = start(cluster, 1, older)?;
+    let mut n2 = start(cluster, 2, older)?;
     wait_single_owners(cluster)?;
 
-    replace(cluster, &mut first, 1, &current)?;
+    // The plan is sharded only once every node can read that form.
+    replace(cluster, &mut n1, 1, &current)?;
     wait_form(&api, PlanForm::Whole)?;
-    replace(cluster, &mut second, 2, &current)?;
+    replace(cluster, &mut n2, 2, &current)?;
     wait_form(&api, PlanForm::Sharded)?;
 
-    // The coordinator writes the Leases again, and a new process reads the plan from them.
-    for name in [SHARD, PLAN] {
+    // The Services' leader writes deleted Leases again, and a new process reads the plan from them.
+    for name in [SHARD_LEASE, PLAN_LEASE] {
         wait_lease(&api, name)?;
         api.delete(&format!("{LEASES}/{name}"))?;
         wait_lease(&api, name)?;
     }
-    replace(cluster, &mut first, 1, &current)?;
+    replace(cluster, &mut n1, 1, &current)?;
     wait_form(&api, PlanForm::Sharded)?;
 
-    replace(cluster, &mut first, 1, older)?;
+    // It is joined again as soon as one node is rolled back.
+    replace(cluster, &mut n1, 1, older)?;
     wait_form(&api, PlanForm::Whole)?;
-    replace(cluster, &mut second, 2, older)
+    replace(cluster, &mut n2, 2, older)
 }
 
 fn start(cluster: &mut Cluster, number: u8, program: &Path) -> Result<Rc<Process>> {
@@ -75,7 +89,7 @@ fn wait_lease(api: &Api, name: &str) -> Result<()> {
 fn wait_form(api: &Api, form: PlanForm) -> Result<()> {
     let is_sharded = form == PlanForm::Sharded;
     wait::until(if is_sharded { "a sharded plan" } else { "a whole plan" }, TIMEOUT, || {
-        let lease = api.lease_at(&format!("{LEASES}/{PLAN}"))?.context("there is no plan")?;
+        let lease = api.lease_at(&format!("{LEASES}/{PLAN_LEASE}"))?.context("there is no plan")?;
         let plan: Value = serde_json::from_str(lease.annotation("vipcast.io/plan").context("there is no annotation")?)?;
         ensure!(plan.get("sharded").is_some() == is_sharded, "the plan has the other form");
         Ok(())
@@ -88,7 +102,7 @@ fn wait_single_owners(cluster: &Cluster) -> Result<()> {
         wait::holds("one owner per address", Duration::from_secs(1), || {
             let table = |number| cluster.site.node(number)?.ip("-4 route show table local");
             let tables = [table(1)?, table(2)?];
-            for address in (0..SERVICES).map(arp::address) {
+            for address in (0..SERVICE_COUNT).map(arp::address) {
                 let route = format!("local {address} ");
                 let owners = tables.iter().filter(|table| table.contains(&route)).count();
                 ensure!(owners == 1, "{address} has {owners} owners");

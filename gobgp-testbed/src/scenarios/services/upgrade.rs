@@ -1,13 +1,27 @@
 //! A rolling upgrade from the release before placement, and the rollback.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
 
-use super::lan::{lan_spec, owners};
-use super::*;
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::observe::owners;
+use super::{lan_address, lan_spec};
+use crate::cluster::Cluster;
+use crate::events::event;
 use crate::lan::AddressMonitor;
 use crate::outcome::{skip, timing};
-use crate::parts::service::ready_on;
-use crate::paths;
+use crate::parts::api::{Api, LEASES};
+use crate::parts::probe::Probe;
+use crate::parts::service::{ADDRESSES, Service, ready_on};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, neighbor_host, print_timing, wait_first_reply};
+use crate::{clock, paths, wait};
 
 /// The longest dual ownership in one step: a handover, or the fallback from placement to leases.
 const MAX_OVERLAP: Duration = Duration::from_millis(2500);
@@ -36,20 +50,22 @@ impl Launcher {
 }
 
 pub(super) fn one_lease(cluster: &mut Cluster) -> Result<()> {
-    roll(cluster, |spec| spec)
+    upgrade_and_roll_back(cluster, |spec| spec)
 }
 
 pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
-    roll(cluster, |spec| spec.switch("servicesElection"))
+    upgrade_and_roll_back(cluster, |spec| spec.switch("servicesElection"))
 }
 
-fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
+/// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to
+/// both.
+fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
     let launcher = Launcher { previous, configure };
     let monitor = AddressMonitor::watch(&cluster.site.lab)?;
-    let addresses = [76, 77, 78, 79].map(|host_number| IpAddr::V4(Net::Data.v4(host_number)));
+    let addresses = [76, 77, 78, 79].map(lan_address);
     create_services(&cluster.api(1)?, &addresses)?;
 
     let mut vipcasts = Vec::new();
@@ -58,18 +74,19 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
     }
     wait_settled(cluster, &addresses, &[1, 2, 3])?;
 
-    let hosts = [cluster.site.host("neighbour", 70)?, cluster.site.host("neighbour2", 71)?];
+    // Ping the first two addresses, one of each traffic policy.
+    let hosts = [neighbor_host(&mut cluster.site)?, cluster.site.host("neighbour2", 71)?];
     let mut probes = Vec::new();
     for (host, address) in hosts.iter().zip(addresses) {
         probes.push(Probe::start(host, address, Duration::from_millis(10))?);
     }
     for probe in &probes {
-        wait::until("an answer", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))?;
+        wait_first_reply(probe)?;
     }
 
     for (phase, release) in [("upgrade", Release::Current), ("rollback", Release::Previous)] {
         let started = clock::now();
-        let mut longest = Duration::ZERO;
+        let mut longest_overlap = Duration::ZERO;
         for (vipcast, number) in vipcasts.iter_mut().zip(1..) {
             let from = clock::now();
             vipcast.term()?;
@@ -82,8 +99,11 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
             }
             wait_settled(cluster, &addresses, &[number])?;
             for address in addresses {
-                longest = longest.max(monitor.dual_owned_for(address, from)?);
-                ensure!(longest < MAX_OVERLAP, "{phase} of n{number}: two nodes had {address} for {longest:?}");
+                longest_overlap = longest_overlap.max(monitor.dual_owned_for(address, from)?);
+                ensure!(
+                    longest_overlap < MAX_OVERLAP,
+                    "{phase} of n{number}: two nodes had {address} for {longest_overlap:?}"
+                );
             }
         }
 
@@ -92,7 +112,7 @@ fn roll(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
             outage = outage.max(probe.longest_gap(started, clock::now())?);
         }
         print_timing(&format!("{phase}: longest outage"), outage);
-        print_timing(&format!("{phase}: longest dual ownership in one step"), longest);
+        print_timing(&format!("{phase}: longest dual ownership in one step"), longest_overlap);
         timing!(outage < Duration::from_millis(500), "the {phase} caused an outage of {outage:?}");
     }
     Ok(())
@@ -104,7 +124,7 @@ fn create_services(api: &Api, addresses: &[IpAddr]) -> Result<()> {
         let name = format!("web-{address}").replace('.', "-");
         let policy = json!({"externalTrafficPolicy": policy});
         let service = Service::create(api, &name, &[(ADDRESSES, &address.to_string())], &policy)?;
-        service.set_endpoints("a", &[ready_on("n1"), ready_on("n2"), ready_on("n3")])?;
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n2"), ready_on("n3")])?;
     }
     Ok(())
 }

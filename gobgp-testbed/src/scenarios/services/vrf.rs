@@ -13,6 +13,7 @@ use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::service::{Service, ready_on};
 use crate::paths;
 use crate::process::Process;
+use crate::scenarios::expect::MAIN_SLICE;
 
 /// BIRD has one link to each of the VRFs `red` and `blue`. The second is created while vipcast runs.
 const SCRIPT: &str = r#"
@@ -70,6 +71,7 @@ clusters: [{name: proxy, cluster: {server: 'http://10.0.2.2:8001', certificate-a
 contexts: [{name: proxy, context: {cluster: proxy}}]
 ";
 
+/// Runs [`SCRIPT`] in a virtual machine, and compares what it reports in lines that start with `seen:`.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut installation = Installation::new(cluster, Crds::Vipcast)?;
     let api = installation.api.clone();
@@ -92,7 +94,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         api.apply(&object)?;
     }
     let web = Service::create(&api, "web", &[], &json!({}))?;
-    web.set_endpoints("a", &[ready_on("n1")])?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
 
     let (_proxy, kubeconfig) = start_proxy(cluster)?;
     let spec = installation.spec(cluster, 1)?.flag("k8sConfigPath", kubeconfig.display());

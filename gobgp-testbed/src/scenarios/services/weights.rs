@@ -11,8 +11,9 @@ use crate::host::Host;
 use crate::lab::NODE_AS;
 use crate::parts::metallb::{Crds, Installation, object};
 use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::service::{Service, ready_on};
+use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, policy_local};
 use crate::wait;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
@@ -21,6 +22,7 @@ const FLOWS: u64 = 2000;
 /// A quarter of the flows, give or take five standard deviations.
 const QUARTER: RangeInclusive<u64> = 400..=600;
 
+/// The weights, and the flows with them, follow the numbers of ready pods until the annotation is removed.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let frr = cluster.site.router(Kind::Frr, Conf { multipath: true, ..Conf::new(Kind::Frr) })?;
     // There is only one client, so ECMP must hash on ports as well as addresses.
@@ -34,9 +36,12 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": Kind::Frr.address()});
     api.apply(&object("BGPPeer", "frr", peer))?;
 
-    let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &json!({"externalTrafficPolicy": "Local"}))?;
-    let unready = ("n1", false, false);
-    web.set_endpoints("a", &[ready_on("n1"), unready, ready_on("n2"), ready_on("n2"), ready_on("n2")])?;
+    let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &policy_local())?;
+    // n1 has one ready pod and n2 has three. The pod that is not ready does not count.
+    web.set_endpoints(
+        MAIN_SLICE,
+        &[ready_on("n1"), not_ready_on("n1"), ready_on("n2"), ready_on("n2"), ready_on("n2")],
+    )?;
 
     for number in [1, 2] {
         let spec = installation.spec(cluster, number)?;
@@ -45,11 +50,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     wait_weights(&frr, &[25, 75])?;
 
     let nodes = [cluster.site.node(1)?, cluster.site.node(2)?];
-    let [one, three] = count_flows(&cluster.site.lab.client, nodes)?;
-    println!("    of {FLOWS} flows, the node with one pod got {one} and the node with three got {three}");
-    ensure!(QUARTER.contains(&one), "the node with one of four pods got {one} of {FLOWS} flows");
+    let [n1_flows, n2_flows] = count_flows(&cluster.site.lab.client, nodes)?;
+    println!("    of {FLOWS} flows, the node with one pod got {n1_flows} and the node with three got {n2_flows}");
+    ensure!(QUARTER.contains(&n1_flows), "the node with one of four pods got {n1_flows} of {FLOWS} flows");
 
-    web.set_endpoints("a", &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n1"), ready_on("n2")])?;
     wait_weights(&frr, &[80, 20])?;
     web.patch(&json!({"metadata": {"annotations": {WEIGHTED: null}}}))?;
     wait_weights(&frr, &[1, 1])?;
@@ -84,9 +89,9 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
         Ok(())
     })?;
 
-    let [first, second] = nodes;
+    let [n1, n2] = nodes;
     let counts = wait::until("every flow to arrive", TIMEOUT, || {
-        let counts = [packets(first)?, packets(second)?];
+        let counts = [counted_flows(n1)?, counted_flows(n2)?];
         ensure!(counts.iter().sum::<u64>() == FLOWS, "the nodes have received {counts:?}");
         Ok(counts)
     });
@@ -96,7 +101,8 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
     counts
 }
 
-fn packets(node: &Host) -> Result<u64> {
+/// Reads the counter that [`count_flows`] has installed on the node.
+fn counted_flows(node: &Host) -> Result<u64> {
     let listing = node.exec("nft", &["list", "table", "ip", "flows"])?;
     let count = listing.split_whitespace().skip_while(|word| *word != "packets").nth(1);
     Ok(count.with_context(|| format!("no counter in {listing}"))?.parse()?)

@@ -1,24 +1,21 @@
-//! Lease stores: migrating an etcd election from kube-vip, and diagnosing a store that rejects requests.
+//! Migrates an election in etcd from kube-vip to vipcast and back.
 
-use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::Net;
 use crate::outcome::SetupFailed;
-use crate::parts::api::Api;
 use crate::parts::etcd::Etcd;
 use crate::parts::pki::Pki;
 use crate::parts::vipcast::Spec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::print_timing;
-use crate::scenarios::preflight::inspect;
+use crate::scenarios::expect::{hosts_with, management_address, print_timing};
+use crate::scenarios::preflight::{Verdict, inspect};
 use crate::scenarios::{Run, Scenario, TIMEOUT};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
@@ -29,37 +26,34 @@ pub(super) const MIGRATION: Scenario = Scenario {
     run: Run::Site(etcd_migration),
 };
 
-pub(super) const FAILURES: Scenario = Scenario {
-    name: "44-lease-failures",
-    description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
-    run: Run::Cluster(lease_failures),
-};
-
-const LEASE: &str = "lease kube-system/plndr-cp-lock";
-const GUARD: &str = "kube-system-plndr-cp-lock/vipcast.kube-system";
+/// The name of the lease in the output of `check` and `status`.
+pub(super) const LEASE_CHECK: &str = "lease kube-system/plndr-cp-lock";
+/// The key that a leading vipcast holds under kube-vip's election prefix, so that kube-vip keeps waiting.
+const GUARD_KEY: &str = "kube-system-plndr-cp-lock/vipcast.kube-system";
 /// Longer than the 5 s lease, after which either program would take the VIP.
 const PAST_EXPIRY: Duration = Duration::from_secs(7);
-const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
+/// The VIP moves from kube-vip to vipcast, between two vipcast nodes, and back to kube-vip.
 fn etcd_migration(site: &mut Site) -> Result<()> {
     let started = clock::now();
     let pki = Pki::create(&site.lab.run.dir().join("etcd-auth-pki"))?;
-    let etcd = Etcd::start_with_auth((site.node(3)?.clone(), Net::Management.v4(13)), &pki).context(SetupFailed)?;
+    let etcd = Etcd::start_with_auth((site.node(3)?.clone(), management_address(3)), &pki).context(SetupFailed)?;
     expect_http_ports_diagnosed(site, &etcd, started)?;
 
+    // At first the client may write only kube-vip's keys, and `check` reports that vipcast needs more.
     let grant = |prefix| etcd.ctl_as_root(&pki, &format!("role grant-permission client --prefix readwrite {prefix}"));
     grant("kube-system-plndr-cp-lock/")?;
     let old_leader = kube_vip(site, 1, &etcd)?;
     wait_owner(site, 1)?;
 
-    expect_check(site.node(2)?, &spec(2, &etcd), "etcd", "wrong", "permission denied")?;
+    expect_check(site.node(2)?, &spec(2, &etcd), "etcd", Verdict::Wrong, "permission denied")?;
 
     grant("/vipcast/leases/")?;
     grant("plndr-cp-lock/")?;
-    expect_check(site.node(2)?, &spec(2, &etcd), LEASE, "good", "kube-vip on n1")?;
+    expect_check(site.node(2)?, &spec(2, &etcd), LEASE_CHECK, Verdict::Good, "kube-vip on n1")?;
 
     // vipcast follows a kube-vip leader until that exits.
-    let second = site.vipcast(2, &spec(2, &etcd))?;
+    let n2 = site.vipcast(2, &spec(2, &etcd))?;
     Control::of(site.node(2)?).wait(started, "/leadership/holder", &json!("n1"))?;
     expect_stable_owner(site, 1)?;
     old_leader.term()?;
@@ -69,24 +63,24 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
     // A waiting kube-vip does not take the VIP during a handover between two vipcast nodes.
     let queued = kube_vip(site, 3, &etcd)?;
     queued.log().wait_line(queued.start_offset(), &["New leader", "n2"], TIMEOUT)?;
-    let first = site.vipcast(1, &spec(1, &etcd))?;
+    let n1 = site.vipcast(1, &spec(1, &etcd))?;
     Control::of(site.node(2)?).wait(started, "/leadership/fit_others", &json!(["n1"]))?;
 
-    second.term()?;
-    second.wait_exit(TIMEOUT)?;
+    n2.term()?;
+    n2.wait_exit(TIMEOUT)?;
     expect_stable_owner(site, 1)?;
-    let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD}"))?;
+    let guard = etcd.ctl_as_root(&pki, &format!("get --print-value-only {GUARD_KEY}"))?;
     ensure!(guard.trim() == "n1", "after the handover the guard key names {guard:?}");
 
     // It does take over from a vipcast that stops renewing.
-    first.freeze()?;
+    n1.freeze()?;
     let elapsed = wait_owner(site, 3)?;
     print_timing("from freezing vipcast to kube-vip's takeover", elapsed);
-    first.thaw()?;
+    n1.thaw()?;
     Control::of(site.node(1)?).wait(started, "/leadership/holder", &json!("n3"))?;
     ensure!(owners(site)? == [3], "the resumed vipcast took the VIP back");
 
-    first.kill();
+    n1.kill();
     queued.term()?;
     queued.wait_exit(TIMEOUT)?;
     etcd.remove()
@@ -95,9 +89,9 @@ fn etcd_migration(site: &mut Site) -> Result<()> {
 /// The log, `status` and `check` name the cause and the remedy, with and without TLS.
 fn expect_http_ports_diagnosed(site: &mut Site, etcd: &Etcd, started: Duration) -> Result<()> {
     let text = "--listen-client-http-urls port, or a proxy), but the election requires gRPC; set --etcdEndpoints";
-    for url in Etcd::http_only_endpoints(Net::Management.v4(13)) {
+    for url in Etcd::http_only_endpoints(management_address(3)) {
         let spec = spec(2, etcd).flag("etcdEndpoints", url);
-        expect_check(site.node(2)?, &spec, "etcd", "wrong", text)?;
+        expect_check(site.node(2)?, &spec, "etcd", Verdict::Wrong, text)?;
         let vipcast = site.vipcast(2, &spec)?;
         vipcast.wait_log(&event("api_call_failed").field_has("reason", text), TIMEOUT)?;
         wait_reason(site.node(2)?, started, &[text])?;
@@ -120,25 +114,18 @@ fn kube_vip(site: &Site, number: u8, etcd: &Etcd) -> Result<Process> {
 
 /// The nodes that have the VIP bound.
 fn owners(site: &Site) -> Result<Vec<u8>> {
-    let mut owners = Vec::new();
-    for number in 1..=3 {
-        if site.node(number)?.addresses(Net::Data.device())?.contains(&lan::vip()) {
-            owners.push(number);
-        }
-    }
-
-    Ok(owners)
+    hosts_with(&site.lab.nodes, lan::vip())
 }
 
 /// Waits until the node binds the VIP, and requires that no other node has it then. Returns the time waited.
 fn wait_owner(site: &Site, number: u8) -> Result<Duration> {
     let started = clock::now();
-    let found = wait::until(&format!("n{number} to bind the VIP"), TIMEOUT * 2, || {
+    let owners = wait::until(&format!("n{number} to bind the VIP"), TIMEOUT * 2, || {
         let owners = owners(site)?;
         ensure!(owners.contains(&number) || owners.len() > 1, "the owners are {owners:?}");
         Ok(owners)
     })?;
-    ensure!(found == [number], "dual ownership: {found:?}");
+    ensure!(owners == [number], "dual ownership: {owners:?}");
     Ok(clock::since(started))
 }
 
@@ -150,63 +137,16 @@ fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
     })
 }
 
-fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: &str, fragment: &str) -> Result<()> {
+pub(super) fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: Verdict, fragment: &str) -> Result<()> {
     let findings = inspect(node, spec)?.checks;
-    let matches = findings.get(name).is_some_and(|(found, text)| found == verdict && text.contains(fragment));
-    ensure!(matches, "expected {name} to be {verdict} with {fragment:?}: {findings:#?}");
+    let matches =
+        findings.get(name).is_some_and(|finding| finding.verdict == verdict && finding.text.contains(fragment));
+    ensure!(matches, "expected {name} to be {verdict:?} with {fragment:?}: {findings:#?}");
     Ok(())
 }
 
-fn lease_failures(cluster: &mut Cluster) -> Result<()> {
-    let started = clock::now();
-    let api = cluster.api(1)?;
-    let node = cluster.site.node(1)?.clone();
-    let spec = cluster.lan_spec(1, Net::Data.device())?;
-    cluster.site.vipcast(1, &spec)?;
-    cluster.wait_holder("n1", TIMEOUT)?;
-
-    let kubeconfig = cluster.site.node(2)?.file("expired.conf");
-    let server = format!("https://{}:6443", Net::Management.v4(12));
-    cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
-    let expired = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
-    cluster.site.vipcast(2, &expired)?;
-    wait_reason(cluster.site.node(2)?, started, &[LEASE, "last get failed", "401"])?;
-
-    // The kernel accepts connections to this socket, and nothing ever responds.
-    let listener = node.in_namespace(|| Ok(TcpListener::bind((Net::Management.v4(11), 0))?))?;
-    create_webhook(&api, listener.local_addr()?)?;
-    let reported = wait_reason(&node, started, &[LEASE, "no renewal seen for", "last update failed"])
-        .and_then(|()| expect_check(&node, &spec, LEASE, "wrong", "dry-run write failed"));
-
-    api.delete(&format!("{WEBHOOKS}/hangs"))?;
-    drop(listener);
-    reported?;
-
-    Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;
-    expect_check(&node, &spec, LEASE, "good", "n1")
-}
-
-/// Sends every update of the control plane's Lease to an admission webhook at `server`.
-fn create_webhook(api: &Api, server: SocketAddr) -> Result<()> {
-    let rule = json!({
-        "apiGroups": ["coordination.k8s.io"],
-        "apiVersions": ["v1"],
-        "operations": ["UPDATE"],
-        "resources": ["leases"],
-    });
-    let webhook = json!({
-        "name": "hangs.vipcast.test",
-        "admissionReviewVersions": ["v1"],
-        "sideEffects": "None",
-        "clientConfig": {"url": format!("https://{server}/")},
-        "rules": [rule],
-        "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
-    });
-    api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
-    Ok(())
-}
-
-fn wait_reason(node: &Host, started: Duration, fragments: &[&str]) -> Result<()> {
+/// Waits until the reason for the health in the status contains all `fragments`.
+pub(super) fn wait_reason(node: &Host, started: Duration, fragments: &[&str]) -> Result<()> {
     wait::until(&format!("the status of {} to report {fragments:?}", node.name()), TIMEOUT * 2, || {
         let status = Control::of(node).status(started)?;
         let reason = status.pointer("/fitness/reason").and_then(Value::as_str).unwrap_or_default();

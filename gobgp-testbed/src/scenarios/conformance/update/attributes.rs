@@ -5,13 +5,13 @@ use std::net::Ipv6Addr;
 use anyhow::Result;
 
 use super::{
-    AS_PATH, EXTENDED_LENGTH, LOCAL_PREF, MALFORMED_LIST, MP_REACH, MP_UNREACH, NEXT_HOP, OPTIONAL,
-    OPTIONAL_TRANSITIVE, ORIGIN, PARTIAL, PREFIX, REACH6, WELL_KNOWN, as_path, discarded, local_pref,
-    multiprotocol_refused, next_hop, origin, reach6, refused, route, route_with, run_cases, stays_up, two_octet_open,
-    withdrawn, without_nlri,
+    AS_PATH, EXTENDED_LENGTH, LOCAL_PREF, MP_REACH, MP_UNREACH, NEXT_HOP, OPTIONAL, OPTIONAL_TRANSITIVE, ORIGIN,
+    PARTIAL, PREFIX, REACH6, WELL_KNOWN, as_path, discarded, local_pref, multiprotocol_refused, next_hop, origin,
+    reach6, refused, route, route_with, stays_up, two_octet_open, withdrawn, without_nlri,
 };
 use crate::parts::scripted::wire::{attribute, update};
-use crate::scenarios::conformance::Case;
+use crate::scenarios::conformance::errors::MALFORMED_LIST;
+use crate::scenarios::conformance::{Case, run_cases};
 use crate::site::Site;
 
 // The type codes that only these cases use.
@@ -30,7 +30,7 @@ const LARGE_COMMUNITIES: u8 = 32;
 const ONLY_TO_CUSTOMER: u8 = 35;
 const PREFIX_SID: u8 = 40;
 
-pub(in super::super::super) fn attribute_errors(site: &mut Site) -> Result<()> {
+pub(in crate::scenarios) fn attribute_errors(site: &mut Site) -> Result<()> {
     let groups = [
         origins(),
         paths(),

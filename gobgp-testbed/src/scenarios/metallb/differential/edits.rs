@@ -22,6 +22,7 @@ pub(super) const INTERNAL_ROUTER: u8 = 6;
 /// which nodes may answer ARP for it.
 pub(super) const MIRRORED: RangeInclusive<Ipv4Addr> = Ipv4Addr::new(10, 77, 0, 112)..=Ipv4Addr::new(10, 77, 0, 115);
 
+/// `lan` is announced by ARP, `both` by ARP and BGP, and the others by BGP. Only a request allocates from `manual`.
 const POOLS: [&str; 4] = ["lan", "both", "routed", "manual"];
 const MAX_SERVICES: usize = 8;
 const EXCLUDE: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -73,35 +74,45 @@ impl Edit {
     }
 }
 
+/// Describes an object on one line, for the log.
 fn summarize(object: &Value) -> String {
     fields(object, &["/kind", "/metadata", "/spec", "/endpoints"])
 }
 
+/// Joins the values at these JSON pointers, without quotes.
 fn fields(object: &Value, pointers: &[&str]) -> String {
     let values: Vec<String> = pointers.iter().filter_map(|field| object.pointer(field)).map(Value::to_string).collect();
     values.join(" ").replace('"', "")
 }
 
+/// How a Service asks for its address.
 #[derive(Clone, Copy, Default)]
 enum Request {
     #[default]
     Any,
     Pool(&'static str),
+    /// In the annotation `loadBalancerIPs`.
     Annotation(Ipv4Addr),
+    /// In `spec.loadBalancerIP`.
     Spec(Ipv4Addr),
 }
 
+/// The properties of a generated Service that edits can vary.
 #[derive(Clone, Default)]
 struct ServiceSpec {
     name: String,
     namespace: &'static str,
+    /// A label that pools and advertisements select. Every generated Service has it.
     tier: &'static str,
+    /// MetalLB's current or former prefix.
     annotation_prefix: &'static str,
     family_policy: &'static str,
     request: Request,
     sharing_key: Option<&'static str>,
     port: u16,
+    /// Whether `externalTrafficPolicy` is `Local`.
     is_local: bool,
+    /// Whether the type is `ClusterIP` instead of `LoadBalancer`.
     is_cluster_ip: bool,
 }
 
@@ -170,18 +181,20 @@ pub(super) fn endpoint_slice(namespace: &str, service: &str, nodes: &[u8]) -> Va
     })
 }
 
-fn node(number: u8, rack: u8, is_excluded: bool) -> Value {
+/// A Node in this rack. `excluded` is the node, if any, that is excluded from load balancers.
+fn node(number: u8, rack: u8, excluded: Option<u8>) -> Value {
     let mut labels = BTreeMap::from([("rack", format!("r{rack}"))]);
-    if is_excluded {
+    if excluded == Some(number) {
         labels.insert(EXCLUDE, String::new());
     }
     json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "labels": labels}})
 }
 
-/// The source of one sequence.
+/// The source of one sequence of edits. The order of its random choices determines what a seed means.
 pub(super) struct Generator {
     random: Random,
     seed: u64,
+    /// The number of Services created so far, which makes their names unique.
     created: u32,
     services: Vec<ServiceSpec>,
     /// The node that is excluded from load balancers.
@@ -208,7 +221,7 @@ impl Generator {
             self.internal_peer(),
             self.community(),
         ];
-        objects.extend((1..=3).map(|number| node(number, number, false)));
+        objects.extend((1..=3).map(|number| node(number, number, None)));
         for pool in POOLS {
             objects.push(self.pool(pool));
             objects.extend(self.advertisements(pool));
@@ -222,7 +235,7 @@ impl Generator {
         self.delete_services(&names)
     }
 
-    /// While a Service has no address, no edit makes a second one wait.
+    /// A random edit. While one of the Services is `pending`, without an address, no edit makes a second one wait.
     pub(super) fn next(&mut self, pending: &BTreeSet<String>) -> Edit {
         let has_pending = !pending.is_empty();
         if has_pending && self.one_in(2) {
@@ -255,10 +268,12 @@ impl Generator {
         Edit::delete(Intent::Other, deleted.map(|service| service.object()).collect())
     }
 
+    /// Returns `true` with the probability `1 / count`.
     fn one_in(&mut self, count: u64) -> bool {
         self.random.below(count) == 0
     }
 
+    /// Creates a Service with random properties, and one endpoint.
     fn create_service(&mut self) -> Edit {
         self.created += 1;
         let mut service = ServiceSpec {
@@ -295,6 +310,7 @@ impl Generator {
         self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::Spec(address)])
     }
 
+    /// Changes one of the label, the port, the type and the requested address.
     fn edit_service(&mut self, service: &mut ServiceSpec) -> Edit {
         let intent = match self.random.below(7) {
             0 => {
@@ -317,6 +333,7 @@ impl Generator {
         Edit::apply(intent, vec![service.object()])
     }
 
+    /// Moves the endpoints, and may change the traffic policy.
     fn edit_endpoints(&mut self, service: &mut ServiceSpec) -> Edit {
         let nodes: Vec<u8> = (1..=3).filter(|_| self.one_in(2)).collect();
         // Services that share an address with policy Local would need equal endpoints.
@@ -324,6 +341,7 @@ impl Generator {
         Edit::apply(Intent::Other, vec![endpoint_slice(service.namespace, &service.name, &nodes), service.object()])
     }
 
+    /// Replaces or deletes a pool.
     fn edit_pool(&mut self) -> Edit {
         let name = self.random.pick(POOLS);
         let pool = self.pool(name);
@@ -360,6 +378,7 @@ impl Generator {
                 };
                 json!({"addresses": ["10.90.0.0/30"], "avoidBuggyIPs": self.one_in(2), "serviceAllocation": scope})
             }
+            // The pool `manual`.
             _ => json!({"addresses": ["10.90.1.252/30"], "avoidBuggyIPs": self.one_in(2), "autoAssign": false}),
         };
         let mut pool = object("IPAddressPool", name, spec);
@@ -369,6 +388,7 @@ impl Generator {
         pool
     }
 
+    /// Changes how addresses are announced, but not how they are allocated.
     fn edit_announcements(&mut self) -> Edit {
         let pool = self.random.pick(POOLS);
         let objects = match self.random.below(9) {
@@ -387,12 +407,13 @@ impl Generator {
         let mut nodes = Vec::new();
         for number in 1..=3 {
             let rack = self.random.pick([1, 2, 3]);
-            let is_excluded = self.excluded == Some(number);
-            nodes.push(node(number, rack, is_excluded));
+
+            nodes.push(node(number, rack, self.excluded));
         }
         nodes
     }
 
+    /// Selects one rack, all but one, two, or all nodes.
     fn node_selectors(&mut self) -> Value {
         let rack = self.random.pick(["r1", "r2", "r3"]);
         match self.random.below(5) {
@@ -415,6 +436,7 @@ impl Generator {
         object("Community", "aliases", json!({"communities": [{"name": "alias", "value": value}]}))
     }
 
+    /// The advertisements of a pool. A pool without ARP has one for host routes and one for an aggregate.
     fn advertisements(&mut self, pool: &str) -> Vec<Value> {
         let nodes = self.node_selectors();
         let l2 = object("L2Advertisement", pool, json!({"ipAddressPools": [pool], "nodeSelectors": nodes}));

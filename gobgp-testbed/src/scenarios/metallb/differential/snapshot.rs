@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::MARKER;
 use super::edits::{INTERNAL_ROUTER, MIRRORED, ipv4_addresses};
 use crate::cluster::Cluster;
+use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::api::Api;
 use crate::parts::arp::Observer;
@@ -43,8 +44,8 @@ impl Vantage {
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         for service in self.api.list("/api/v1/services?labelSelector=tier")? {
-            if text(&service, "/spec/type") == "LoadBalancer" {
-                snapshot.services.insert(text(&service, "/metadata/name"), Assignment::of(&service));
+            if service.text_at("/spec/type") == "LoadBalancer" {
+                snapshot.services.insert(service.text_at("/metadata/name").to_owned(), Assignment::of(&service));
             }
         }
         snapshot.services.remove(MARKER);
@@ -52,7 +53,7 @@ impl Vantage {
         for pool in self.api.list(&metallb::collection("ipaddresspools"))? {
             let counts = ["assignedIPv4", "availableIPv4", "assignedIPv6", "availableIPv6"];
             let counts = counts.map(|name| pool.pointer(&format!("/status/{name}")).and_then(Value::as_u64));
-            snapshot.pools.insert(text(&pool, "/metadata/name"), counts);
+            snapshot.pools.insert(pool.text_at("/metadata/name").to_owned(), counts);
         }
         snapshot.pools.remove(MARKER);
 
@@ -67,10 +68,7 @@ impl Vantage {
     }
 }
 
-fn text(object: &Value, pointer: &str) -> String {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
-}
-
+/// All BGP routes of a router, except those of the marker.
 fn routes(router: &Router) -> Result<Vec<Route>> {
     let table = bird::query(router.host(), &["show", "route", "where", "source = RTS_BGP"])?;
     let prefixes = table.split_whitespace().filter(|word| word.contains('/') && !word.starts_with(MARKER_NETWORK));
@@ -91,14 +89,15 @@ struct Assignment {
 
 impl Assignment {
     fn of(service: &Value) -> Self {
-        let ingress = service.pointer("/status/loadBalancer/ingress").and_then(Value::as_array);
+        let ingress = service.items_at("/status/loadBalancer/ingress");
         Self {
-            addresses: ingress.into_iter().flatten().map(|entry| text(entry, "/ip")).collect(),
-            pool: text(service, "/metadata/annotations/metallb.io~1ip-allocated-from-pool"),
+            addresses: ingress.iter().map(|entry| entry.text_at("/ip").to_owned()).collect(),
+            pool: service.text_at("/metadata/annotations/metallb.io~1ip-allocated-from-pool").to_owned(),
         }
     }
 }
 
+/// A path in a router, in a form that can be compared between the two programs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Route {
     router: String,

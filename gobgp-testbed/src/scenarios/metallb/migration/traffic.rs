@@ -16,7 +16,7 @@ use crate::parts::service::{Service, ready_on};
 use crate::parts::tcp_traffic::{self, TcpProbe};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::print_timing;
+use crate::scenarios::expect::{MAIN_SLICE, management_address, neighbor_host, print_timing};
 use crate::scenarios::metallb::wait_routes;
 use crate::{clock, wait};
 
@@ -25,13 +25,27 @@ const L2_LOCAL: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 pub(super) const BGP_CLUSTER: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 1);
 const BGP_LOCAL: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
 const L2_ADDRESSES: [Ipv4Addr; 2] = [L2_CLUSTER, L2_LOCAL];
-/// Each Service's pool and traffic policy, and the address that MetalLB allocates.
-const SERVICES: [(&str, &str, Ipv4Addr); 4] = [
-    ("lan", "Cluster", L2_CLUSTER),
-    ("lan", "Local", L2_LOCAL),
-    ("routed", "Cluster", BGP_CLUSTER),
-    ("routed", "Local", BGP_LOCAL),
+
+/// A Service to create, and the address that MetalLB allocates to it.
+struct PlannedService {
+    pool: &'static str,
+    policy: &'static str,
+    address: Ipv4Addr,
+}
+
+const PLANNED_SERVICES: [PlannedService; 4] = [
+    PlannedService { pool: "lan", policy: "Cluster", address: L2_CLUSTER },
+    PlannedService { pool: "lan", policy: "Local", address: L2_LOCAL },
+    PlannedService { pool: "routed", policy: "Cluster", address: BGP_CLUSTER },
+    PlannedService { pool: "routed", policy: "Local", address: BGP_LOCAL },
 ];
+
+/// One of the two load balancers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Program {
+    Metallb,
+    Vipcast,
+}
 
 const MAX_OUTAGE: Duration = Duration::from_secs(1);
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,10 +65,11 @@ fn create_service(cluster: &Cluster, pool: &str, policy: &str) -> Result<Service
     let spec = json!({"externalTrafficPolicy": policy, "ports": ports});
     let name = format!("{pool}-{}", policy.to_lowercase());
     let service = Service::create(&cluster.api(1)?, &name, &[("metallb.io/address-pool", pool)], &spec)?;
-    service.set_backends("a", tcp_traffic::PORT, |_| Net::Management.v4(12).to_string(), &[ready_on("n2")])?;
+    service.set_backends(MAIN_SLICE, tcp_traffic::PORT, |_| management_address(2).to_string(), &[ready_on("n2")])?;
     Ok(service)
 }
 
+/// The Services and their clients.
 pub(super) struct Traffic {
     flows: Vec<Flow>,
     responders: Responders,
@@ -67,13 +82,13 @@ impl Traffic {
     pub(super) fn start(cluster: &mut Cluster, router: &Router) -> Result<Self> {
         let mut programs = vec![tcp_traffic::serve(cluster.site.node(2)?, "n2")?];
         for number in 1..=3 {
-            let address = Net::Management.v4(10 + number);
+            let address = management_address(number);
             programs.push(kubeproxy::start(cluster.site.node(number)?, address, &cluster.admin_kubeconfig(number)?)?);
         }
 
-        let neighbor = cluster.site.host("neighbour", 70)?;
+        let neighbor = neighbor_host(&mut cluster.site)?;
         let mut flows = Vec::new();
-        for (pool, policy, address) in SERVICES {
+        for PlannedService { pool, policy, address } in PLANNED_SERVICES {
             let service = create_service(cluster, pool, policy)?;
             service.wait_status(&[&address.to_string()], TIMEOUT)?;
             let client = if pool == "lan" { &neighbor } else { &cluster.site.lab.client };
@@ -89,14 +104,18 @@ impl Traffic {
         // Speakers that have not found each other yet all answer.
         wait::until("one owner for each L2 address", TIMEOUT, || {
             let samples = responders.since(clock::now().saturating_sub(AFTERMATH))?;
-            ensure!(samples.len() > 4 && samples.iter().all(|sample| sample.nodes.len() < 2), "{samples:?}");
+            ensure!(
+                samples.len() > 4 && samples.iter().all(|sample| sample.nodes.len() < 2),
+                "the samples are {samples:?}"
+            );
             Ok(())
         })?;
         Ok(Self { flows, responders, _programs: programs })
     }
 
-    /// Waits until each L2 address is bound on a node, as by vipcast, or on none, as with MetalLB.
-    pub(super) fn wait_bound(&self, cluster: &Cluster, is_bound: bool) -> Result<()> {
+    /// Waits until `program` serves the L2 addresses. vipcast binds them on a node, and MetalLB does not.
+    pub(super) fn wait_served_by(&self, cluster: &Cluster, program: Program) -> Result<()> {
+        let is_bound = program == Program::Vipcast;
         wait::until("the L2 addresses to change hands", TIMEOUT, || {
             let mut bound: Vec<IpAddr> = Vec::new();
             for node in &cluster.site.lab.nodes {
@@ -108,6 +127,7 @@ impl Traffic {
         })
     }
 
+    /// Fails unless a node has recently answered ARP for each L2 address.
     fn expect_answered(&self) -> Result<()> {
         let samples = self.responders.since(clock::now().saturating_sub(Duration::from_millis(200)))?;
         for address in L2_ADDRESSES {
@@ -118,9 +138,9 @@ impl Traffic {
     }
 
     /// Runs a step, and checks that the Services keep their addresses, stay up and never have two L2 owners.
-    pub(super) fn measure<T>(&self, name: &str, step: impl FnOnce() -> Result<T>) -> Result<T> {
+    pub(super) fn measure<T>(&self, name: &str, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let from = clock::now();
-        let result = step().with_context(|| name.to_owned())?;
+        let result = action().with_context(|| name.to_owned())?;
         wait::holds("the Services' addresses", AFTERMATH, || {
             self.flows
                 .iter()

@@ -7,8 +7,6 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::super::lan::wait_host;
-use super::SELECTOR;
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_address};
 use crate::parts::api::{Api, NODES};
@@ -17,11 +15,17 @@ use crate::parts::machine;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::vipcast::Spec;
 use crate::paths;
+use crate::scenarios::expect::MAIN_SLICE;
+use crate::scenarios::services::observe::wait_host;
+use crate::scenarios::services::{SELECTOR, WEB_HOST, lan_address};
 
+/// The address of the egress Service's pod.
 const POD: &str = "10.244.1.5";
 /// The endpoints of two ClusterIP Services: a pod, and a server outside the cluster.
 const ENDPOINTS: [(&str, &str); 2] = [("inner", "10.244.1.6"), ("outer", "192.0.2.6")];
 
+/// Starts kube-proxy and then vipcast in the machine. Each `report` says who answers the pod at the two ClusterIPs and
+/// directly at the outside server.
 const SCRIPT: &str = r#"
 set -e
 attach() {
@@ -60,6 +64,7 @@ wait $vipcast || true
 report 'after a crash'
 "#;
 
+/// The pod reaches ClusterIPs before egress is in force, while it is forwarded, and after vipcast has crashed.
 pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster) -> Result<()> {
     let api = cluster.api(1)?;
     create_node(&api, "vm", "10.0.2.15", "10.244.1.0/24")?;
@@ -70,11 +75,12 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
         script = script.replace(&format!("${}", name.to_uppercase()), &cluster_ip);
     }
 
-    let vip = Net::Data.v4(76).to_string();
+    let vip = lan_address(WEB_HOST).to_string();
     let annotations = [(ADDRESSES, vip.as_str()), (EGRESS, "true"), (ALL_NODES, "true"), (SELECTOR, "name=n2")];
     let web = Service::create(&api, "web", &annotations, &json!({}))?;
-    web.set_backends("a", 80, |_| POD.to_owned(), &[ready_on("vm")])?;
+    web.set_backends(MAIN_SLICE, 80, |_| POD.to_owned(), &[ready_on("vm")])?;
 
+    // The owner runs outside the machine.
     let forwarder = slow_spec(cluster, 1)?.flag("interface", "eth0").flag("nodeName", "vm");
     let owner = slow_spec(cluster, 2)?;
     cluster.site.vipcast(2, &owner)?;
@@ -120,14 +126,14 @@ fn create_node(api: &Api, name: &str, address: &str, pod_network: &str) -> Resul
         "apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {"name": name}},
         "spec": {"podCIDRs": [pod_network]}, "status": {"addresses": [{"type": "InternalIP", "address": address}]},
     });
-    api.create(NODES, &node).map(drop)
+    api.create(NODES, &node)
 }
 
 /// Creates a Service with one endpoint, and returns its ClusterIP.
 fn create_cluster_ip(api: &Api, name: &str, endpoint: &str) -> Result<String> {
     let service =
         Service::create(api, name, &[], &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}))?;
-    service.set_backends("a", 80, |_| endpoint.to_owned(), &[ready_on("vm")])?;
+    service.set_backends(MAIN_SLICE, 80, |_| endpoint.to_owned(), &[ready_on("vm")])?;
     let object = service.object()?;
     Ok(object.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.to_owned())
 }

@@ -1,0 +1,131 @@
+//! Many short connections with malformed data must leak neither memory nor file descriptors.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use socket2::{Domain, Socket, Type};
+
+use super::{HEADER_LENGTH, TYPE_OFFSET};
+use crate::lab::Net;
+use crate::parts::scripted::wire::{self, capabilities, header};
+use crate::parts::scripted::{Session, TIMEOUT};
+use crate::process::Process;
+use crate::scenarios::conformance::opt_in::listen_address;
+use crate::scenarios::conformance::{
+    AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up,
+};
+use crate::scenarios::expect::Undo;
+
+use crate::site::Site;
+use crate::{clock, wait};
+
+/// Host numbers of the misbehaving peers. Each peer has its own backoff, so many connections get as far as an OPEN.
+const PEER_NUMBERS: Range<u8> = 100..200;
+const WARM_UP_CONNECTIONS: u32 = 1000;
+/// How much vipcast's resident memory may grow after the warm-up.
+const MAX_GROWTH_KIB: u64 = 1024;
+
+/// Connects `count` times with malformed data, cycling through the passive peers' addresses, and checks for leaks.
+/// The session with a well-behaved peer must stay up.
+pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
+    let fixture = ConformanceFixture::new(site, 1)?;
+    let host = site.host("scripted", SPEAKER_HOST)?;
+    let mut spec = spec(site).peer_text(peer(AS.into(), FIRST_PORT)).without("log=-4");
+    let mut addresses = Vec::new();
+    let mut options = Vec::new();
+    for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
+        addresses.push(Undo::address(&host, &format!("{address}/24"), Net::Data.device())?);
+        spec = spec.peer_text(format!("{address}:{AS}"));
+        options.push(format!("{address}:179;connect=passive"));
+    }
+
+    // The well-behaved peer offers hold time 0, so that it need not send KEEPALIVEs.
+    let vipcast = site.vipcast(1, &spec.flag("bgpPeerOptions", options.join(",")))?;
+    let mut session = fixture.listeners.first().context("no listener")?.accept(TIMEOUT)?;
+    session.establish(&open_with(AS, 0, &capabilities(AS.into())))?;
+    let routes = read_routes(&mut session)?;
+    wait::until("vipcast to listen", TIMEOUT, || {
+        Session::dial(&host, (Net::Data.v4(SPEAKER_HOST), 0).into(), listen_address()).map(drop)
+    })?;
+
+    // Warm up first, so that one-time allocations do not count as a leak.
+    let warm_up = host.in_namespace(|| connect_repeatedly(WARM_UP_CONNECTIONS))?;
+    let fds_before = descriptors(&vipcast)?;
+    let memory_before = vipcast.memory_kib("VmRSS")?;
+
+    let start = clock::now();
+    let ConnectionCounts { opened, refused } = host.in_namespace(|| connect_repeatedly(count))?;
+    println!(
+        "    figure: {count} connections in {:.1} s: an OPEN came on {opened}, {refused} were refused or waited; of \
+         the first {WARM_UP_CONNECTIONS} on {}",
+        clock::since(start).as_secs_f64(),
+        warm_up.opened
+    );
+    ensure!(warm_up.opened > 0 && refused > 0, "expected both accepted and refused connections");
+    still_up(&mut session, &routes)?;
+
+    // Some connections stay open until their peer's error backoff ends.
+    let fds_after =
+        wait::until("vipcast's descriptors to be no more than before", crate::scenarios::TIMEOUT * 4, || {
+            let now = descriptors(&vipcast)?;
+            ensure!(now <= fds_before, "{now} descriptors, {fds_before} before");
+            Ok(now)
+        })?;
+    let memory = vipcast.memory_kib("VmRSS")?;
+    println!(
+        "    figure: descriptors {fds_before} before, {fds_after} after; memory {memory_before} KiB, {memory} KiB"
+    );
+    ensure!(memory < memory_before + MAX_GROWTH_KIB, "the memory grew from {memory_before} to {memory} KiB");
+    vipcast.alive()
+}
+
+/// Counts the open file descriptors of a process.
+fn descriptors(process: &Process) -> Result<usize> {
+    Ok(std::fs::read_dir(format!("/proc/{}/fd", process.pid()))?.count())
+}
+
+struct ConnectionCounts {
+    /// Connections on which vipcast sent an OPEN.
+    opened: u32,
+    /// Connections on which it sent something else or nothing.
+    refused: u32,
+}
+
+/// Opens `count` connections and sends malformed data on each.
+fn connect_repeatedly(count: u32) -> Result<ConnectionCounts> {
+    let payloads = [
+        // A wrong marker, an unknown type and an impossible length.
+        vec![0; HEADER_LENGTH],
+        wire::message(0, &[]),
+        header(18, wire::OPEN, &[]),
+        // An UPDATE before the OPEN, an invalid hold time and a wrong AS.
+        wire::update(&[], &[], &[33]),
+        open_with(AS, 1, &[]),
+        good_open(1),
+        // An incomplete header.
+        vec![0xff; 5],
+    ];
+
+    let mut opened = 0;
+    let mut refused = 0;
+    let from = PEER_NUMBERS.map(|number| Net::Data.v4(number)).collect::<Vec<_>>();
+    for (bytes, from) in payloads.iter().cycle().zip(from.iter().cycle()).take(usize::try_from(count)?) {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from((*from, 0)).into())?;
+        socket.connect(&listen_address().into())?;
+        let mut stream = TcpStream::from(socket);
+
+        // The write fails if vipcast refuses the connection immediately.
+        let _ = stream.write_all(bytes);
+        stream.set_read_timeout(Some(Duration::from_millis(2)))?;
+        let mut reply = [0; 64];
+        match stream.read(&mut reply) {
+            Ok(HEADER_LENGTH..) if reply.get(TYPE_OFFSET) == Some(&wire::OPEN) => opened += 1,
+            _ => refused += 1,
+        }
+    }
+    Ok(ConnectionCounts { opened, refused })
+}

@@ -1,0 +1,97 @@
+//! Thousands of VIPs on one node.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::{Cut, Net, VIP, node_address};
+use crate::parts::router::{Conf, Kind, Router};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
+use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
+
+/// 10,000 addresses in 10.90.0.0/16: the hosts 1 to 250 of each of the first 40 /24 networks.
+fn many_vips() -> Vec<String> {
+    (0..40).flat_map(|third| (0..250).map(move |last| format!("10.90.{third}.{}", last + 1))).collect()
+}
+
+/// One leader advertises 10,000 VIPs, and withdraws and unbinds all of them when it loses the API.
+pub(super) fn many(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let node = cluster.site.node(1)?.clone();
+    let file = node.file("many.yaml");
+    write_vips(&file, &many_vips())?;
+    let spec = cluster.spec(1, &[&bird])?.without("address").env("config_file", file.display());
+    let start = clock::now();
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+
+    wait::until("all routes", TIMEOUT * 6, || expect_route_count(&bird, many_vips().len()))?;
+    print_timing("all VIPs are announced after", clock::since(start));
+
+    // Removing one address must not cost any route. The observation covers several renewals.
+    node.ip("address del 10.90.0.1/32 dev lo")?;
+    wait::holds("all routes to stay", Duration::from_secs(6), || expect_route_count(&bird, many_vips().len()))?;
+
+    // Check the session now. A slow machine may not send all withdrawals before the lease ends, which resets it.
+    expect_one_session(&vipcast.output())?;
+
+    let cut = clock::now();
+    cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
+    wait::until("no routes", TIMEOUT * 6, || expect_route_count(&bird, 0))?;
+    print_timing("API partition to all VIPs withdrawn", clock::since(cut));
+    wait::until("all to be unbound", TIMEOUT * 2, || {
+        // 127.0.0.1 and ::1 stay.
+        let remaining = node.addresses("lo")?.len();
+        ensure!(remaining <= 2, "{remaining} addresses are still bound");
+        Ok(())
+    })?;
+    print_timing("API partition to all VIPs unbound", clock::since(cut));
+    Ok(())
+}
+
+fn expect_route_count(bird: &Router, count: usize) -> Result<()> {
+    let actual = bird.count()?;
+    ensure!(actual == count, "BIRD has {actual} routes");
+    Ok(())
+}
+
+/// Checks that the session was established once and is still up.
+fn expect_one_session(log: &str) -> Result<()> {
+    let times_established = log.matches("to=Established").count();
+    ensure!(times_established == 1 && !log.contains("from=Established"), "the session was reset");
+    Ok(())
+}
+
+/// Writes a configuration file that lists only these VIPs.
+fn write_vips(file: &Path, vips: &[String]) -> Result<()> {
+    let head = "apiVersion: vipcast.io/v1alpha1\nkind: Config\n";
+    Ok(std::fs::write(file, format!("{head}vips: [{}]\n", vips.join(", ")))?)
+}
+
+/// Adds and removes 2,000 VIPs twice by rewriting the configuration file.
+pub(super) fn add_and_remove(site: &mut Site) -> Result<()> {
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let file = site.node(1)?.file("vips.yaml");
+    let one_vip = vec![VIP.to_string()];
+    write_vips(&file, &one_vip)?;
+    let spec = site.spec(1, &[&bird]).without("address").env("config_file", file.display());
+    let vipcast = site.vipcast(1, &spec)?;
+    let route = bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let mut all_vips = one_vip.clone();
+    all_vips.extend(many_vips().into_iter().take(2000));
+    for _ in 0..2 {
+        write_vips(&file, &all_vips)?;
+        wait::until("2001 routes", TIMEOUT, || expect_route_count(&bird, 2001))?;
+        write_vips(&file, &one_vip)?;
+        wait::until("1 route", TIMEOUT, || expect_route_count(&bird, 1))?;
+    }
+
+    ensure!(bird.best(PREFIX)?.as_ref() == Some(&route), "the first VIP's route changed");
+    expect_one_session(&vipcast.output())?;
+    vipcast.never_logged(&event("route_withdrawn").field("prefix", PREFIX))
+}

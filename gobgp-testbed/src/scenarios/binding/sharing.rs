@@ -1,0 +1,119 @@
+//! VIPs next to other leases, other vipcast processes and other programs on the same node.
+
+use std::io::{Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{DEVICE, create_device, delete_device};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::{VIP, node_address};
+use crate::parts::router::{Conf, Kind};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
+use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
+
+/// The second vipcast's VIP.
+const OTHER_VIP: &str = "10.88.0.41";
+
+/// n1 leads the default lease and n2 the lease of a second VIP. When n1 hands over, the second VIP must not notice.
+pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let other_prefix = format!("{OTHER_VIP}/32");
+    let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let spec = cluster.spec(2, &[&bird])?.flag("address", format!("{VIP},{OTHER_VIP}"));
+    let n2 = cluster.site.vipcast(2, &spec.flag("vipOptions", format!("{OTHER_VIP};lease=other")))?;
+    let route = bird.wait_best(&other_prefix, node_address(2), TIMEOUT)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+    cluster.site.node(2)?.expect_unbound("lo", IpAddr::V4(VIP))?;
+
+    n2.wait_log(&event("candidates_changed").field_has("nodes", "n1"), TIMEOUT)?;
+    n1.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
+    n1.term()?;
+    bird.wait_best(PREFIX, node_address(2), TIMEOUT)?;
+    n1.wait_exit(TIMEOUT)?;
+    cluster.wait_holder("n2", TIMEOUT)?;
+
+    ensure!(bird.best(&other_prefix)?.as_ref() == Some(&route), "the other lease's route changed");
+    n2.never_logged(&event("route_withdrawn").field("prefix", &other_prefix))?;
+
+    // Both VIPs are withdrawn when their leader stops.
+    n2.term()?;
+    n2.wait_exit(TIMEOUT)?;
+    bird.wait_gone(PREFIX, None, TIMEOUT)?;
+    bird.wait_gone(&other_prefix, None, TIMEOUT)
+}
+
+/// Another program removes the VIP. vipcast binds it again without withdrawing the route.
+pub(super) fn flushed(site: &mut Site) -> Result<()> {
+    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let node = site.node(1)?;
+
+    // `ip address flush` repeats until nothing is left, so it would also remove the rebound VIP.
+    let start = clock::now();
+    node.ip(&format!("address del {VIP}/32 dev lo"))?;
+    let is_bound = || node.expect_bound("lo", IpAddr::V4(VIP));
+    wait::promptly("the VIP to be bound again", Duration::from_secs(1), is_bound)?;
+    print_timing("the VIP was removed; bound again after", clock::since(start));
+    vipcast.never_logged(&event("route_withdrawn"))
+}
+
+/// Two processes serve different VIPs on the same interface of one node.
+pub(super) fn two_vipcasts(site: &mut Site) -> Result<()> {
+    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let node = site.node(1)?.clone();
+    let other_vip = OTHER_VIP.parse()?;
+    let first_spec = site.spec(1, &[&gobgpd]);
+    let second_spec = site.spec(1, &[&bird]).flag("address", OTHER_VIP);
+
+    let _first = first_spec.start(&node)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let second = second_spec.start_as("second", &node)?;
+    bird.wait_best(&format!("{OTHER_VIP}/32"), node_address(1), TIMEOUT)?;
+    node.expect_bound("lo", VIP.into())?;
+
+    // After a kill and a restart with another VIP, the stale VIP is removed and the first instance's VIP stays.
+    second.kill();
+    node.expect_bound("lo", other_vip)?;
+    let third_vip = "10.88.0.42";
+    let _restarted = second_spec.flag("address", third_vip).start_as("second", &node)?;
+    bird.wait_best(&format!("{third_vip}/32"), node_address(1), TIMEOUT)?;
+    wait::until("the stale VIP to be removed", TIMEOUT, || node.expect_unbound("lo", other_vip))?;
+    node.expect_bound("lo", VIP.into())
+}
+
+/// vipcast resets the connections to a VIP that it unbinds, but not while another interface still has that address.
+pub(super) fn other_copy(site: &mut Site) -> Result<()> {
+    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let node = site.node(1)?.clone();
+    let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    create_device(&node)?;
+    node.ip(&format!("address add {VIP}/32 dev {DEVICE}"))?;
+    let (mut client, mut server) = node.in_namespace(|| {
+        let listener = TcpListener::bind((VIP, 7000))?;
+        let client = TcpStream::connect((VIP, 7000))?;
+        Ok((client, listener.accept()?.0))
+    })?;
+
+    vipcast.term()?;
+    vipcast.wait_exit(TIMEOUT)?;
+    node.expect_unbound("lo", IpAddr::V4(VIP))?;
+
+    client.write_all(b"still here")?;
+    let mut received = [0; 10];
+    server.read_exact(&mut received).context("the connection was reset")?;
+    ensure!(&received == b"still here", "received {received:?}");
+    delete_device(&node)
+}

@@ -1,0 +1,111 @@
+//! The guides for installing, upgrading and uninstalling vipcast on a running kubeadm cluster.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::guides::{self, HELM, UNINSTALL};
+use super::machines::{blocks, machines};
+use crate::lab::Net;
+use crate::parts::kubeadm::POD_TIMEOUT;
+use crate::parts::node::{Node, PREFLIGHT};
+use crate::parts::probe::Probe;
+use crate::parts::router::Kind;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
+use crate::site::Site;
+use crate::{clock, lan, wait};
+
+/// The API server reloads its certificate every minute.
+const CERTIFICATE_RELOAD: Duration = Duration::from_secs(70);
+/// Waits until vipcast's DaemonSet has a ready pod.
+const ROLLOUT: &str = "-n kube-system rollout status daemonset kube-vip-ds";
+/// The backend of the documented Service.
+const POD: &str = "{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, spec: {hostNetwork: true, \
+                   containers: [{name: web, image: registry.k8s.io/pause, imagePullPolicy: Never}]}}";
+/// A minimal CNI configuration, which makes the node ready for host-network pods.
+const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
+    echo '{"cniVersion": "0.4.0", "name": "none", "plugins": [{"type": "loopback"}]}' >/etc/cni/net.d/none.conflist"#;
+
+/// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
+/// manifests.
+pub(super) fn run(site: &mut Site) -> Result<()> {
+    site.router_host(Kind::Bird)?;
+    let machines = machines(site, 1)?;
+    let [machine] = &machines[..] else { bail!("there is no machine") };
+    machine.run(&format!("kubeadm init {PREFLIGHT}"))?;
+    let [names, certificate] = &blocks(HELM, "API server certificate", "sh")?[..] else {
+        bail!("unexpected code blocks in {HELM}")
+    };
+
+    // Do the guides' manual steps: set the VIP, and add it to the API server's certificate.
+    guides::prepare(machine)?;
+    machine.run(&format!("echo 'vips: [{}]' >>docs/kustomize/config.yaml", lan::vip()))?;
+    let editor = format!("editor() {{ sed -i 's/^apiServer:.*/apiServer: {{certSANs: [{}]}}/' \"$1\"; }}", lan::vip());
+    machine.run(&format!("{editor}\n{names}\n{certificate}"))?;
+
+    // Each pair is the section of the Helm guide that installs, and the section of the other two guides.
+    let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
+    for (install, tool) in [("Control-plane VIP", "Helm"), ("kustomize", "kustomize")] {
+        let from = clock::now();
+        guides::follow(machine, HELM, install)?;
+        wait_for_kubernetes(machine, ROLLOUT)?;
+        let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
+        print_timing(&format!("installation with {tool}"), first_reply.saturating_sub(from));
+
+        guides::upgrade(machine, tool)?;
+        let readyz = format!("curl -fsS --cacert /etc/kubernetes/pki/ca.crt https://{}:6443/readyz", lan::vip());
+        wait::until("the API server to have a certificate for the address", CERTIFICATE_RELOAD, || {
+            machine.run(&readyz)
+        })?;
+
+        guides::follow(machine, UNINSTALL, tool)?;
+        let node = site.node(1)?;
+        wait::until("the VIP to be unbound", TIMEOUT, || node.expect_unbound(Net::Data.device(), lan::vip()))?;
+    }
+
+    service(machine, &probe)?;
+    guides::upgrade(machine, "Generated DaemonSet")?;
+    guides::follow(machine, UNINSTALL, "Generated DaemonSet")?;
+    guides::remove_leases(machine)
+}
+
+/// Runs a blocking `kubectl` command. `kubeadm init` returns before the controllers and the scheduler have started, so
+/// a pod can take much longer than vipcast may.
+fn wait_for_kubernetes(machine: &Node, arguments: &str) -> Result<()> {
+    machine.run(&format!("kubectl {arguments} --timeout={}s", POD_TIMEOUT.as_secs())).map(drop)
+}
+
+/// The first two commands of docs/services.md, and its Service with this lab's address.
+fn service(machine: &Node, probe: &Probe) -> Result<()> {
+    let commands = services_block("sh")?;
+    let service = services_block("yaml")?;
+    let (commands, _) = commands.split_once("# Or with BGP").context("no BGP variant in docs/services.md")?;
+
+    // The control-plane VIP has been removed, and the Service reuses its address.
+    let commands = commands.replace(&format!(" --address {}", lan::vip()), "");
+
+    machine.run(NETWORK)?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready node --all")?;
+
+    // Allow workloads on the only node.
+    machine.run("kubectl taint node --all node-role.kubernetes.io/control-plane-")?;
+    let from = clock::now();
+    machine.run(&format!("{commands}\nkubectl apply -f - <<'EOF'\n{service}---\n{POD}\nEOF"))?;
+    wait_for_kubernetes(machine, ROLLOUT)?;
+    wait_for_kubernetes(machine, "wait --for=condition=Ready pod/web")?;
+    let first_reply = probe.wait_reply(1, from, TIMEOUT)?;
+    print_timing("the documented Service", first_reply.saturating_sub(from));
+    wait::until("the Service's status", TIMEOUT, || {
+        let status = machine.run("kubectl get service web -o jsonpath={.status.loadBalancer.ingress}")?;
+        ensure!(status.contains(&format!("\"ip\":\"{}\"", lan::vip())), "the status is {status}");
+        Ok(())
+    })
+}
+
+/// The first code block of docs/services.md in this language, with this lab's address for the Service.
+fn services_block(language: &str) -> Result<String> {
+    let all = blocks("docs/services.md", "# ", language)?;
+    let first = all.first().context("no code block in docs/services.md")?;
+    Ok(first.replace("192.168.0.80", &lan::vip().to_string()))
+}

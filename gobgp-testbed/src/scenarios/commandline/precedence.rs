@@ -1,0 +1,132 @@
+//! Variables take precedence over flags, and no password reaches the JSON log.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::{NODE_AS, VIP, node_address};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::vipcast::Spec;
+use crate::scenarios::TIMEOUT;
+use crate::site::PREFIX;
+use crate::{paths, wait};
+
+/// All passwords contain "Sesame", which the log is searched for.
+const ENV_PASSWORD: &str = "Sesame-in-a-variable";
+const FILE_PASSWORD: &str = "Sesame-in-a-file";
+
+/// Variables take precedence over flags, with a warning for each conflict. The documented alternative spellings are
+/// accepted. Passwords from a variable or a file are never logged, and the debug log consists only of JSON lines.
+pub(in crate::scenarios) fn precedence_and_secrets(cluster: &mut Cluster) -> Result<()> {
+    let mut routers = Vec::new();
+    for (kind, password) in [(Kind::Gobgpd, ENV_PASSWORD), (Kind::Bird, FILE_PASSWORD)] {
+        let mut conf = Conf::new(kind);
+        for neighbor in &mut conf.neighbors {
+            neighbor.password = Some(password.to_owned());
+        }
+        routers.push(cluster.site.router(kind, conf)?);
+    }
+
+    let node = cluster.site.node(1)?.clone();
+    let vipcast = cluster.site.vipcast(1, &conflicting_spec(cluster, &node)?)?;
+    for router in &routers {
+        let best = router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+        ensure!(best.as_path == [NODE_AS], "{} has {best:?}", router.kind());
+    }
+    cluster.wait_holder("n1", TIMEOUT)?;
+    node.expect_bound("lo", IpAddr::V4(VIP))?;
+
+    vipcast.terminate(TIMEOUT)?;
+    check_log(&vipcast.output())?;
+    check_help(&node)
+}
+
+/// A control-plane configuration with alternative flag spellings, and with variables that override some flags.
+fn conflicting_spec(cluster: &Cluster, node: &Host) -> Result<Spec> {
+    let file = node.file("password");
+    std::fs::write(&file, FILE_PASSWORD)?;
+    Ok(cluster
+        .spec(1, &[])?
+        .without("controlplane")
+        .without("leaderElection")
+        .switch("controlPlane")
+        .flag("cidr", 32)
+        .switch("multiHop=false")
+        .flag("localAS", 64999)
+        .env("bgp_as", NODE_AS)
+        .switch("leaderElection=false")
+        .env("vip_leaderelection", "true")
+        .flag("bgppeers", "10.77.0.99:65099:Sesame-in-a-flag")
+        .env("bgp_peers", format!("10.77.0.1:65001:{ENV_PASSWORD}"))
+        .flag("peerAddress", "10.77.0.2")
+        .flag("peerAS", 65002)
+        .flag("peerPassFile", file.display())
+        .flag("log", -4)
+        .flag("logFormat", "json"))
+}
+
+/// Checks the debug log of a whole run in JSON format.
+fn check_log(output: &str) -> Result<()> {
+    ensure!(!output.contains("Sesame"), "a password is in the log:\n{output}");
+    let lines: Vec<Value> = output
+        .lines()
+        .map(|line| serde_json::from_str(line).with_context(|| format!("not JSON: {line:?}")))
+        .collect::<Result<_>>()?;
+
+    expect_documented_fields(&lines)?;
+    expect_conflict_warnings(&lines)?;
+    println!("    figure: {} lines of debug log, all JSON, no password", lines.len());
+    Ok(())
+}
+
+/// Every line has the standard fields, and only fields that `docs/monitoring.md` lists.
+fn expect_documented_fields(lines: &[Value]) -> Result<()> {
+    let manual = include_str!("../../../../docs/monitoring.md");
+    let (_, documented) = manual.split_once("## Logs").context("no section on logs")?;
+    for line in lines {
+        let fields = ["timestamp", "level", "target", "message"].map(|field| line.get(field).and_then(Value::as_str));
+        ensure!(fields.iter().all(Option::is_some), "a field is missing in {line}");
+
+        let mut names = line.as_object().into_iter().flat_map(|fields| fields.keys());
+        let unknown = names.find(|name| !documented.contains(&format!("`{name}`")));
+        ensure!(unknown.is_none(), "docs/monitoring.md does not have {unknown:?}, which is in {line}");
+    }
+    Ok(())
+}
+
+/// There is exactly one warning for each flag that a variable overrides.
+fn expect_conflict_warnings(lines: &[Value]) -> Result<()> {
+    let mut warnings = Vec::new();
+    for line in lines {
+        if let (Some(option), Some(message)) = (line.get("option"), line.get("message")) {
+            warnings.push((option.clone(), message.clone()));
+        }
+    }
+
+    let rule = "which is ignored: a variable takes precedence over a flag, as in kube-vip";
+    let expected = [
+        (
+            "vip_leaderelection (--leaderElection)",
+            format!("vip_leaderelection is \"true\" and --leaderElection is \"false\", {rule}"),
+        ),
+        ("bgp_as (--localAS)", format!("bgp_as is \"65000\" and --localAS is \"64999\", {rule}")),
+        ("bgp_peers (--bgppeers)", format!("differs from --bgppeers, {rule}")),
+    ];
+    let expected = expected.map(|(option, text)| (Value::from(option), Value::from(text)));
+    ensure!(warnings == expected, "the warnings are {warnings:#?}");
+    Ok(())
+}
+
+/// `--help` prints to standard output, exits with 0, and fits into 100 columns.
+fn check_help(node: &Host) -> Result<()> {
+    let help = wait::until("help", TIMEOUT, || node.exec(paths::vipcast()?, &["manager", "--help"]))?;
+    let wide: Vec<&str> = help.lines().filter(|line| line.chars().count() > 100).collect();
+    ensure!(wide.is_empty(), "too wide: {wide:?}");
+
+    let explains_precedence = help.contains("variable takes precedence over a flag");
+    ensure!(explains_precedence, "the help does not explain the precedence:\n{help}");
+    Ok(())
+}

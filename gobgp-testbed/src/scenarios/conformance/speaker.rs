@@ -1,0 +1,111 @@
+//! The scripted BGP speaker that peers with vipcast, and the steps of an ordinary session.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::lab::{Net, VIP, VIP6};
+use crate::parts::scripted::{Listener, Session, TIMEOUT, wire};
+use crate::parts::vipcast::Spec;
+use crate::site::Site;
+
+/// The scripted speaker's number on the data network.
+pub(in crate::scenarios) const SPEAKER_HOST: u8 = 20;
+
+/// The scripted speaker's AS.
+pub(in crate::scenarios) const AS: u16 = 65020;
+
+/// vipcast's AS, in the two-octet form of an OPEN.
+pub(super) const OUR_AS: u16 = 65000;
+
+/// The scripted speaker's BGP Identifier.
+pub(in crate::scenarios) const ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 20);
+
+/// vipcast's BGP Identifier.
+pub(in crate::scenarios) const OUR_ID: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 11);
+
+/// The hold time that both the scripted speaker and vipcast offer.
+pub(in crate::scenarios) const HOLD: u16 = 9;
+
+/// The type code of a KEEPALIVE. [`wire::KEEPALIVE`] is the whole message.
+pub(super) const KEEPALIVE_TYPE: u8 = 4;
+
+/// The type of the optional parameter that holds capabilities (RFC 5492 §4).
+pub(super) const CAPABILITIES_PARAMETER: u8 = 2;
+// Capability codes (RFC 4760 §8, RFC 2918 §2, RFC 6793 §3).
+pub(super) const MULTIPROTOCOL: u8 = 1;
+pub(super) const REFRESH_CAPABILITY: u8 = 2;
+pub(super) const FOUR_OCTET_AS: u8 = 65;
+
+/// The port of the first scripted peer. Further peers use consecutive ports.
+pub(in crate::scenarios) const FIRST_PORT: u16 = 2000;
+
+/// The listening sockets of the scripted speaker, one for each peer.
+pub(in crate::scenarios) struct ConformanceFixture {
+    pub(in crate::scenarios) listeners: Vec<Listener>,
+}
+
+impl ConformanceFixture {
+    pub(in crate::scenarios) fn new(site: &mut Site, ports: usize) -> Result<Self> {
+        let host = site.host("scripted", SPEAKER_HOST)?;
+        let open = |port| Listener::open(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), port)));
+        let listeners = (FIRST_PORT..).take(ports).map(open).collect::<Result<_>>()?;
+        Ok(Self { listeners })
+    }
+}
+
+/// A configuration with both VIPs, debug logging and no peers.
+pub(in crate::scenarios) fn spec(site: &Site) -> Spec {
+    site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).switch("log=-4")
+}
+
+/// The `--bgppeers` entry for one port of the scripted speaker.
+pub(in crate::scenarios) fn peer(asn: u32, port: u16) -> String {
+    format!("{}:{asn}::false:{port}", Net::Data.v4(SPEAKER_HOST))
+}
+
+/// An OPEN that vipcast accepts.
+pub(in crate::scenarios) fn good_open(asn: u16) -> Vec<u8> {
+    open_with(asn, HOLD, &wire::capabilities(asn.into()))
+}
+
+/// An OPEN with these capabilities in one parameter.
+pub(in crate::scenarios) fn open_with(asn: u16, hold: u16, capabilities: &[u8]) -> Vec<u8> {
+    wire::open(asn, hold, ID, &wire::parameter(CAPABILITIES_PARAMETER, capabilities))
+}
+
+/// Reads until both VIPs and both End-of-RIB markers have arrived, and returns the bodies of the UPDATEs with routes.
+///
+/// The markers come first if the session is established before the addresses are bound.
+pub(in crate::scenarios) fn read_routes(session: &mut Session) -> Result<Vec<Vec<u8>>> {
+    let mut routes = Vec::new();
+    let mut end_markers = 0;
+    while routes.len() < 2 || end_markers < 2 {
+        let message = session
+            .message(TIMEOUT)
+            .with_context(|| format!("after {end_markers} End-of-RIB markers and {routes:02x?}"))?;
+        match message.bytes.as_slice() {
+            wire::KEEPALIVE => {}
+            wire::END_OF_RIB | wire::END_OF_RIB6 => end_markers += 1,
+            _ => routes.push(message.body),
+        }
+    }
+    Ok(routes)
+}
+
+/// Checks that the session is up and in sync: a ROUTE-REFRESH for IPv4 returns the first of `routes` (RFC 2918).
+pub(in crate::scenarios) fn still_up(session: &mut Session, routes: &[Vec<u8>]) -> Result<()> {
+    session.send(&wire::route_refresh(1, 1))?;
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let message = session.message(TIMEOUT).with_context(|| format!("after {received:02x?}"))?;
+        if message.bytes != wire::KEEPALIVE {
+            received.push(message.body);
+        }
+    }
+
+    // The route is followed by the IPv4 End-of-RIB marker, whose body is four zero octets.
+    let route = routes.first().context("no route was received")?;
+    ensure!(received == [route.as_slice(), &[0; 4]], "the session is out of sync: {received:02x?}");
+    Ok(())
+}

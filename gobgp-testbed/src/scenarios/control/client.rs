@@ -1,0 +1,139 @@
+//! Runs vipcast's control commands on a node, and reads its status document.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use crate::host::Host;
+use crate::parts::vipcast;
+use crate::scenarios::TIMEOUT;
+use crate::{clock, paths, wait};
+
+/// A node's control socket.
+pub(in crate::scenarios) struct Control {
+    node: Host,
+    pub(super) socket: PathBuf,
+}
+
+/// The exit code, stdout and stderr of a command.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::scenarios) struct CommandOutput {
+    pub(super) code: i32,
+    pub(in crate::scenarios) out: String,
+    pub(super) err: String,
+}
+
+impl Control {
+    /// The control socket of the vipcast on `node`.
+    pub(in crate::scenarios) fn of(node: &Host) -> Self {
+        Self { node: node.clone(), socket: vipcast::socket("vipcast", node) }
+    }
+
+    /// Runs `vipcast <args>` on the node.
+    pub(in crate::scenarios) fn run(&self, args: &[&str]) -> Result<CommandOutput> {
+        let mut command = self.node.command(paths::vipcast()?);
+        let output = command.args(args).arg("--controlSocket").arg(&self.socket).output()?;
+        Ok(CommandOutput {
+            code: output.status.code().context("the command was killed by a signal")?,
+            out: String::from_utf8(output.stdout)?,
+            err: String::from_utf8(output.stderr)?,
+        })
+    }
+
+    /// Runs a command that must succeed and print a one-line confirmation.
+    pub(in crate::scenarios) fn run_ok(&self, args: &[&str]) -> Result<()> {
+        let output = self.run(args)?;
+        ensure!(
+            output.code == 0 && output.out.lines().count() == 1 && output.err.is_empty(),
+            "vipcast {args:?}: {output:?}"
+        );
+        Ok(())
+    }
+
+    /// Asserts that `vipcast status --ready` succeeds.
+    pub(in crate::scenarios) fn expect_ready(&self) -> Result<()> {
+        let output = self.run(&["status", "--ready"])?;
+        ensure!(output.code == 0, "{} is not ready: {output:?}", self.node.name());
+        Ok(())
+    }
+
+    /// Runs `vipcast drain`, which must not return before the drain is complete.
+    pub(in crate::scenarios) fn drain(&self) -> Result<()> {
+        self.run_ok(&["drain"])?;
+        let status = self.status(Duration::ZERO)?;
+        ensure!(status.pointer("/drain/done") == Some(&json!(true)), "the drain is incomplete: {status:#}");
+        Ok(())
+    }
+
+    /// Runs `vipcast undrain` and waits for the status to confirm it.
+    pub(in crate::scenarios) fn undrain(&self) -> Result<()> {
+        self.run_ok(&["undrain"])?;
+        self.wait(Duration::ZERO, "/drain/drained", &json!(false)).map(drop)
+    }
+
+    /// Returns the status document with its timestamps masked. Fails if a timestamp is older than `started`.
+    pub(in crate::scenarios) fn status(&self, started: Duration) -> Result<Value> {
+        let output = self.run(&["status", "--json"])?;
+        ensure!(output.code == 0 && output.err.is_empty(), "vipcast status: {output:?}");
+        let mut document = serde_json::from_str(&output.out)?;
+        mask(&mut document, clock::since(started) + Duration::from_secs(1))?;
+        Ok(document)
+    }
+
+    /// Waits until the status has `expected` at `pointer`, and returns the whole document.
+    pub(in crate::scenarios) fn wait(&self, started: Duration, pointer: &str, expected: &Value) -> Result<Value> {
+        wait::until(&format!("{pointer} of the status to be {expected}"), TIMEOUT, || {
+            let document = self.status(started)?;
+            let part = document.pointer(pointer);
+            ensure!(part == Some(expected), "{part:?} in {document:#}");
+            Ok(document)
+        })
+    }
+}
+
+/// The placeholder for timestamps, ports, terms and versions.
+pub(in crate::scenarios) const MASKED: &str = "*";
+/// Fields that can differ between two requests, such as counters. Scenarios 72 and 73 check `failover`.
+const VOLATILE_FIELDS: [&str; 10] = [
+    "failover",
+    "heard",
+    "messages",
+    "notifications",
+    "event_counts",
+    "renewed",
+    "changes",
+    "handovers",
+    "netlink_failures",
+    "other_nodes",
+];
+/// Fields whose value differs between runs, but whose presence is checked.
+const MASKED_FIELDS: [&str; 5] = ["time", "local", "term", "seconds_left", "vipcast"];
+
+/// Replaces the values that differ between runs with [`MASKED`].
+fn mask(value: &mut Value, max_age: Duration) -> Result<()> {
+    match value {
+        Value::Object(fields) => {
+            // An object with this field is a timestamp. It is checked and then masked as a whole.
+            if let Some(ago) = fields.get("seconds_ago").and_then(Value::as_f64) {
+                ensure!((0.0..=max_age.as_secs_f64()).contains(&ago), "{fields:?} is older than {max_age:?}");
+                let time = fields.get("time").and_then(Value::as_str).context("a timestamp without a time field")?;
+                clock::parse(time)?;
+                *value = json!(MASKED);
+                return Ok(());
+            }
+            fields.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
+            for name in MASKED_FIELDS {
+                if let Some(field) = fields.get_mut(name)
+                    && !field.is_null()
+                {
+                    *field = json!(MASKED);
+                }
+            }
+            fields.values_mut().try_for_each(|field| mask(field, max_age))
+        }
+        Value::Array(items) => items.iter_mut().try_for_each(|item| mask(item, max_age)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
+    }
+}

@@ -1,0 +1,80 @@
+//! Builds the expected parts of a status document, in which [`MASKED`] stands for values that differ between runs.
+
+use anyhow::{Context, Result, bail};
+use serde_json::{Value, json};
+
+use super::MASKED;
+use crate::parts::router::Kind;
+
+/// The expected status of an established peer.
+pub(in crate::scenarios) fn peer(kind: Kind, routes: &[&str]) -> Value {
+    json!({
+        "peer": format!("{}:179", kind.address()),
+        "description": null,
+        "router": null,
+        "state": "Established",
+        "since": MASKED,
+        "local": MASKED,
+        "times_up": 1,
+        "hold_time_seconds": 9,
+        "bfd": null,
+        "last_error": null,
+        "last_down": null,
+        "last_sent": null,
+        "last_received": null,
+        "announced": routes,
+        "unsendable": [],
+    })
+}
+
+/// Merges `fields` into the object `value`.
+pub(in crate::scenarios) fn with(mut value: Value, fields: Value) -> Value {
+    if let (Value::Object(all), Value::Object(fields)) = (&mut value, fields) {
+        all.extend(fields);
+    }
+    value
+}
+
+/// The expected status of a VIP that is advertised to the routers in `to`.
+pub(in crate::scenarios) fn vip(address: &str, to: &[Kind]) -> Value {
+    let established = |kind: &Kind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
+    json!({
+        "address": address,
+        "wanted": true,
+        "bound": true,
+        "announced_to": to.iter().map(established).collect::<Vec<_>>(),
+        "withdrawing_from": [],
+        "why_not": null,
+    })
+}
+
+/// The expected status of a node without an election, excluding its peers, VIPs and events.
+pub(in crate::scenarios) fn anycast(node: &str) -> Value {
+    json!({
+        "version": 1,
+        "vipcast": MASKED,
+        "node": node,
+        "time": MASKED,
+        "started": MASKED,
+        "mode": "anycast",
+        "configuration": {"since": MASKED, "refused": null, "needs_restart": []},
+        "leadership": null,
+        "fitness": {"state": "unchecked", "since": MASKED, "reason": null, "last_error": null},
+        "drain": {
+            "drained": false, "by_hand": false, "persistent": false, "cordoned": false, "since": null, "done": false,
+        },
+    })
+}
+
+/// Removes the events from the document and returns each as `kind: text`.
+pub(in crate::scenarios) fn take_events(document: &mut Value) -> Result<Vec<String>> {
+    let events = document.as_object_mut().and_then(|fields| fields.remove("events")).context("no events")?;
+    let mut lines = Vec::new();
+    for event in events.as_array().context("the events are not a list")? {
+        let (Some(Value::String(kind)), Some(Value::String(text))) = (event.get("kind"), event.get("text")) else {
+            bail!("malformed event {event}");
+        };
+        lines.push(format!("{kind}: {text}"));
+    }
+    Ok(lines)
+}

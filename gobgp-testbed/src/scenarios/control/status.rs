@@ -1,0 +1,183 @@
+//! `vipcast status` on a node without an election.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{Control, MASKED, anycast, peer, take_events, vip, with};
+use crate::clock;
+use crate::events::event;
+use crate::json::Lookup as _;
+use crate::lab::node_address;
+use crate::parts::bird;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::bfd::FAST;
+use crate::scenarios::expect::{PREFIX6, external, wait_paths};
+use crate::scenarios::monitoring::expect_metrics;
+use crate::site::{PREFIX, Site};
+
+/// The last error of a session with a wrong password.
+const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answered, signed or not: password mismatch, \
+     or the peer is down or filtered";
+
+/// Three routers: one receives both routes, one does not negotiate IPv6, and one has a different password.
+pub(super) fn status(site: &mut Site) -> Result<()> {
+    let started = clock::now();
+    let node = node_address(1);
+    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let neighbors = vec![Neighbor { password: Some("another-one".to_owned()), ..Neighbor::new(node) }];
+    let frr = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
+
+    let spec = site
+        .spec(1, &[&gobgpd, &bird])
+        .flag("address", "10.88.0.40,fd88::40")
+        .flag(
+            "bgpPeerOptions",
+            format!("{};description=spine 1,{};families=ipv4", gobgpd.kind().address(), bird.kind().address()),
+        )
+        .md5_peer(frr.kind().address(), frr.asn(), "the-right-one");
+    site.vipcast(1, &spec)?;
+    let control = Control::of(site.node(1)?);
+
+    // Wait for FRR's failure, which comes last, and compare with the routers' own view.
+    let mut document = control.wait(started, "/peers/2/last_error", &json!(MD5_TIMEOUT))?;
+    let both = [PREFIX, PREFIX6];
+    expect_routers(&[&gobgpd, &bird, &frr], &[(Kind::Gobgpd, &both), (Kind::Bird, &[PREFIX])])?;
+
+    // The session is either between two attempts or in one.
+    let state = document.text_at("/peers/2/state").to_owned();
+    ensure!(["Idle", "Connect"].contains(&state.as_str()), "the session with FRR is {state}");
+
+    let expected = expected_status(&state);
+
+    let text = document.to_string();
+    ensure!(
+        !["the-right-one", "another-one"].iter().any(|password| text.contains(password)),
+        "a password is in {text}"
+    );
+    let events = take_events(&mut document)?;
+    ensure!(document == expected, "{document:#} instead of {expected:#}");
+
+    expect_startup_events(events)?;
+    expect_status_table(
+        &control,
+        &["10.77.0.1:179 spine 1", "none: every node announces (anycast)", "fd88::40/128 is not sent"],
+    )
+}
+
+/// The document of the [`status`] scenario without its events. `frr_state` is the state of the failing session.
+fn expected_status(frr_state: &str) -> Value {
+    let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", Kind::Bird.address());
+    let no_session = json!({
+        "state": frr_state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,
+    });
+    let unsendable = json!([{"route": "fd88::40/128", "why": "the peer did not negotiate this address family"}]);
+    let vips = [
+        // A peer that was never established does not count against a VIP.
+        vip("10.88.0.40", &[Kind::Gobgpd, Kind::Bird]),
+        with(vip("fd88::40", &[Kind::Gobgpd]), json!({"why_not": unsent})),
+    ];
+    let peers = [
+        with(peer(Kind::Gobgpd, &[PREFIX, PREFIX6]), json!({"description": "spine 1"})),
+        with(peer(Kind::Bird, &[PREFIX]), json!({"unsendable": unsendable})),
+        with(peer(Kind::Frr, &[]), no_session),
+    ];
+    with(anycast("n1"), json!({"vips": vips, "peers": peers}))
+}
+
+/// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
+fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
+    for router in routers {
+        let routes = up.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
+        let session = router.session(node_address(1))?;
+        ensure!(session.established == routes.is_some(), "{} has {session:?}", router.kind());
+        for prefix in [PREFIX, PREFIX6] {
+            let paths = router.paths(prefix)?;
+            let expected = usize::from(routes.is_some_and(|routes| routes.contains(&prefix)));
+            ensure!(paths.len() == expected, "{} has {paths:?} to {prefix}", router.kind());
+        }
+    }
+    Ok(())
+}
+
+/// Checks the events that the [`status`] scenario records during startup, in any order.
+fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
+    events.sort();
+    let to = |kind: Kind| format!("{}:179", kind.address());
+    let expected = [
+        "address: bound 10.88.0.40, fd88::40".to_owned(),
+        "fitness: this node is healthy".to_owned(),
+        format!("peer: the session with {} came up", to(Kind::Gobgpd)),
+        format!("peer: the session with {} came up", to(Kind::Bird)),
+        format!("route: announced 10.88.0.40/32 to {}", to(Kind::Bird)),
+        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", to(Kind::Gobgpd)),
+    ];
+    ensure!(events == expected, "{events:#?} instead of {expected:#?}");
+    Ok(())
+}
+
+/// Checks that the `status` table fits into 100 columns and contains all `fragments`, then prints it.
+pub(super) fn expect_status_table(control: &Control, fragments: &[&str]) -> Result<()> {
+    let output = control.run(&["status"])?;
+    ensure!(output.code == 0 && output.err.is_empty(), "the output is {output:?}");
+    let wide: Vec<&str> = output.out.lines().filter(|line| line.chars().count() > 100).collect();
+    ensure!(wide.is_empty(), "too wide: {wide:?}");
+    for fragment in fragments {
+        ensure!(output.out.contains(fragment), "{fragment:?} is not in\n{}", output.out);
+    }
+
+    for line in output.out.lines() {
+        println!("    | {line}");
+    }
+    Ok(())
+}
+
+/// BIRD's operator shuts the session down with a message, then enables it again.
+pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
+    const MESSAGE: &str = "rack 7 is being moved";
+    let started = clock::now();
+    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(1)) }];
+    let bird = site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
+    let spec = site.spec(1, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
+    let vipcast = site.vipcast(1, &spec)?;
+    let control = Control::of(site.node(1)?);
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+
+    let bfd = json!({
+        "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
+    });
+    let with_bfd = with(peer(Kind::Bird, &[PREFIX]), json!({"bfd": bfd}));
+    control.wait(started, "/peers/0", &with_bfd)?;
+
+    // The status shows the router's message.
+    bird.shut_down(node_address(1), MESSAGE)?;
+    let text = format!("Cease/Administrative Shutdown (6/2): \"{MESSAGE}\"");
+    let received = json!({"at": MASKED, "text": text});
+    let document = control.wait(started, "/peers/0/last_received", &received)?;
+    ensure!(!bird.session(node_address(1))?.established, "the session is up");
+    let down = json!({"at": MASKED, "text": format!("received NOTIFICATION: {text}")});
+    let peer = document.pointer("/peers/0").context("no peer")?;
+    ensure!(peer.get("last_down") == Some(&down) && peer.get("announced") == Some(&json!([])), "the peer is {peer:#}");
+    ensure!(document.pointer("/vips/0/announced_to") == Some(&json!([])), "the document is {document:#}");
+    vipcast.alive()?;
+
+    // The next session is logged at the debug level.
+    control.run_ok(&["log", "debug"])?;
+    bird::query(bird.host(), &["enable", "peer0"])?;
+    wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
+    vipcast.wait_log(&event("end_of_rib").level("DEBUG"), TIMEOUT)?;
+    let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
+
+    // The events and the metrics have the whole history.
+    let peer_event = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
+    let mut events = take_events(&mut document)?;
+    events.retain(|event| event.starts_with("peer: "));
+    let up = peer_event("came up".to_owned());
+    let expected = [up.clone(), peer_event(format!("went down: received NOTIFICATION: {text}")), up];
+    ensure!(events == expected, "{events:#?} instead of {expected:#?}");
+
+    let notifications = r#"vipcast_bgp_notifications_total{code="6/2",direction="received",peer="10.77.0.2:179"} 1"#;
+    expect_metrics(site.node(1)?, &[notifications, r#"vipcast_bgp_sessions_total{peer="10.77.0.2:179"} 2"#])
+}

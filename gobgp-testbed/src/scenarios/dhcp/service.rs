@@ -1,0 +1,83 @@
+//! A Service whose address comes from DHCP.
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{FIRST_POOL, OCCUPANT, OCCUPIED_POOL, SERVER_HOST, expect_route, on_data_network, wait_logged};
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::parts::api::Api;
+use crate::parts::dhcp::{Kind as Program, Server};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::service::{Service, ready_on};
+use crate::scenarios::expect::{MAIN_SLICE, timed};
+use crate::scenarios::{TIMEOUT, services};
+use crate::wait;
+
+/// A Service that requests 0.0.0.0 leases an address, keeps it when a node dies, and releases it on deletion.
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let host = cluster.site.host("dhcp", SERVER_HOST)?;
+    let server = Server::start(Program::Dnsmasq, &host, FIRST_POOL)?;
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+    let web = Service::at(&api, "web", "0.0.0.0")?;
+    web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = on_data_network(services::spec(cluster, number, &[&bird])?).flag("servicesPool", "kubevip");
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+
+    let address = wait::until("the Service's address to be announced", TIMEOUT, || {
+        let leases = server.leases()?;
+        let [address] = leases[..] else { bail!("the server's leases: {leases:?}") };
+        expect_route(&bird, address, 1)?;
+        Ok(address)
+    })?;
+    web.wait_status(&[&address.to_string()], TIMEOUT)?;
+    web.wait_event(&format!("Normal AddressAssigned: Assigned {address} from DHCP"), TIMEOUT)?;
+
+    // The lease survives the loss of a node.
+    vipcasts.first().context("no vipcast")?.kill();
+    wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, 2))?;
+
+    // Wait until the new owner has renewed the lease at least once.
+    let before = server.record()?;
+    wait::until("the lease to be renewed", TIMEOUT, || {
+        ensure!(server.record()? != before, "not yet");
+        Ok(())
+    })?;
+
+    timed("Service deletion to DHCP release", || web.delete(), || wait_released(&server))?;
+
+    drop(server);
+    service_declines_occupied_address(cluster, &api, &host)
+}
+
+fn wait_released(server: &Server) -> Result<()> {
+    wait::until("the lease to end", TIMEOUT * 2, || {
+        let leases = server.leases()?;
+        ensure!(leases.is_empty(), "remaining leases: {leases:?}");
+        Ok(())
+    })
+}
+
+/// An offered address that another host uses is declined, and reported in an Event.
+fn service_declines_occupied_address(cluster: &mut Cluster, api: &Api, server_host: &Host) -> Result<()> {
+    cluster.site.host("occupant", OCCUPANT)?;
+    let server = Server::start(Program::Kea, server_host, OCCUPIED_POOL)?;
+    wait_logged(&server, &["DHCP4_STARTED"])?;
+
+    let conflicting = Service::at(api, "conflicting", "0.0.0.0")?;
+    wait::until("an Event about the declined address", TIMEOUT, || {
+        let events = conflicting.events()?;
+        let address = Net::Data.v4(OCCUPANT).to_string();
+        let is_decline = |event: &String| event.starts_with("Warning NoAddress") && event.contains(&address);
+        ensure!(events.iter().any(is_decline), "Events: {events:?}");
+        Ok(())
+    })?;
+    conflicting.delete()?;
+    wait_logged(&server, &["DHCP4_DECLINE_LEASE "])
+}

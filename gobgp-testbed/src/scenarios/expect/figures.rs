@@ -1,0 +1,26 @@
+//! Prints measured durations into a scenario's log.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::clock;
+
+/// Prints a measured duration. It is for information only and asserts nothing.
+pub(in crate::scenarios) fn print_timing(what: &str, value: Duration) {
+    println!("    figure: {what}: {} ms", value.as_millis());
+}
+
+/// Runs `action` and then `wait`. Prints and returns their total duration.
+pub(in crate::scenarios) fn timed(
+    what: &str,
+    action: impl FnOnce() -> Result<()>,
+    wait: impl FnOnce() -> Result<()>,
+) -> Result<Duration> {
+    let start = clock::now();
+    action()?;
+    wait()?;
+    let took = clock::since(start);
+    print_timing(what, took);
+    Ok(took)
+}

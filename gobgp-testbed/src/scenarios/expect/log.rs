@@ -1,0 +1,104 @@
+//! Assertions on vipcast's log: the state changes of a BGP session, and secrets.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::events::{event, field};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::{clock, wait};
+
+/// Tracks the state changes of one BGP session in vipcast's log, from a given position on.
+pub(in crate::scenarios) struct Watch<'a> {
+    vipcast: &'a Process,
+    /// The peer's name in the log.
+    peer: String,
+    /// The log offset from which lines count.
+    mark: u64,
+    /// Wall-clock start of the watch. Logging is asynchronous, so an older line can be written after `mark`.
+    since: Duration,
+}
+
+impl<'a> Watch<'a> {
+    /// Watches the session with the peer at `address`, port 179, from now on.
+    pub(in crate::scenarios) fn new(vipcast: &'a Process, address: IpAddr) -> Self {
+        Self {
+            vipcast,
+            peer: SocketAddr::new(address, 179).to_string(),
+            mark: vipcast.log().mark(),
+            since: clock::wall(),
+        }
+    }
+
+    /// Watches the session with an unnumbered peer, from the start of the process.
+    pub(in crate::scenarios) fn on_interface(vipcast: &'a Process, name: &str) -> Self {
+        Self { vipcast, peer: format!("{name}:179"), mark: vipcast.start_offset(), since: Duration::ZERO }
+    }
+
+    /// Like [`Watch::new`], but from the start of the process.
+    pub(in crate::scenarios) fn from_start(vipcast: &'a Process, address: IpAddr) -> Self {
+        Self { mark: vipcast.start_offset(), since: Duration::ZERO, ..Self::new(vipcast, address) }
+    }
+
+    /// Watches the peer on `port` instead of 179.
+    pub(in crate::scenarios) fn on_port(self, port: u16) -> Self {
+        let host = self.peer.rsplit_once(':').map_or(self.peer.as_str(), |(host, _)| host);
+        Self { peer: format!("{host}:{port}"), ..self }
+    }
+
+    /// Returns one log line for each state change, so that even a short flap is visible.
+    pub(in crate::scenarios) fn changes(&self) -> Vec<String> {
+        let mut lines = self.vipcast.logged_since(self.mark, &event("session_state").field("peer", &self.peer));
+        lines.retain(|line| {
+            let time = field(line, "timestamp").and_then(|time| clock::parse(&time).ok());
+            time.is_none_or(|time| time >= self.since)
+        });
+        lines
+    }
+
+    /// Fails if the session changed at all. A router reports a new session before vipcast does, so the last steps of
+    /// the handshake do not count.
+    pub(in crate::scenarios) fn expect_unchanged(&self) -> Result<()> {
+        let is_handshake =
+            |line: &String| field(line, "to").is_some_and(|to| to == "OpenConfirm" || to == "Established");
+        let changes: Vec<String> = self.changes().into_iter().skip_while(is_handshake).collect();
+        ensure!(changes.is_empty(), "the session with {} changed state: {changes:#?}", self.peer);
+        Ok(())
+    }
+
+    /// Fails if the session was ever up.
+    pub(in crate::scenarios) fn never_up(&self) -> Result<()> {
+        let up: Vec<String> = self.changes().into_iter().filter(|line| line.contains("to=Established")).collect();
+        ensure!(up.is_empty(), "the session with {} was up: {up:#?}", self.peer);
+        Ok(())
+    }
+
+    /// Waits for a state change whose log line contains all `fragments`, and returns the line.
+    pub(in crate::scenarios) fn wait_change(&self, fragments: &[&str]) -> Result<String> {
+        wait::until(&format!("the session with {} to change: {fragments:?}", self.peer), TIMEOUT, || {
+            let changes = self.changes();
+            let change = changes.iter().find(|line| fragments.iter().all(|fragment| line.contains(fragment)));
+            change.cloned().with_context(|| format!("the changes so far are {changes:#?}"))
+        })
+    }
+
+    /// Waits for the next failed attempt and returns its reason.
+    pub(in crate::scenarios) fn wait_failure(&self) -> Result<String> {
+        wait::until(&format!("an attempt to reach {} to fail", self.peer), TIMEOUT, || {
+            let failed = self.changes().into_iter().find(|line| line.contains("to=Idle"));
+            let line = failed.context("no attempt has failed yet")?;
+            field(&line, "reason").context(line)
+        })
+    }
+}
+
+/// Fails if the log contains one of the secrets. The command line, which the testbed writes to the log, is ignored.
+pub(in crate::scenarios) fn expect_not_logged(vipcast: &Process, secrets: &[&str]) -> Result<()> {
+    let text = vipcast.log().text();
+    let mut lines = text.lines().filter(|line| !line.starts_with("# "));
+    let leak = lines.find(|line| secrets.iter().any(|secret| line.contains(secret)));
+    ensure!(leak.is_none(), "a secret is in the log: {leak:?}");
+    Ok(())
+}

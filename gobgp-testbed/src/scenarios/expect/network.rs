@@ -1,0 +1,58 @@
+//! Well-known addresses of the lab, and what hosts on its networks observe.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use crate::host::Host;
+use crate::json::Lookup as _;
+use crate::lab::{Net, VIP, node_host_number};
+use crate::parts::probe::{Probe, Reply};
+use crate::scenarios::TIMEOUT;
+use crate::site::Site;
+use crate::wait;
+
+/// The interface to which BGP mode binds the VIP.
+pub(in crate::scenarios) const LO: &str = "lo";
+/// [`VIP`] for the functions that take an address of either family.
+pub(in crate::scenarios) const VIP_ADDRESS: IpAddr = IpAddr::V4(VIP);
+/// The host number of [`neighbor_host`] on the data network.
+pub(in crate::scenarios) const NEIGHBOR: u8 = 70;
+
+/// The default port of vipcast's metrics and status pages.
+pub(in crate::scenarios) const STATUS_PORT: u16 = 2112;
+
+/// A node's address on the management network, where its API server listens.
+pub(in crate::scenarios) fn management_address(node: u8) -> Ipv4Addr {
+    Net::Management.v4(node_host_number(node))
+}
+
+/// A host on the nodes' LAN that does not run vipcast. It is the usual client in ARP mode.
+pub(in crate::scenarios) fn neighbor_host(site: &mut Site) -> Result<Host> {
+    site.host("neighbour", NEIGHBOR)
+}
+
+/// Returns the numbers, counted from 1, of the hosts that have `address` on their data network interface.
+pub(in crate::scenarios) fn hosts_with(hosts: &[Host], address: IpAddr) -> Result<Vec<u8>> {
+    let mut numbers = Vec::new();
+    for (number, host) in (1..).zip(hosts) {
+        if host.addresses(Net::Data.device())?.contains(&address) {
+            numbers.push(number);
+        }
+    }
+    Ok(numbers)
+}
+
+/// Waits until any node has answered the probe, and returns the first reply.
+pub(in crate::scenarios) fn wait_first_reply(probe: &Probe) -> Result<Reply> {
+    wait::until("a ping reply", TIMEOUT, || probe.replies()?.first().copied().context("no reply yet"))
+}
+
+/// Reads a named counter in an nftables table of the family `inet`.
+pub(in crate::scenarios) fn counted_packets(host: &Host, table: &str, counter: &str) -> Result<u64> {
+    let output: Value = serde_json::from_str(&host.exec("nft", &["-j", "list", "counter", "inet", table, counter])?)?;
+    let objects = output.items_at("/nftables");
+    let packets = objects.iter().find_map(|object| object.pointer("/counter/packets")?.as_u64());
+    packets.with_context(|| format!("nft printed {output}"))
+}

@@ -1,0 +1,107 @@
+//! Assertions on the routes that a router has for the VIP.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::cluster::Cluster;
+use crate::lab::{NODE_AS, node_address};
+use crate::parts::router::{Kind, Origin, Path, Router};
+use crate::scenarios::TIMEOUT;
+use crate::site::PREFIX;
+use crate::wait;
+
+/// The IPv6 VIP as routers see it.
+pub(in crate::scenarios) const PREFIX6: &str = "fd88::40/128";
+/// The community for routes that are about to be withdrawn (RFC 8326).
+pub(in crate::scenarios) const GRACEFUL_SHUTDOWN: &str = "65535:0";
+/// The `LOCAL_PREF` that routers give to a route that arrives without one.
+const DEFAULT_LOCAL_PREF: u32 = 100;
+
+/// The metrics by which a leader's route beats the stale route of its predecessor (docs/design/bgp.md). With each lease
+/// term the MED decreases and the `LOCAL_PREF` increases.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::scenarios) struct Fence {
+    pub(in crate::scenarios) med: u32,
+    pub(in crate::scenarios) local_pref: u32,
+}
+
+/// Returns the fencing metrics for the Lease's current term.
+pub(in crate::scenarios) fn fence(cluster: &Cluster) -> Result<Fence> {
+    let lease = cluster.lease()?.context("there is no Lease")?;
+    let term: u32 = lease.annotation("vipcast.io/term").context("a Lease without term")?.parse()?;
+    Ok(Fence { med: u32::MAX - term, local_pref: term })
+}
+
+/// A node's route to the IPv4 VIP, as an eBGP peer sees it.
+pub(in crate::scenarios) fn external(next_hop: IpAddr, med: Option<u32>) -> Path {
+    Path {
+        prefix: PREFIX.to_owned(),
+        next_hop,
+        as_path: vec![NODE_AS],
+        origin: Origin::Igp,
+        med,
+        local_pref: None,
+        communities: BTreeSet::new(),
+        best: true,
+    }
+}
+
+/// Returns `path` as a router of this kind displays it: with defaults for the attributes that were not sent, and with
+/// `LOCAL_PREF` 0 during a graceful shutdown.
+fn as_displayed(kind: Kind, path: &Path) -> Path {
+    let mut path = path.clone();
+    if kind.obeys_graceful_shutdown() && path.communities.contains(GRACEFUL_SHUTDOWN) {
+        path.local_pref = Some(0);
+    }
+    if kind.shows_local_pref() {
+        path.local_pref = path.local_pref.or(Some(DEFAULT_LOCAL_PREF));
+    }
+    if kind == Kind::Openbgpd {
+        path.med = path.med.or(Some(0));
+    }
+    path
+}
+
+/// Waits until the router has exactly these paths to `prefix`, in any order.
+pub(in crate::scenarios) fn wait_paths(router: &Router, prefix: &str, expected: &[Path]) -> Result<()> {
+    wait::until(&format!("{} to have {expected:?}", router.kind()), TIMEOUT, || {
+        let paths = router.paths(prefix)?;
+        expect_same_paths(router.kind(), paths, expected)
+    })
+}
+
+/// Waits until the router has the IPv4 VIP from exactly these nodes with equal attributes, as in anycast mode.
+///
+/// One of the paths must be the best, but it may be any.
+pub(in crate::scenarios) fn wait_equal(router: &Router, nodes: &[u8]) -> Result<()> {
+    wait::until(&format!("{} to have {PREFIX} from {nodes:?}", router.kind()), TIMEOUT, || {
+        let mut paths = router.paths(PREFIX)?;
+        ensure!(paths.iter().any(|path| path.best), "no best path: {paths:?}");
+        for path in &mut paths {
+            path.best = true;
+        }
+        let expected: Vec<Path> = nodes.iter().map(|number| external(node_address(*number), None)).collect();
+        expect_same_paths(router.kind(), paths, &expected)
+    })
+}
+
+/// Waits until the router's best path leads to `node`, checks that it has no other path, and returns the MED.
+pub(in crate::scenarios) fn wait_only_route(router: &Router, node: u8) -> Result<u32> {
+    let next_hop = node_address(node);
+    router.wait_best(PREFIX, next_hop, TIMEOUT)?;
+
+    let paths = router.paths(PREFIX)?;
+    let med = paths.first().and_then(|path| path.med).context("the leader's route has no MED")?;
+    expect_same_paths(router.kind(), paths, &[external(next_hop, Some(med))])?;
+    Ok(med)
+}
+
+fn expect_same_paths(kind: Kind, mut paths: Vec<Path>, expected: &[Path]) -> Result<()> {
+    let mut expected: Vec<Path> = expected.iter().map(|path| as_displayed(kind, path)).collect();
+    expected.sort_by_key(|path| path.next_hop);
+    paths.sort_by_key(|path| path.next_hop);
+    ensure!(paths == expected, "{kind} has {paths:?} instead of {expected:?}");
+    Ok(())
+}

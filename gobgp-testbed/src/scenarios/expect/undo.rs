@@ -1,0 +1,40 @@
+//! Temporary changes to a host's addresses, routes and firewall.
+
+use anyhow::Result;
+
+use crate::host::Host;
+
+/// A change to a host's network that is reverted on drop. Hosts outlive a scenario, so even one that fails must leave
+/// them as it found them.
+pub(in crate::scenarios) struct Undo(Option<Box<dyn FnOnce() -> Result<()>>>);
+
+impl Undo {
+    /// Runs `ip <add>` now and `ip <remove>` on drop.
+    pub(in crate::scenarios) fn ip(host: &Host, add: &str, remove: &str) -> Result<Self> {
+        host.ip(add)?;
+        let host = host.clone();
+        let remove = remove.to_owned();
+        Ok(Self(Some(Box::new(move || host.ip(&remove).map(drop)))))
+    }
+
+    /// Adds the address `cidr` to a device, and removes it on drop.
+    pub(in crate::scenarios) fn address(host: &Host, cidr: &str, device: &str) -> Result<Self> {
+        Self::ip(host, &format!("address add {cidr} dev {device}"), &format!("address del {cidr} dev {device}"))
+    }
+
+    /// Adds the nftables table `inet scenario` with these chains, and deletes it on drop.
+    pub(in crate::scenarios) fn table(host: &Host, chains: &str) -> Result<Self> {
+        host.nft(&format!("table inet scenario {{ {chains}; }}"))?;
+        let host = host.clone();
+        Ok(Self(Some(Box::new(move || host.nft("delete table inet scenario")))))
+    }
+}
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        let Some(undo) = self.0.take() else { return };
+        if let Err(error) = undo() {
+            println!("    cleanup failed: {error:#}");
+        }
+    }
+}

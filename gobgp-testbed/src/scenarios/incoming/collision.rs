@@ -1,0 +1,147 @@
+//! Connection collisions with real routers (RFC 4271 §6.8).
+
+use std::rc::Rc;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::{active_conf, spec};
+use crate::host::Host;
+use crate::lab::node_address;
+use crate::parts::router::{Kind, Router};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, Watch, wait_equal};
+use crate::site::{PREFIX, Site};
+use crate::wait;
+
+/// Number of collisions. Each side has the higher BGP Identifier in half of them.
+const ROUNDS: u32 = 10;
+/// Routers that keep connecting while an incoming connection is in progress.
+const COLLIDING: [Kind; 2] = [Kind::Bird, Kind::Frr];
+
+/// The direction of a connection, as vipcast logs it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Outgoing,
+    Incoming,
+}
+
+impl Side {
+    fn of(line: &str) -> Option<Self> {
+        if line.contains("connection=\"outgoing\"") {
+            Some(Self::Outgoing)
+        } else if line.contains("connection=\"incoming\"") {
+            Some(Self::Incoming)
+        } else {
+            None
+        }
+    }
+}
+
+/// What decided a collision (RFC 4271 §6.8).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Resolution {
+    ByIdentifier,
+    ByEstablishedSession,
+}
+
+/// Both ends connect simultaneously. Each round must leave one session, on the connection that RFC 4271 selects.
+pub(super) fn run(site: &mut Site) -> Result<()> {
+    let mut routers = Vec::new();
+    for kind in COLLIDING {
+        routers.push(site.router(kind, active_conf(kind))?);
+    }
+
+    let mut by_identifier = 0;
+    let mut by_session = 0;
+    for round in 0..ROUNDS {
+        let preferred = if round % 2 == 0 { Side::Outgoing } else { Side::Incoming };
+        for resolution in collide(site, &routers, preferred).with_context(|| format!("in round {round}"))? {
+            match resolution {
+                Resolution::ByIdentifier => by_identifier += 1,
+                Resolution::ByEstablishedSession => by_session += 1,
+            }
+        }
+    }
+
+    println!("    {by_identifier} decided by Identifier, {by_session} by a session that was up already");
+    ensure!(by_identifier > 0, "no collision was decided by Identifier");
+    Ok(())
+}
+
+/// Starts vipcast with a BGP Identifier that favors the `preferred` connection, and makes it collide with each router.
+fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<Vec<Resolution>> {
+    // The connection from the higher Identifier wins. The routers have 10.77.0.2 and 10.77.0.3.
+    let id = if preferred == Side::Outgoing { "10.77.0.11" } else { "10.1.0.11" };
+    let node = site.node(1)?.clone();
+
+    // Let TCP handshakes complete but drop all payload, so that both connections reach OpenSent.
+    let chains = ["input", "output"].map(|hook| {
+        format!(
+            "chain {hook} {{ type filter hook {hook} priority 0; tcp dport 179 tcp flags & psh == psh drop; \
+             tcp sport 179 tcp flags & psh == psh drop; }}"
+        )
+    });
+    let drop_payload = Undo::table(&node, &chains.join("; "))?;
+
+    let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
+    let sessions: Vec<Watch<'_>> =
+        routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
+    for session in &sessions {
+        for connection in ["outgoing", "incoming"] {
+            session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
+        }
+    }
+
+    // Let the OPENs through, and check which connection remains.
+    drop(drop_payload);
+    let mut resolutions = Vec::new();
+    for (router, session) in routers.iter().zip(&sessions) {
+        router.wait_established(node_address(1), TIMEOUT)?;
+        wait_equal(router, &[1])?;
+        wait_single_connection(&node, router.kind())?;
+        resolutions.push(check_collision(&session.changes(), preferred)?);
+    }
+
+    vipcast.term()?;
+    vipcast.wait_exit(TIMEOUT)?;
+    for router in routers {
+        router.wait_gone(PREFIX, None, TIMEOUT)?;
+    }
+
+    Ok(resolutions)
+}
+
+/// Checks the state changes against RFC 4271: the preferred connection survives, unless the other was already
+/// established when the OPEN arrived.
+fn check_collision(changes: &[String], preferred: Side) -> Result<Resolution> {
+    let mut up = vec![Side::Outgoing, Side::Incoming];
+    up.retain(|side| {
+        let last_change = changes.iter().rfind(|line| Side::of(line) == Some(*side));
+        last_change.is_some_and(|line| line.contains("to=Established"))
+    });
+    let &[kept] = up.as_slice() else { bail!("expected one established connection, got {up:?}: {changes:#?}") };
+    if kept == preferred {
+        return Ok(Resolution::ByIdentifier);
+    }
+
+    let was_up = position(changes, kept, "to=Established") < position(changes, preferred, "from=OpenSent");
+    ensure!(was_up, "the connection preferred by BGP Identifier was not kept: {changes:#?}");
+    Ok(Resolution::ByEstablishedSession)
+}
+
+/// The index of the connection's first state change that contains `fragment`.
+fn position(changes: &[String], side: Side, fragment: &str) -> Option<usize> {
+    changes.iter().position(|line| Side::of(line) == Some(side) && line.contains(fragment))
+}
+
+/// Waits until exactly one TCP connection with the router is left on the node.
+fn wait_single_connection(node: &Host, kind: Kind) -> Result<()> {
+    wait::until(&format!("one connection with {kind}"), TIMEOUT, || {
+        let address = kind.address().to_string();
+        let text = node.exec("ss", &["-Htn", "state", "established", "dst", &address])?;
+        match text.lines().count() {
+            1 => Ok(()),
+            count => bail!("{count}: {text}"),
+        }
+    })
+}

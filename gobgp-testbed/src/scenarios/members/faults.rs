@@ -1,0 +1,314 @@
+//! Three members with a load balancer keep serving through stops, crashes, partitions and the loss of their quorum.
+
+use std::path::Path;
+use std::rc::Rc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::{
+    MAX_HANDOVER_OVERLAP, MEMBER_PORT, PING_INTERVAL, PREFERRED, SECRET, config_file, wait_no_owner,
+    wait_other_responder, wait_ready,
+};
+use crate::host::Host;
+use crate::lab::{Cut, Net, next_node};
+use crate::lan::{AddressMonitor, vip};
+use crate::outcome::timing;
+use crate::parts::probe::Probe;
+use crate::parts::tcp_traffic::{PORT, TcpProbe, serve};
+use crate::parts::vipcast::Spec;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host, print_timing};
+use crate::scenarios::preflight::{Finding, Verdict, inspect};
+use crate::site::Site;
+use crate::{clock, wait};
+
+/// Interval between TCP connections through the load balancer on the VIP.
+const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
+/// The name that the backend server responds with.
+const SERVER: &str = "neighbour";
+/// Margin for a loaded machine, included in each of the following bounds.
+const MARGIN_MS: u64 = 550;
+/// Bound when all members start.
+const MAX_STARTUP_OUTAGE: Duration = Duration::from_millis(1200 + MARGIN_MS);
+/// Bound when the leader receives SIGTERM.
+const MAX_STOP_OUTAGE: Duration = Duration::from_millis(50 + MARGIN_MS);
+/// Bound when the leader is partitioned, or killed and restarted.
+const MAX_FAILOVER_OUTAGE: Duration = Duration::from_millis(950 + MARGIN_MS);
+/// Bound when the leader dies and its lease has to expire.
+const MAX_EXPIRY_OUTAGE: Duration = Duration::from_millis(2100 + MARGIN_MS);
+/// The restart delay of the systemd unit in docs/examples.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
+/// Bound when a majority is killed and restarted. It abstains for one lease duration. If the leader died between the
+/// two phases of a renewal, the surviving member learns of that renewal only then, and waits for it to expire.
+const MAX_MAJORITY_RESTART_OUTAGE: Duration = Duration::from_millis(500 + 2 * 2100 + 500 + MARGIN_MS);
+/// How long members that have lost their state get to elect a leader, before the outage is measured.
+const REELECTION_TIME: Duration = Duration::from_secs(4);
+
+/// Three members, and a neighbor that pings the VIP and connects through their load balancer.
+struct Fixture {
+    /// The latest process of each member, in order.
+    processes: Vec<Rc<Process>>,
+    tcp_probe: TcpProbe,
+    _server: Process,
+    probe: Probe,
+}
+
+/// Injects one fault after another. Each step returns the leader that the next one starts with.
+pub(super) fn three_members(site: &mut Site) -> Result<()> {
+    let neighbor = neighbor_host(site)?;
+    let monitor = AddressMonitor::watch(&site.lab)?;
+    let probe = Probe::start(&neighbor, vip(), PING_INTERVAL)?;
+
+    // The same host runs the client and the backend server.
+    let server = serve(&neighbor, SERVER)?;
+    let tcp_probe = TcpProbe::start(&neighbor, vip(), CONNECT_INTERVAL)?;
+
+    // Best effort: without real-time priority the probe is only less punctual.
+    let _ = tcp_probe.set_realtime();
+    let started = clock::now();
+    let processes = (1..=3).map(|number| start_member(site, number)).collect::<Result<Vec<_>>>()?;
+    let mut fixture = Fixture { processes, tcp_probe, _server: server, probe };
+
+    // The preferred member leads regardless of the start order.
+    let first_reply = fixture.probe.wait_reply(PREFERRED, started, TIMEOUT)?;
+    print_timing("started and answering after", first_reply.saturating_sub(started));
+    fixture.wait_candidates(site, PREFERRED)?;
+    fixture.expect_served("started", started, MAX_STARTUP_OUTAGE)?;
+    check_keys(site.node(3)?)?;
+    fixture.remove_backend_name(site)?;
+
+    let leader = fixture.stop_leader(site, PREFERRED)?;
+    let leader = fixture.kill_leader(site, leader)?;
+    let leader = fixture.power_loss(site, leader)?;
+    fixture.partition_leader(site, leader)?;
+    let leader = fixture.partition_all(site)?;
+    fixture.restart_leader(site, leader)?;
+    fixture.restart_majority(site, leader)?;
+    fixture.restart_all(site)?;
+    fixture.restart_all_after_expiry(site)?;
+
+    // The handover on SIGTERM causes a brief overlap.
+    let dual_owned = monitor.dual_owned(started)?;
+    print_timing("dual ownership", dual_owned);
+    ensure!(dual_owned <= MAX_HANDOVER_OVERLAP, "two owners for {dual_owned:?}");
+    for process in &fixture.processes {
+        ensure!(!process.output().contains("a secret that"), "the secret is in the log");
+    }
+    Ok(())
+}
+
+/// Starts a member that uses the management network for the election and the data network for the VIP.
+fn start_member(site: &mut Site, number: u8) -> Result<Rc<Process>> {
+    let node = site.node(number)?.clone();
+    let path = node.file("vip.yaml");
+    let secret = node.file("members.key");
+    std::fs::write(&secret, SECRET)?;
+
+    let text = config_file(number, &[1, 2, 3], |number| management_address(number).to_string());
+    let backend = format!("{{port: {PORT}, address: servers.example}}");
+    let balancer = format!("{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{backend}]}}");
+    node.names(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
+    std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", secret.display()))?;
+    site.vipcast(number, &Spec::start_command().flag("config", path.display()))
+}
+
+impl Fixture {
+    /// The load balancer keeps the last resolved address when the backend's name stops resolving.
+    fn remove_backend_name(&self, site: &Site) -> Result<()> {
+        let removed = clock::now();
+        for node in &site.lab.nodes {
+            node.names("")?;
+        }
+        sleep(Duration::from_secs(2));
+        self.expect_served("without names", removed, MAX_STOP_OUTAGE)
+    }
+
+    /// On SIGTERM the leader hands over without losing a ping. It then rejoins.
+    fn stop_leader(&mut self, site: &mut Site, leader: u8) -> Result<u8> {
+        let stopped = clock::now();
+        self.process(leader)?.terminate(TIMEOUT)?;
+        let successor = wait_other_responder(&self.probe, leader, stopped)?;
+        print_timing("outage after SIGTERM", self.probe.longest_gap(stopped, clock::now())?);
+        let lost = self.probe.lost(stopped)?;
+        ensure!(lost == 0, "{lost} pings were lost");
+
+        self.restart(site, leader)?;
+        self.wait_candidates(site, successor)?;
+        self.expect_served("stopped", stopped, MAX_STOP_OUTAGE)?;
+        Ok(successor)
+    }
+
+    /// The leader is killed, and rejoins after another member has taken over.
+    fn kill_leader(&mut self, site: &mut Site, leader: u8) -> Result<u8> {
+        let killed = clock::now();
+        self.process(leader)?.kill();
+        let successor = wait_other_responder(&self.probe, leader, killed)?;
+        let outage = self.probe.longest_gap(killed, clock::now())?;
+        print_timing("outage after SIGKILL", outage);
+        timing!(outage < MAX_EXPIRY_OUTAGE, "the outage lasted {outage:?}");
+
+        self.restart(site, leader)?;
+        self.wait_candidates(site, successor)?;
+        self.expect_served("killed", killed, MAX_EXPIRY_OUTAGE)?;
+        Ok(successor)
+    }
+
+    /// Simulates a power loss by cutting both of the leader's networks.
+    fn power_loss(&self, site: &Site, leader: u8) -> Result<u8> {
+        let failed_at = clock::now();
+        let node = site.node(leader)?;
+        for net in [Net::Management, Net::Data] {
+            site.lab.cut(node, net, Cut::Both)?;
+        }
+
+        let successor = wait_other_responder(&self.probe, leader, failed_at)?;
+        self.expect_served("without power", failed_at, MAX_EXPIRY_OUTAGE)?;
+        site.lab.heal_all()?;
+        self.wait_candidates(site, successor)?;
+        Ok(successor)
+    }
+
+    /// The leader loses its quorum but stays reachable on the LAN. The VIP moves once, and stays when it rejoins.
+    fn partition_leader(&self, site: &Site, leader: u8) -> Result<()> {
+        let cut = clock::now();
+        site.lab.cut(site.node(leader)?, Net::Management, Cut::Both)?;
+        let successor = wait_other_responder(&self.probe, leader, cut)?;
+        let outage = self.probe.longest_gap(cut, clock::now())?;
+        print_timing("outage after partition", outage);
+        timing!(outage < MAX_FAILOVER_OUTAGE, "the outage after the partition lasted {outage:?}");
+
+        let expect_stable = || self.expect_only_responder(successor);
+        wait::holds("the address to stay while a follower is cut off", Duration::from_secs(5), expect_stable)?;
+        self.expect_served("cut off", cut, MAX_FAILOVER_OUTAGE)?;
+        site.lab.heal_all()?;
+        wait::holds("the address to stay when the follower rejoins", Duration::from_secs(2), expect_stable)
+    }
+
+    /// Without a quorum no member has the VIP. One takes it when the partition heals.
+    fn partition_all(&self, site: &Site) -> Result<u8> {
+        for node in &site.lab.nodes {
+            site.lab.cut(node, Net::Management, Cut::Both)?;
+        }
+        wait_no_owner(&site.lab.nodes)?;
+        site.lab.heal_all()?;
+
+        // No node has the number 0, so any responder counts.
+        wait_other_responder(&self.probe, 0, clock::now())
+    }
+
+    /// The leader is killed and restarted as systemd would.
+    fn restart_leader(&mut self, site: &mut Site, leader: u8) -> Result<()> {
+        let killed = clock::now();
+        self.process(leader)?.kill();
+        sleep(RESTART_DELAY);
+        self.restart(site, leader)?;
+        self.wait_candidates(site, leader)?;
+        self.expect_served("killed and started again", killed, MAX_FAILOVER_OUTAGE)
+    }
+
+    /// A restarted majority has lost its state, so it abstains for one lease duration.
+    fn restart_majority(&mut self, site: &mut Site, leader: u8) -> Result<()> {
+        let killed = clock::now();
+        let follower = next_node(leader);
+        self.process(leader)?.kill();
+        self.process(follower)?.kill();
+        sleep(RESTART_DELAY);
+        self.restart(site, leader)?;
+        self.restart(site, follower)?;
+
+        sleep(REELECTION_TIME);
+        self.expect_served("two killed and started again", killed, MAX_MAJORITY_RESTART_OUTAGE)
+    }
+
+    /// The address is still bound, so a lease may be valid and all members abstain for one lease duration.
+    fn restart_all(&mut self, site: &mut Site) -> Result<()> {
+        let killed = clock::now();
+        self.kill_all();
+        sleep(RESTART_DELAY);
+        (1..=3).try_for_each(|number| self.restart(site, number))?;
+
+        sleep(REELECTION_TIME);
+        self.expect_served("all killed and started again", killed, MAX_EXPIRY_OUTAGE + RESTART_DELAY)
+    }
+
+    /// Once the kernel has expired the address, no lease can be valid and the members may vote immediately.
+    fn restart_all_after_expiry(&mut self, site: &mut Site) -> Result<()> {
+        self.kill_all();
+        wait_no_owner(&site.lab.nodes)?;
+        let restarted = clock::now();
+        (1..=3).try_for_each(|number| self.restart(site, number))?;
+
+        let first_reply = self.probe.wait_reply(PREFERRED, restarted, TIMEOUT)?;
+        print_timing("all restarted: answering after", first_reply.saturating_sub(restarted));
+        self.expect_served("all restarted", restarted, MAX_STARTUP_OUTAGE)
+    }
+
+    fn process(&self, number: u8) -> Result<&Rc<Process>> {
+        self.processes.get(usize::from(number) - 1).with_context(|| format!("no vipcast on n{number}"))
+    }
+
+    fn kill_all(&self) {
+        for process in &self.processes {
+            process.kill();
+        }
+    }
+
+    /// Starts a new process for a member that has exited.
+    fn restart(&mut self, site: &mut Site, number: u8) -> Result<()> {
+        let restarted = start_member(site, number)?;
+        *self.processes.get_mut(usize::from(number) - 1).context("no such node")? = restarted;
+        Ok(())
+    }
+
+    /// Waits until all members vote and the leader sees both others as healthy.
+    fn wait_candidates(&self, site: &Site, leader: u8) -> Result<()> {
+        site.lab.nodes.iter().try_for_each(wait_ready)?;
+        let process = self.process(leader)?;
+        wait::until("the leader to see two healthy candidates", TIMEOUT * 4, || {
+            let known = process.candidates();
+            let sees_all = (1..=3).all(|number| number == leader || known.contains(&format!("n{number}")));
+            ensure!(sees_all, "the candidates are {known:?}");
+            Ok(())
+        })
+    }
+
+    /// Fails unless the most recent pings were answered, and all by `node`.
+    fn expect_only_responder(&self, node: u8) -> Result<()> {
+        let replies = self.probe.replies_by_node(clock::now().saturating_sub(Duration::from_millis(200)))?;
+        ensure!(replies.keys().copied().eq([Some(node)]), "replies came from {replies:?}");
+        Ok(())
+    }
+
+    /// Checks that no gap in the load balancer's service since `from` reached `limit`.
+    fn expect_served(&self, step: &str, from: Duration, limit: Duration) -> Result<()> {
+        self.tcp_probe.wait_server(SERVER, clock::now(), TIMEOUT)?;
+        let (failed, outage) = self.tcp_probe.failures_and_outage(from, clock::now())?;
+        print_timing(&format!("{step}: {failed} load balancer connections failed; outage"), outage);
+        timing!(outage < limit, "{step}: no client was served for {outage:?}");
+        Ok(())
+    }
+}
+
+/// `vipcast check` on n3 reports the members whose key differs from the local one.
+fn check_keys(node: &Host) -> Result<()> {
+    let config = node.file("vip.yaml");
+    expect_members_finding(node, &config, &Finding::new(Verdict::Good, "all 3 members are reachable"))?;
+
+    let other_config = node.file("other.yaml");
+    std::fs::write(node.file("other.key"), SECRET.to_uppercase())?;
+    std::fs::write(&other_config, std::fs::read_to_string(&config)?.replace("members.key", "other.key"))?;
+    let problems = [1, 2].map(|number| {
+        format!("n{number} ({}:{MEMBER_PORT}): the member uses a different key or none", management_address(number))
+    });
+    expect_members_finding(node, &other_config, &Finding::new(Verdict::Wrong, problems.join("; ")))
+}
+
+fn expect_members_finding(node: &Host, config: &Path, expected: &Finding) -> Result<()> {
+    let findings = inspect(node, &Spec::start_command().flag("config", config.display()))?.checks;
+    let finding = findings.get("members").context("the status has no members")?;
+    ensure!(finding == expected, "check reported {finding:?} instead of {expected:?}");
+    Ok(())
+}

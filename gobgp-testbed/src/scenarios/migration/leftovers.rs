@@ -1,0 +1,117 @@
+//! The ARP address that a killed kube-vip leaves behind.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use super::{kube_vip, start_vipcast_arp};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::{Net, node_address};
+use crate::outcome::timing;
+use crate::parts::kubevip;
+use crate::parts::probe::Probe;
+use crate::paths::cached;
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::print_timing;
+use crate::scenarios::neighbors::vip_status;
+use crate::{clock, lan, wait};
+
+/// Starts kube-vip in ARP mode and waits for it to lead.
+fn start_kube_vip_arp(cluster: &Cluster, number: u8) -> Result<Rc<Process>> {
+    let kube_vip = kube_vip(cluster, number, kubevip::arp_environment(cluster, number)?)?;
+    cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
+    Ok(kube_vip)
+}
+
+/// Pings the VIP from a new host on the LAN.
+fn start_probe(cluster: &mut Cluster, name: &str, number: u8) -> Result<Probe> {
+    let host = cluster.site.host(name, number)?;
+    Probe::start(&host, lan::vip(), Duration::from_millis(10))
+}
+
+/// kube-vip's address has no lifetime, so it stays on n3 when kube-vip is killed. vipcast on n2 takes over anyway,
+/// reports the conflict, and keeps all clients.
+pub(super) fn leftover_on_other_node(cluster: &mut Cluster) -> Result<()> {
+    let kube_vip = start_kube_vip_arp(cluster, 3)?;
+    let vipcast = start_vipcast_arp(cluster, 2)?;
+    let n3 = cluster.site.node(3)?.clone();
+    let n2 = cluster.site.node(2)?.clone();
+
+    // Populate n2's neighbor table, so that it can report n3's IP address.
+    n2.exec("ping", &["-c", "1", "-W", "1", &node_address(3).to_string()])?;
+    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    neighbor.wait_reply(3, Duration::ZERO, TIMEOUT)?;
+
+    kube_vip.kill();
+    let killed = clock::now();
+    let moved = neighbor.wait_reply(2, killed, TIMEOUT)?;
+    print_timing("kube-vip exit to first reply from vipcast", moved - killed);
+
+    // n2 reports n3's MAC address.
+    let conflict = "address conflict: 02:00:00:00:4d:0d (10.77.0.13) answers for the VIP (an unknown host, or a node \
+         where kube-vip crashed); remove the address from that host";
+    wait::until("the status to name the other machine", TIMEOUT, || {
+        let why_not = vip_status(&n2, "why_not")?;
+        ensure!(why_not == conflict, "the reason is {why_not}");
+        Ok(())
+    })?;
+    vipcast.wait_log(&event("address_conflict").mentions("02:00:00:00:4d:0d"), TIMEOUT)?;
+
+    // Both nodes answer the ARP request of a host that has no cached entry.
+    let newcomer = start_probe(cluster, "newcomer", 71)?;
+    let newcomer_reply = newcomer.wait_reply(2, Duration::ZERO, TIMEOUT)?;
+
+    // vipcast on n3 removes the leftover. Until then, both clients must have stayed with n2.
+    start_vipcast_arp(cluster, 3)?;
+    wait::until("the address to be removed from n3", TIMEOUT, || n3.expect_unbound(Net::Data.device(), lan::vip()))?;
+    for (probe, from) in [(neighbor, moved), (newcomer, newcomer_reply)] {
+        let replies = probe.replies_by_node(from)?;
+        ensure!(replies.keys().eq([&Some(2)]), "answers came from {replies:?}");
+    }
+
+    expect_running_kube_vip_identified(cluster, &n2)
+}
+
+/// Starts a kube-vip on n1 that serves the VIP under another lease. The status on `leader` must name it.
+fn expect_running_kube_vip_identified(cluster: &Cluster, leader: &Host) -> Result<()> {
+    let mut environment = kubevip::arp_environment(cluster, 1)?;
+    environment.push(("vip_leasename", "another-lock".to_owned()));
+    let _kube_vip = kubevip::start(cluster.site.node(1)?, &cached("kube-vip")?, environment)?;
+    wait::until("the status to name a live kube-vip", TIMEOUT, || {
+        let why_not = vip_status(leader, "why_not")?;
+        let text = why_not.as_str().unwrap_or_default();
+        ensure!(
+            text.contains("02:00:00:00:4d:0b") && text.contains("appears to run kube-vip"),
+            "the reason is {why_not}"
+        );
+        Ok(())
+    })
+}
+
+/// vipcast replaces a killed kube-vip on the same node, and adopts its address without an outage.
+pub(super) fn leftover_on_same_node(cluster: &mut Cluster) -> Result<()> {
+    let kube_vip = start_kube_vip_arp(cluster, 1)?;
+    let neighbor = start_probe(cluster, "neighbour", 70)?;
+    neighbor.wait_reply(1, Duration::ZERO, TIMEOUT)?;
+
+    kube_vip.kill();
+    let killed = clock::now();
+    start_vipcast_arp(cluster, 1)?;
+    let node = cluster.site.node(1)?;
+    wait::until("the address to have a lifetime", TIMEOUT, || {
+        let output = node.ip(&format!("address show dev {} to {}", Net::Data.device(), lan::vip()))?;
+        let is_rebound = output.contains("scope global") && output.contains("metric");
+        ensure!(is_rebound && !output.contains("valid_lft forever"), "the output is {output}");
+        Ok(())
+    })?;
+
+    neighbor.wait_reply(1, clock::now(), TIMEOUT)?;
+    let outage = neighbor.longest_gap(killed, clock::now())?;
+    print_timing("longest outage", outage);
+    timing!(outage < Duration::from_millis(500), "the outage lasted {outage:?}");
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! The status pages of a node, and the queries of docs/dashboard.json.
+
+use anyhow::{Context, Result, ensure};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::Fixture;
+use crate::cluster::Cluster;
+use crate::parts::browser;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::control::Control;
+use crate::{paths, wait};
+
+/// The width of a typical phone, in CSS pixels.
+const PHONE_WIDTH: u32 = 390;
+
+/// The dashboard has data, and the status pages describe a leader, a follower and a drained node.
+pub(super) fn pages(cluster: &mut Cluster) -> Result<()> {
+    let fixture = Fixture::new(cluster)?;
+    expect_dashboard_data(&fixture)?;
+
+    let expect_page = |number, path, expected: &str| -> Result<()> {
+        let page = fixture.page(number, path)?;
+        ensure!(page.contains(expected), "{path} lacks {expected:?}: {page}");
+        Ok(())
+    };
+    expect_page(1, "/", "<h1>n1</h1><p>serving 1 VIP</p>")?;
+    expect_page(2, "/", "<h1>n2</h1><p>follower; n1 holds the lease</p>")?;
+    expect_layout(&fixture)?;
+
+    // A drained node is still ready. The status port offers no way to drain.
+    Control::of(cluster.site.node(3)?).drain()?;
+    expect_page(3, "/", "<h1>n3</h1><p>drained</p>")?;
+    expect_page(3, "/readyz", "OK\n 200")?;
+    expect_page(1, "/status", "\"holder\": \"n1\"")?;
+    expect_page(1, "/readyz", "OK\n 200")?;
+    expect_page(1, "/healthz", "OK\n 200")?;
+    expect_page(1, "/drain", "\n 404")?;
+
+    // SIGUSR1 prints the status.
+    let holder = fixture.vipcasts.first().context("no vipcast")?;
+    holder.signal(Signal::USR1)?;
+    holder.log().wait_line(
+        holder.start_offset(),
+        &["lease   kube-system/plndr-cp-lock: held by this node, n1"],
+        TIMEOUT,
+    )?;
+
+    // A node whose API server is down is not ready.
+    cluster.server(2)?.kill();
+    wait::until("the second node to be unready", TIMEOUT * 2, || {
+        expect_page(2, "/readyz", "n2 is not ready (state: unhealthy)")?;
+        expect_page(2, "/readyz", "\n 503")
+    })
+}
+
+/// Every query of the dashboard returns data.
+fn expect_dashboard_data(fixture: &Fixture) -> Result<()> {
+    let dashboard: Value = serde_json::from_str(include_str!("../../../../docs/dashboard.json"))?;
+    let panels = dashboard.pointer("/panels").and_then(Value::as_array).context("no panels")?;
+    let targets = panels.iter().filter_map(|panel| panel.get("targets")?.as_array()).flatten();
+    for expression in targets.filter_map(|target| target.get("expr")?.as_str()) {
+        let expression = expression.replace("$cluster", ".*");
+        wait::until(&expression, TIMEOUT, || {
+            ensure!(!fixture.prometheus.query(&expression)?.is_empty(), "the query returns no data");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks in a browser that the pages fit a phone's width and that n2's page links to n1's.
+fn expect_layout(fixture: &Fixture) -> Result<()> {
+    for number in [1, 2] {
+        let width = browser::width(&fixture.monitor, &fixture.page(number, "/")?, PHONE_WIDTH)?;
+        ensure!(width == PHONE_WIDTH, "n{number}'s page is {width} pixels wide on a phone of {PHONE_WIDTH}");
+    }
+
+    let page = fixture.page(2, "/")?;
+    let link = page.split("<a href=\"").find_map(|rest| Some(rest.split_once("\">n1</a>")?.0));
+    let link = link.context("n2's page has no link to n1's")?;
+    let linked_page = fixture.monitor.exec("curl", &["--silent", "--show-error", link])?;
+    ensure!(linked_page.contains("<h1>n1</h1>"), "{link} leads to {linked_page}");
+
+    if let Some(file) = paths::screenshot() {
+        browser::screenshot(&fixture.monitor, link, &file)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Another host on the LAN uses the VIP.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::{dual_stack_vips, find_check, start_nodes, vip_status};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::Net;
+use crate::lan::{self, Lan, vip6};
+use crate::outcome::timing;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::monitoring::expect_event;
+use crate::{clock, paths, wait};
+
+/// A host on the LAN that vipcast does not know, and that uses a VIP as its own address.
+struct Rival {
+    name: &'static str,
+    host_number: u8,
+    /// How vipcast names the host. The last byte is the host number.
+    mac: &'static str,
+}
+
+/// Has the VIP before any node starts.
+const STRANGER: Rival = Rival { name: "stranger2", host_number: 72, mac: "02:00:00:00:4d:48" };
+/// Takes the VIP while a node serves it.
+const THIEF: Rival = Rival { name: "thief", host_number: 73, mac: "02:00:00:00:4d:49" };
+
+impl Rival {
+    /// Adds the VIP to the host until the returned guard is dropped.
+    fn claim(&self, cluster: &mut Cluster, vip: IpAddr) -> Result<(Host, Undo)> {
+        let host = cluster.site.host(self.name, self.host_number)?;
+
+        // Skip duplicate address detection, which would reject the IPv6 address.
+        let suffix = if vip.is_ipv4() { "24" } else { "64 nodad" };
+        let address = Undo::address(&host, &format!("{vip}/{suffix}"), Net::Data.device())?;
+        Ok((host, address))
+    }
+}
+
+/// No leader binds a VIP that another host answers for, until that host gives it up.
+pub(super) fn unknown_host(cluster: &mut Cluster) -> Result<()> {
+    let (_host, address) = STRANGER.claim(cluster, lan::vip())?;
+    let spec = cluster.lan_spec(1, Net::Data.device())?.flag("address", lan::vip());
+    let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
+    command.args(spec.check().switch("json").args());
+    let finding = find_check(command, |name| name == format!("{} in the LAN", lan::vip()))?;
+    ensure!(finding.get("verdict") == Some(&json!("warning")), "the lease has no holder: {finding}");
+
+    let mut lan = start_nodes(cluster, Vec::new())?;
+    expect_vip_refused(&mut lan, 1)?;
+
+    // The next leader must not mistake the unknown host for a former leader either.
+    lan.speaker(1)?.kill();
+    let next = lan.cluster().wait_holder_other_than(1, TIMEOUT * 2)?;
+    expect_vip_refused(&mut lan, next)?;
+
+    drop(address);
+    let holder = lan.settle(Duration::ZERO)?;
+    println!("    n{holder} owns the VIP after the conflict ends");
+    Ok(())
+}
+
+/// Waits until `leader` reports the conflicting host, then checks that no node binds the VIP.
+fn expect_vip_refused(lan: &mut Lan<'_>, leader: u8) -> Result<()> {
+    let conflict = event("address_change_failed").field_has("reason", STRANGER.mac);
+    lan.speaker(leader)?.wait_log(&conflict, TIMEOUT)?;
+    wait::holds("the VIP to stay unbound", Duration::from_secs(13), || {
+        let nodes = &lan.cluster().site.lab.nodes;
+        nodes.iter().try_for_each(|node| node.expect_unbound(Net::Data.device(), lan::vip()))
+    })
+}
+
+/// With `--arpTakeAddress`, a node binds the VIP although another host answers for it.
+pub(super) fn take_address(cluster: &mut Cluster) -> Result<()> {
+    let (_host, _address) = STRANGER.claim(cluster, lan::vip())?;
+    let lan = start_nodes(cluster, vec![("vip_arp_take_address", "true".to_owned())])?;
+    let holder = lan.settle(Duration::ZERO)?;
+    println!("    n{holder} owns the VIP despite the conflict");
+    Ok(())
+}
+
+/// Another host claims a VIP that the leader serves. The leader reports it and wins the neighbors back.
+pub(super) fn address_conflict(cluster: &mut Cluster) -> Result<()> {
+    cluster.api(1)?.grant_events()?;
+    let mut lan = start_nodes(cluster, vec![("address", dual_stack_vips())])?;
+
+    // Wait out the period in which a conflicting host could be a former leader whose address is about to expire.
+    let holder = lan.settle(Duration::from_secs(6))?;
+    let node = lan.cluster().site.node(holder)?.clone();
+    let probe = lan.start_probe(lan::vip())?;
+    probe.wait_reply(holder, Duration::ZERO, TIMEOUT)?;
+
+    let from = clock::now();
+    let (host, address) = THIEF.claim(lan.cluster(), lan::vip())?;
+
+    // The ping fails, but its ARP request claims the VIP for this host.
+    let _ = host.exec("ping", &["-c", "1", "-W", "1", "-I", &lan::vip().to_string(), "10.77.0.99"]);
+    let conflict_reason = format!("address conflict: {}", THIEF.mac);
+    wait::until("the status to name the other machine", TIMEOUT, || {
+        let why_not = vip_status(&node, "why_not")?;
+        ensure!(why_not.as_str().is_some_and(|reason| reason.starts_with(&conflict_reason)), "the reason is {why_not}");
+        Ok(())
+    })?;
+    expect_event(lan.cluster(), node.name(), &format!("Warning AddressProblem: {}: {conflict_reason}", lan::vip()))?;
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(lan::vip()), TIMEOUT)?;
+
+    // The leader has defended the address, so the neighbors were diverted only briefly.
+    drop(address);
+    probe.wait_reply(holder, clock::now(), TIMEOUT)?;
+    print_timing("longest LAN outage", probe.longest_gap(from, clock::now())?);
+    let replies = probe.replies_by_node(from)?;
+    timing!(probe.longest_gap(from, clock::now())? < Duration::from_secs(1), "replies came from {replies:?}");
+
+    // An IPv6 conflict is reported too.
+    let (_host, _address) = THIEF.claim(lan.cluster(), vip6())?;
+    lan.speaker(holder)?.wait_log(&event("address_conflict").vip(vip6()), TIMEOUT).map(drop)
+}

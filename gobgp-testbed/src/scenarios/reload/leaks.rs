@@ -1,0 +1,87 @@
+//! Checks that reloads leak nothing.
+
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::node::{NO_OPTIONS, NODE, Node, config_file};
+use super::{FIRST_VIP, SECOND_VIP, WITH_BFD};
+use crate::lab::node_address;
+use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::bfd::FAST;
+use crate::scenarios::expect::print_timing;
+use crate::site::{PREFIX, Site};
+use crate::{clock, wait};
+
+/// Cycles through four files that add and remove peers, VIPs and BFD, and compares the resources before and after.
+pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
+    const ROUNDS: u32 = 75;
+    let address = node_address(NODE);
+    let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
+    let frr = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
+    let routers = [frr, site.router(Kind::Bird, Conf::new(Kind::Bird))?];
+    let both = config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, NO_OPTIONS)]);
+    let steps = [
+        config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD)]),
+        config_file(&[FIRST_VIP, SECOND_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, ", connect: passive")]),
+        config_file(&[FIRST_VIP], &[(Kind::Frr, ", med: 5"), (Kind::Bird, ", bfd: {}")]),
+        both.clone(),
+    ];
+    let node = Node::start(site, &both)?;
+    wait_routes_and_bfd(&routers, &node)?;
+
+    let before = resources(&node.vipcast)?;
+    let start = clock::now();
+    for _ in 0..ROUNDS {
+        for content in &steps {
+            node.reload(content)?;
+        }
+    }
+
+    let reloads = ROUNDS * u32::try_from(steps.len())?;
+    print_timing("time per reload, over 300", clock::since(start) / reloads);
+    wait_routes_and_bfd(&routers, &node)?;
+    wait::until("descriptors and threads to be as before", TIMEOUT, || {
+        let after = resources(&node.vipcast)?;
+        ensure!(after == before, "{after:?} instead of {before:?}");
+        Ok(())
+    })?;
+    println!("    {} descriptors, threads {:?}: unchanged after {reloads} reloads", before.descriptors, before.threads);
+    Ok(())
+}
+
+/// Waits until every router has the route, and the only BFD session is up.
+fn wait_routes_and_bfd(routers: &[Rc<Router>], node: &Node) -> Result<()> {
+    for router in routers {
+        router.wait_best(PREFIX, node_address(NODE), TIMEOUT)?;
+    }
+    node.wait_status_field("/peers/1/bfd/state", &json!("Up"))
+}
+
+/// The resources that a reload could leak.
+#[derive(Debug, PartialEq, Eq)]
+struct Resources {
+    descriptors: usize,
+    /// Thread names, without the runtime's threads, whose number varies with the load.
+    threads: Vec<String>,
+}
+
+fn resources(process: &Process) -> Result<Resources> {
+    let proc = PathBuf::from(format!("/proc/{}", process.pid()));
+    let descriptors = std::fs::read_dir(proc.join("fd"))?.count();
+    let mut threads = Vec::new();
+    for task in std::fs::read_dir(proc.join("task"))? {
+        let name = std::fs::read_to_string(task?.path().join("comm")).unwrap_or_default();
+        let name = name.trim();
+        if !name.starts_with("tokio") {
+            threads.push(name.to_owned());
+        }
+    }
+
+    threads.sort();
+    Ok(Resources { descriptors, threads })
+}

@@ -1,0 +1,87 @@
+//! The hosts and links of the scenario, as drawn in the parent module.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use anyhow::Result;
+
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::lab::Lab;
+use crate::parts::router::Kind;
+use crate::parts::{kubeproxy, tcp_traffic};
+use crate::process::Process;
+use crate::scenarios::expect::{Undo, management_address, register_node};
+
+/// n1's interface on the second network.
+pub(super) const LAN: &str = "lan1";
+/// The numbers of the networks: see [`addresses`]. The VIPs are on this one, between the gateway and n1.
+pub(super) const VIP_NET: u8 = 81;
+pub(super) const REMOTE_NET: u8 = 82;
+pub(super) const POD_NET: u8 = 83;
+/// The pods of another node, which n1 reaches through the gateway.
+pub(super) const OTHER_POD_NET: u8 = 84;
+
+/// `10.NET.0.HOST` and `fd00:NET::HOST`. On each network, host 1 is the router of host 2.
+pub(super) fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
+    [Ipv4Addr::new(10, net, 0, host).into(), Ipv6Addr::new(0xfd00, net.into(), 0, 0, 0, 0, 0, host.into()).into()]
+}
+
+/// The hosts, and what runs on them besides vipcast. The fields with an underscore only keep things alive.
+pub(super) struct Fixture {
+    _processes: Vec<Process>,
+    _links: [Undo; 2],
+    pub(super) node: Host,
+    pub(super) gateway: Host,
+    pub(super) remote: Host,
+    _pod: Host,
+}
+
+impl Fixture {
+    pub(super) fn new(cluster: &mut Cluster) -> Result<Self> {
+        let default_router = cluster.site.router_host(Kind::Bird)?;
+        let lab = &cluster.site.lab;
+        let node = cluster.site.node(1)?.clone();
+        let gateway = lab.forwarding_host("gateway", &[])?;
+        let remote = lab.host("remote", &[])?;
+        let pod = lab.host("pod", &[])?;
+
+        connect(lab, &gateway, &node, LAN, VIP_NET)?;
+        connect(lab, &gateway, &remote, "wan0", REMOTE_NET)?;
+        connect(lab, &node, &pod, "pod0", POD_NET)?;
+
+        let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
+        let links = [remove(LAN)?, remove("pod0")?];
+        for (host, net) in [(&remote, REMOTE_NET), (&pod, POD_NET)] {
+            for via in &addresses(net, 1) {
+                host.ip(&format!("route add default via {via}"))?;
+            }
+        }
+
+        // The gateway also stands for another node whose pods are routed over the second network.
+        for (backend, via) in addresses(OTHER_POD_NET, 1).into_iter().zip(addresses(VIP_NET, 1)) {
+            gateway.ip(&format!("address add {backend} dev lo"))?;
+            node.ip(&format!("route add {backend} via {via}"))?;
+        }
+
+        let servers = [(&node, "host"), (&pod, "pod"), (&gateway, "hairpin"), (&default_router, "default")];
+        let mut processes =
+            servers.into_iter().map(|(host, name)| tcp_traffic::serve(host, name)).collect::<Result<Vec<_>>>()?;
+
+        let address = management_address(1);
+        register_node(&cluster.api(1)?, "n1", address.into())?;
+        processes.push(kubeproxy::start(&node, address, &cluster.admin_kubeconfig(1)?)?);
+        Ok(Self { _processes: processes, _links: links, node, gateway, remote, _pod: pod })
+    }
+}
+
+/// Cables a host to its router on network `net`, with strict `rp_filter` at both ends.
+fn connect(lab: &Lab, router: &Host, host: &Host, device: &str, net: u8) -> Result<()> {
+    lab.cable(router, host, device)?;
+    for (end, number) in [(router, 1), (host, 2)] {
+        let [ipv4, ipv6] = addresses(net, number);
+        end.ip(&format!("address add {ipv4}/24 dev {device}"))?;
+        end.ip(&format!("address add {ipv6}/64 dev {device} nodad"))?;
+        end.sysctl(&[&format!("net.ipv4.conf.{device}.rp_filter=1")])?;
+    }
+    Ok(())
+}

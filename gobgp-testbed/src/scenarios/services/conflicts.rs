@@ -1,0 +1,84 @@
+//! Service addresses that are already in use on the LAN.
+
+use anyhow::{Context, Result, ensure};
+
+use super::observe::{owners, wait_bound_on, wait_owner};
+use super::{CONTROL_PLANE_HOST, SERVICES_LEASE, lan_address, lan_spec, ready_service};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::lab::Net;
+use crate::parts::service::Service;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, neighbor_host};
+use crate::wait;
+
+/// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
+pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
+    let other_host = neighbor_host(&mut cluster.site)?;
+    let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
+    let foreign_ip = lan_address(78);
+    let occupy_address = || Undo::address(&other_host, &format!("{foreign_ip}/24"), Net::Data.device());
+    let conflict = occupy_address()?;
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+
+    // Two vipcasts run on the first node, as a static pod and a DaemonSet would.
+    let control_plane =
+        lan_spec(cluster, 1)?.without("services").switch("controlplane").flag("address", control_plane_vip);
+    let control_plane = control_plane.start_as("control-plane", cluster.site.node(1)?)?;
+    wait_owner(cluster, control_plane_vip)?;
+
+    let n1 = lan_spec(cluster, 1)?.start_as("services", cluster.site.node(1)?)?;
+
+    wait::until("n1 to hold the Services lease with nothing unserved", TIMEOUT, || {
+        let lease = api.lease_at(SERVICES_LEASE)?.context("there is no Lease")?;
+        ensure!(lease.holder() == "n1" && lease.annotation("vipcast.io/unserved").is_none(), "the Lease is {lease:?}");
+        Ok(())
+    })?;
+
+    let foreign_service = ready_service(&api, "theirs", foreign_ip, &[])?;
+    let vip_service = ready_service(&api, "plane", control_plane_vip, &[])?;
+    wait_refused(&foreign_service, "--arpTakeAddress")?;
+    wait_refused(&vip_service, "in use by another vipcast on this node")?;
+
+    // The next leader, on another node, finds both addresses in use on the LAN.
+    let n2 = lan_spec(cluster, 2)?.start_as("services", cluster.site.node(2)?)?;
+    n1.kill();
+    for address in [control_plane_vip, foreign_ip] {
+        n2.wait_log(&event("address_change_failed").vip(address).field_has("reason", "02:00:"), TIMEOUT)?;
+    }
+
+    for vipcast in [&n1, &n2] {
+        vipcast.never_logged(&event("address_bound"))?;
+    }
+
+    ensure!(wait_owner(cluster, control_plane_vip)? == 1, "the control plane lost its virtual IP");
+
+    // Once both are free, it serves them.
+    drop(conflict);
+    control_plane.term()?;
+    for (service, address) in [(&foreign_service, foreign_ip), (&vip_service, control_plane_vip)] {
+        ensure!(wait_owner(cluster, address)? == 2, "n2 does not own {address}");
+        service.wait_status(&[&address.to_string()], TIMEOUT)?;
+        service.delete()?;
+    }
+
+    // The node has bound the address before, but the other host has taken it back since.
+    wait_bound_on(cluster, foreign_ip, &[])?;
+    let _conflict = occupy_address()?;
+    let later = ready_service(&api, "later", foreign_ip, &[])?;
+    wait_refused(&later, "--arpTakeAddress")?;
+    ensure!(owners(cluster, foreign_ip)?.is_empty(), "a node has bound {foreign_ip}");
+    later.delete()
+}
+
+/// Waits until the Service is refused for this reason and has no address in its status.
+fn wait_refused(service: &Service, reason: &str) -> Result<()> {
+    wait::until("an Event that names the address owner", TIMEOUT, || {
+        let events = service.events()?;
+        let is_refused = events.iter().any(|event| event.starts_with("Warning Refused: ") && event.contains(reason));
+        ensure!(is_refused, "the Events are {events:#?}");
+        Ok(())
+    })?;
+    service.wait_status(&[], TIMEOUT)
+}

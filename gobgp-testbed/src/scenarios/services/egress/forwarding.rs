@@ -1,0 +1,215 @@
+//! Egress for the pods on all nodes, which forward their traffic to the owner of the address.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::tunnel::only_nodes_may_forward;
+use super::{TUNNEL_PORT, annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use crate::cluster::Cluster;
+use crate::heartbeats::{Role, wait_ready};
+use crate::host::Host;
+use crate::outcome::timing;
+use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
+use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::prometheus::wait_alert;
+use crate::parts::service::Service;
+use crate::parts::source_server::{self, Flow, PORT};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::services::SELECTOR;
+use crate::scenarios::services::observe::{status_document, wait_host};
+use crate::{clock, paths, wait};
+
+/// In BGP mode, other nodes forward their pods' egress traffic to the owner.
+pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> Result<()> {
+    let fixture = EgressFixture::start(cluster, AnnounceMode::Bgp)?;
+    let start_pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
+    let local_pod = start_pod(2, 5)?;
+    let remote_pod = start_pod(3, 5)?;
+    let bystander = start_pod(3, 6)?;
+    let n2 = cluster.site.node(2)?.clone();
+    let n3 = cluster.site.node(3)?.clone();
+
+    let annotations = [
+        (EGRESS, "true"),
+        (ALL_NODES, "true"),
+        ("vipcast.io/preferred-nodes", "n2,n1"),
+        ("vipcast.io/fail-back", "true"),
+    ];
+    let web = fixture.service(cluster, &annotations)?;
+    set_endpoints(&web, PORT, &[&local_pod, &remote_pod], true)?;
+
+    // n2 owns the addresses, n1 can take them over, and n3 forwards.
+    let owner = fixture.vipcast(cluster, 2)?;
+    wait_host(&web, 2)?;
+    let standby = fixture.vipcast(cluster, 1)?;
+    let mut forwarder = fixture.vipcast(cluster, 3)?;
+    wait_sources(&local_pod, fixture.vips)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+    wait_sources(&bystander, node_addresses(3))?;
+    expect_internal_traffic_untranslated(cluster, &remote_pod, &local_pod, fixture.vips)?;
+    expect_status(&n3, fixture.vips)?;
+    expect_large_packets_pass(cluster, &remote_pod, fixture.vips)?;
+    only_nodes_may_forward(cluster, &fixture, &remote_pod, &bystander)?;
+    avoids_kubespan_marks([&n2, &n3], &remote_pod, fixture.vips)?;
+    restores_removed_state(&n3, &remote_pod, fixture.vips)?;
+    reports_blocked_tunnel(cluster, &web, &remote_pod, fixture.vips)?;
+
+    // Without an owner, or without vipcast on its node, the pod's traffic is dropped rather than masqueraded.
+    annotate(&web, &json!({SELECTOR: "missing"}))?;
+    wait_dropped(&remote_pod, "without an owner")?;
+    annotate(&web, &json!({SELECTOR: null}))?;
+    wait_host(&web, 2)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+
+    forwarder.kill();
+    wait_dropped(&remote_pod, "while vipcast is down")?;
+    forwarder = fixture.vipcast(cluster, 3)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+
+    survives_power_loss(cluster, &fixture, &owner, &remote_pod)?;
+
+    // A stopped process leaves only the table that drops untranslated packets.
+    standby.terminate(TIMEOUT)?;
+    wait_clean(cluster.site.node(1)?, &["table inet vipcast-egress"])?;
+    wait_sources(&remote_pod, fixture.vips)?;
+
+    // The next process removes what a killed one left, if no Service needs it.
+    forwarder.kill();
+    web.delete()?;
+    cluster.site.lab.power_on_all()?;
+    for number in 1..=3 {
+        fixture.vipcast(cluster, number)?;
+        wait_clean(cluster.site.node(number)?, &[])?;
+    }
+
+    wait_sources(&remote_pod, node_addresses(3))
+}
+
+/// Waits until the pod reaches the server in neither address family.
+fn wait_dropped(pod: &Pod, situation: &str) -> Result<()> {
+    wait::until(&format!("connections to be dropped {situation}"), TIMEOUT, || {
+        let dropped = server().iter().all(|server| source_server::source(&pod.host, *server).is_err());
+        ensure!(dropped, "the server answers");
+        Ok(())
+    })
+}
+
+/// Powers off the owner, n2. The pod soon connects again, and has never left with any address but the Service's.
+fn survives_power_loss(cluster: &Cluster, fixture: &EgressFixture, owner: &Process, pod: &Pod) -> Result<()> {
+    let n2 = cluster.site.node(2)?;
+    wait_ready(owner, Role::ServiceOwner, 2, TIMEOUT)?;
+    let from = clock::now();
+
+    // A running owner would notice that its first link is gone, and give up fast failover over the second.
+    owner.freeze()?;
+    cluster.site.lab.power_off(n2)?;
+    owner.kill();
+
+    let target = SocketAddr::new(server()[0], PORT);
+    wait::until("a new connection", TIMEOUT, || source_server::connect(&pod.host, target, Duration::from_millis(50)))?;
+    print_timing("new connections after the owner's power loss", clock::since(from));
+    timing!(clock::since(from) < Duration::from_secs(4), "failover took {:?}", clock::since(from));
+
+    wait_sources(pod, fixture.vips)?;
+    let sources = fixture.source_server.take_sources();
+    ensure!(sources == fixture.vips.into(), "the pod left with {sources:?}");
+    Ok(())
+}
+
+/// Fails unless the status of the forwarding node shows one pod, forwarded to n2, for each VIP.
+fn expect_status(node: &Host, vips: [IpAddr; 2]) -> Result<()> {
+    let status = status_document(node)?;
+    let expected = vips
+        .map(|vip| json!({"service": "default/web", "address": vip, "owner": "n2", "state": "forwarded", "pods": 1}));
+    ensure!(status.pointer("/service_features/egress") == Some(&json!(expected)), "the status is {status:#}");
+    Ok(())
+}
+
+/// Only the owner's firewall drops the tunnel's packets. The forwarding node notices it nevertheless.
+fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let forwarder = cluster.site.node(3)?;
+    let check_readiness =
+        || forwarder.exec(paths::vipcast()?, &["status", "--cluster", "--node", "127.0.0.1", "--ready"]);
+    wait::until("all VIPs to be up", TIMEOUT, check_readiness)?;
+
+    let chain = format!("chain input {{ type filter hook input priority 100; udp dport {TUNNEL_PORT} drop; }}");
+    let firewall = Undo::table(cluster.site.node(2)?, &chain)?;
+    wait_dropped(pod, "by the firewall")?;
+    for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
+        let problem = format!("no egress tunnel packets arrive from node {peer}");
+        let remedy = "allow UDP port 7480 in both directions, and run this version of vipcast on that node";
+        web.wait_event(&format!("Warning NodeProblem: node {node}: {problem}; {remedy}"), TIMEOUT)?;
+    }
+    wait_alert(&cluster.site.lab.nodes, "VipcastEgressBlocked", "instance", &["n3:2112"], TIMEOUT)?;
+    let error = check_readiness().err().context("status --cluster --ready succeeds")?;
+    ensure!(error.to_string().contains("2 of 2 VIPs are not up"), "the error is {error}");
+
+    // The probes alone end the report, without traffic from the pod.
+    drop(firewall);
+    wait::until("the tunnel to be reported as working", TIMEOUT, || expect_status(forwarder, vips))?;
+    wait_sources(pod, vips)
+}
+
+/// KubeSpan would not encrypt a tunnel packet that has one of its marks.
+fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
+    let _filters = nodes.map(|node| Undo::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
+    wait_sources(pod, vips)
+}
+
+/// The tunnel's address, the policy rules, the routes and the postrouting chain of a node. vipcast marks its routes and
+/// rules with protocol 118.
+fn forwarding_state(node: &Host) -> Result<String> {
+    let mut lines = vec![node.ip("-br -4 address show dev vipcast-egress")?];
+    for family in ["-4", "-6"] {
+        lines.push(node.ip(&format!("{family} rule show"))?);
+        lines.push(node.ip(&format!("{family} route show table all proto 118"))?);
+    }
+    lines.push(node.exec("nft", &["list chain inet vipcast-egress postrouting"])?);
+    Ok(lines.concat())
+}
+
+/// Each part of a forwarding node's state returns long before the periodic refresh.
+fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let expected = forwarding_state(node)?;
+    for (program, arguments) in [
+        ("ip", "-4 rule flush protocol 118"),
+        ("ip", "-6 route flush table all proto 118"),
+        ("ip", "-4 address flush dev vipcast-egress"),
+        ("ip", "link set vipcast-egress down"),
+        ("ip", "link delete vipcast-egress"),
+        ("nft", "flush table inet vipcast-egress"),
+        ("nft", "delete table inet vipcast-egress"),
+    ] {
+        node.exec(program, &arguments.split(' ').collect::<Vec<_>>())?;
+        wait::promptly(&format!("the state to return after {program} {arguments}"), Duration::from_secs(2), || {
+            let actual = forwarding_state(node)?;
+            ensure!(actual == expected, "expected\n{expected}\nfound\n{actual}");
+            Ok(())
+        })?;
+    }
+
+    wait_sources(pod, vips)
+}
+
+/// TCP works even if both ends ignore ICMP errors, and UDP datagrams are fragmented.
+fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
+    let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
+                  icmpv6 type packet-too-big drop; }";
+    let filters = [Undo::table(&pod.host, filter)?, Undo::table(&cluster.site.lab.client, filter)?];
+    for server in server() {
+        source_server::transfer(&pod.host, server, 1)?;
+    }
+
+    drop(filters);
+    for (server, vip) in server().into_iter().zip(vips) {
+        let flow = Flow::open(&pod.host, server)?;
+        wait_flow(&flow, 4000, vip)?;
+    }
+    Ok(())
+}

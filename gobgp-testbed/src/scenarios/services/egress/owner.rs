@@ -1,0 +1,117 @@
+//! Egress for the pods on the node that owns the address, as in kube-vip.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::{annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
+use crate::cluster::Cluster;
+use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
+use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::service::Service;
+use crate::parts::source_server::{self, Flow, PORT};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::monitoring::expect_metrics;
+use crate::wait;
+
+const DESTINATION_PORTS: &str = "kube-vip.io/egress-destination-ports";
+
+/// Tests kube-vip's egress annotations in ARP mode, with the port filter enabled.
+pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Result<()> {
+    let fixture = EgressFixture::start(cluster, AnnounceMode::Arp)?;
+    let start_pod = |node, host_number| fixture.network.pod(cluster, node, host_number);
+    let first_pod = start_pod(2, 5)?;
+    let second_pod = start_pod(2, 6)?;
+    let bystander = start_pod(2, 7)?;
+    let remote_pod = start_pod(3, 5)?;
+    let n2 = cluster.site.node(2)?.clone();
+
+    // A table as kube-vip leaves it, which `egress_clean` must remove.
+    n2.nft("table ip kube_vip_v4 { chain kube_vip_snat_uid { type nat hook postrouting priority 100; }; }")?;
+
+    let mut vipcasts = Vec::new();
+    for number in 1..=3 {
+        let spec = fixture.spec(cluster, number)?.switch("onlyAllowTrafficServicePorts").env("egress_clean", true);
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+
+    // Without the annotation, the pods leave with their node's addresses.
+    let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
+    set_endpoints(&web, PORT, &[&first_pod, &second_pod], true)?;
+    let [vip4, vip6] = fixture.vips;
+    web.wait_status(&[&vip4.to_string(), &vip6.to_string()], TIMEOUT)?;
+    wait_sources(&first_pod, node_addresses(2))?;
+    let flows = [Flow::open(&first_pod.host, server()[0])?, Flow::open(&first_pod.host, server()[1])?];
+    wait_flows(&flows, node_addresses(2))?;
+
+    // The address moves to the pods although they are not ready, and their open flows change their source.
+    set_endpoints(&web, PORT, &[&first_pod, &second_pod], false)?;
+    annotate(&web, &json!({EGRESS: "true"}))?;
+    wait_sources(&first_pod, fixture.vips)?;
+    wait_sources(&second_pod, fixture.vips)?;
+    wait_flows(&flows, fixture.vips)?;
+    wait_sources(&bystander, node_addresses(2))?;
+    ensure!(!n2.exec("nft", &["list", "tables"])?.contains("kube_vip"), "kube-vip's table remains");
+    expect_metrics(&n2, &[r#"vipcast_egress_pods{address="10.77.0.76",service="default/web",state="translated"} 2"#])?;
+
+    let check = fixture.spec(cluster, 2)?.check().start_as("check", &n2)?;
+    check.wait_exit(TIMEOUT)?;
+    ensure!(check.output().contains("nftables NAT and conntrack work"), "vipcast check printed {}", check.output());
+    expect_internal_traffic_untranslated(cluster, &first_pod, &remote_pod, fixture.vips)?;
+
+    select_destinations(&web, &first_pod, &flows[0], fixture.vips)?;
+    wait_flows(&flows, fixture.vips)?;
+
+    // A pod that leaves the Service loses its address, and the address follows the remaining pod to n3.
+    set_endpoints(&web, PORT, &[&second_pod], true)?;
+    wait_flows(&flows, node_addresses(2))?;
+    set_endpoints(&web, PORT, &[&remote_pod], true)?;
+    wait_sources(&remote_pod, fixture.vips)?;
+    wait_sources(&second_pod, node_addresses(2))?;
+
+    // A crash of the owner leaves no rule behind.
+    vipcasts.last().context("no vipcast")?.kill();
+    wait_clean(cluster.site.node(3)?, &[])
+}
+
+/// Waits until the flow of each address family leaves with that family's source.
+fn wait_flows(flows: &[Flow; 2], sources: [IpAddr; 2]) -> Result<()> {
+    for (flow, source) in flows.iter().zip(sources) {
+        wait_flow(flow, 1, source)?;
+    }
+    Ok(())
+}
+
+/// Tests the annotations that select destinations, including a malformed one.
+fn select_destinations(web: &Service, pod: &Pod, udp: &Flow, vips: [IpAddr; 2]) -> Result<()> {
+    let [vip4, vip6] = vips;
+    let [node4, node6] = node_addresses(2);
+    let cases = [
+        (("kube-vip.io/egress-denied-networks", "10.79.0.0/25, 10.79.0.10/32"), [node4, vip6]),
+        (("kube-vip.io/egress-allowed-networks", "10.79.0.0/24,fd80::/64"), [vip4, node6]),
+        (("kube-vip.io/egress-ipv6", "true"), [node4, vip6]),
+    ];
+    for ((key, value), expected) in cases {
+        annotate(web, &json!({key: value}))?;
+        wait_sources(pod, expected)?;
+        annotate(web, &json!({key: null}))?;
+    }
+
+    // Only the UDP port is selected, so TCP connections leave with the node's addresses.
+    annotate(web, &json!({DESTINATION_PORTS: format!("udp:{PORT},tcp:443")}))?;
+    wait_sources(pod, node_addresses(2))?;
+    wait_flow(udp, 1, vip4)?;
+
+    // A port without a protocol is malformed, so the previous selection stays in force.
+    annotate(web, &json!({DESTINATION_PORTS: PORT.to_string()}))?;
+    let expected = "expected up to 256 ports such as tcp:443,udp:5060,sctp:2905";
+    web.wait_event(
+        &format!("Warning Refused: {DESTINATION_PORTS}: \"{PORT}\" is invalid and has no effect; {expected}"),
+        TIMEOUT,
+    )?;
+    let sources =
+        wait::until("replies", TIMEOUT, || Ok([source_server::source(&pod.host, server()[0])?, udp.source(1)?]))?;
+    ensure!(sources == [node4, vip4], "a malformed annotation changed the sources to {sources:?}");
+    annotate(web, &json!({DESTINATION_PORTS: null}))
+}

@@ -1,0 +1,160 @@
+//! How a node's health decides whether it serves Services: Node conditions, the exclusion label and kube-proxy.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::observe::{owners, wait_bound_on, wait_host, wait_nodes};
+use super::{
+    CONTROL_PLANE_HOST, OTHER_IP, SELECTOR, WEB_HOST, WEB_IP, create_nodes, host_prefix, lan_address, lan_spec,
+    ready_service, spec, stop_forwarding,
+};
+use crate::cluster::Cluster;
+use crate::events::event;
+use crate::outcome::timing;
+use crate::parts::api::{Api, NODES};
+use crate::parts::kubeproxy;
+use crate::parts::router::{Conf, Kind};
+use crate::process::Process;
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{management_address, print_timing};
+use crate::{clock, wait};
+
+const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// In ARP mode, an unhealthy node yields only while a healthier one can serve. docs/design/services.md ranks the
+/// faults.
+pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
+    let api = cluster.api(1)?;
+    let address = lan_address(WEB_HOST);
+    let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
+    create_nodes(&api)?;
+    let web = ready_service(&api, "web", address, &[])?;
+    let _n1_proxy = start_proxy(cluster, 1)?;
+    let n2_proxy = start_proxy(cluster, 2)?;
+
+    let mut vipcasts = Vec::new();
+    for number in 1..=2 {
+        wait::until("kube-proxy", TIMEOUT, || {
+            cluster.site.node(number)?.exec("curl", &["-fsS", "127.0.0.1:10256/healthz"])
+        })?;
+        let spec = lan_spec(cluster, number)?.switch("servicesHonorExcludeLabel");
+        vipcasts.push(cluster.site.vipcast(number, &spec.switch("controlplane").flag("address", control_plane_vip))?);
+        wait_bound_on(cluster, control_plane_vip, &[1])?;
+        wait_host(&web, 1)?;
+    }
+
+    // An excluded node still ranks above one whose network is unavailable.
+    exclude(&api, 1)?;
+    wait_bound_on(cluster, address, &[2])?;
+    set_condition(&api, 2, "NetworkUnavailable", "True")?;
+    wait_bound_on(cluster, address, &[1])?;
+    set_condition(&api, 2, "NetworkUnavailable", "False")?;
+    wait_bound_on(cluster, address, &[2])?;
+
+    // A kube-proxy that does not respond counts as a fault only after 30 s. That ranks n2 below the excluded n1.
+    let from = clock::now();
+    n2_proxy.kill();
+    wait::holds("the address to stay while kube-proxy may restart", Duration::from_secs(29), || {
+        ensure!(owners(cluster, address)? == [2], "the address moved after {:?}", clock::since(from));
+        Ok(())
+    })?;
+    wait_bound_on(cluster, address, &[1])?;
+    print_timing("move after kube-proxy was killed", clock::since(from));
+    timing!(clock::since(from) < Duration::from_secs(36), "the move took {:?}", clock::since(from));
+
+    // One that reports an error counts within seconds. n1 now has this fault too, and is also excluded.
+    let from = clock::now();
+    fail_proxy(&api, 1)?;
+    vipcasts.first().context("no vipcast")?.wait_log(&event("kube_proxy_unhealthy"), TIMEOUT)?;
+    wait_bound_on(cluster, address, &[2])?;
+    timing!(clock::since(from) < Duration::from_secs(8), "the move took {:?}", clock::since(from));
+
+    // A deleted Node is worse than both. None of this has moved the control-plane VIP.
+    api.delete(&format!("{NODES}/n2"))?;
+    wait_bound_on(cluster, address, &[1])?;
+    for vipcast in &vipcasts {
+        vipcast.never_logged(&event("address_unbound").vip(control_plane_vip))?;
+    }
+
+    stop_forwarding(cluster)
+}
+
+/// Without an election, an unhealthy node withdraws only while a healthier one advertises.
+pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let api = cluster.api(1)?;
+    create_nodes(&api)?;
+    let web = ready_service(&api, "web", WEB_IP.parse()?, &[])?;
+    ready_service(&api, "selected", OTHER_IP.parse()?, &[(SELECTOR, "rack in (r1)")])?;
+
+    // n3 is a healthy Node that does not run vipcast.
+    let mut vipcasts = Vec::new();
+    for number in 1..=2 {
+        let spec = spec(cluster, number, &[&bird])?.switch("servicesHonorExcludeLabel");
+        vipcasts.push(cluster.site.vipcast(number, &spec)?);
+    }
+
+    wait_nodes(&bird, WEB_IP, &[1, 2])?;
+    wait_nodes(&bird, OTHER_IP, &[1])?;
+
+    // A Node that is not ready withdraws, until the other one is not ready either.
+    set_condition(&api, 1, "Ready", "False")?;
+    wait_nodes(&bird, WEB_IP, &[2])?;
+    set_condition(&api, 2, "Ready", "Unknown")?;
+    wait_nodes(&bird, WEB_IP, &[1, 2])?;
+    for number in 1..=2 {
+        set_condition(&api, number, "Ready", "True")?;
+    }
+
+    exclude(&api, 2)?;
+    wait_nodes(&bird, WEB_IP, &[1])?;
+    include(&api, 2)?;
+
+    // Only n2 has a working kube-proxy, so it is the healthier node until that fails too.
+    let _proxy = start_proxy(cluster, 2)?;
+    wait_nodes(&bird, WEB_IP, &[2])?;
+    fail_proxy(&api, 2)?;
+    wait_nodes(&bird, WEB_IP, &[1, 2])?;
+    set_condition(&api, 2, "Ready", "False")?;
+    wait_nodes(&bird, WEB_IP, &[1])?;
+
+    api.delete(&format!("{NODES}/n2"))?;
+    wait::holds("a deleted Node to stay withdrawn", Duration::from_secs(2), || {
+        let paths = bird.paths(&host_prefix(WEB_IP))?;
+        ensure!(paths.len() == 1, "the router has {paths:?}");
+        Ok(())
+    })?;
+    vipcasts
+        .first()
+        .context("no vipcast")?
+        .never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
+    stop_forwarding(cluster)?;
+    web.delete()
+}
+
+fn set_condition(api: &Api, number: u8, kind: &str, status: &str) -> Result<()> {
+    let conditions = json!({"status": {"conditions": [{"type": kind, "status": status}]}});
+    api.merge(&format!("{NODES}/n{number}/status"), &conditions)
+}
+
+/// Labels a Node as excluded from load balancers.
+fn exclude(api: &Api, number: u8) -> Result<()> {
+    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE_LABEL: ""}}}))
+}
+
+/// Undoes [`exclude`].
+fn include(api: &Api, number: u8) -> Result<()> {
+    api.merge(&format!("{NODES}/n{number}"), &json!({"metadata": {"labels": {EXCLUDE_LABEL: null}}}))
+}
+
+fn start_proxy(cluster: &Cluster, number: u8) -> Result<Process> {
+    kubeproxy::start(cluster.site.node(number)?, management_address(number), &cluster.admin_kubeconfig(number)?)
+}
+
+/// Makes kube-proxy's health endpoint report an error, as it does before the cluster autoscaler deletes a Node.
+fn fail_proxy(api: &Api, number: u8) -> Result<()> {
+    let taint = json!({"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"});
+    api.merge(&format!("{NODES}/n{number}"), &json!({"spec": {"taints": [taint]}}))
+}

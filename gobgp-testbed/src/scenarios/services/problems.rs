@@ -1,0 +1,133 @@
+//! Services that vipcast cannot serve in BGP mode, and how it reports them.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::observe::{status_document, wait_nodes};
+use super::{OTHER_IP, SPARE_IP, WEB_IP, lan_address, spec};
+use crate::cluster::Cluster;
+use crate::host::Host;
+use crate::json::Lookup as _;
+use crate::lab::{NODE_AS, Net, VIP, node_address};
+use crate::parts::api::NODES;
+use crate::parts::router::{Conf, Kind};
+use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::expect::{MAIN_SLICE, policy_local, register_node};
+use crate::site::PREFIX;
+use crate::wait;
+
+/// Services that are down for a reason outside vipcast are reported. Only n1 runs vipcast, and its only peer is n2.
+pub(super) fn unannounced(cluster: &mut Cluster) -> Result<()> {
+    /// Two of vipcast's checks, because the first may precede its lists.
+    const CHECK_TIMEOUT: Duration = Duration::from_secs(75);
+
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+    register_node(&api, "n2", node_address(2))?;
+
+    let invalid = Service::create(&api, "invalid", &[(ADDRESSES, SPARE_IP), ("vipcast.io/options", "?")], &json!({}))?;
+    let local = Service::create(&api, "local", &[(ADDRESSES, OTHER_IP)], &policy_local())?;
+    let web = Service::at(&api, "web", WEB_IP)?;
+    for service in [&invalid, &local, &web] {
+        service.set_endpoints(MAIN_SLICE, &[ready_on("n3")])?;
+    }
+    let spec = spec(cluster, 1, &[])?.plain_peer(node_address(2), NODE_AS);
+    cluster.site.vipcast(1, &spec)?;
+
+    for (service, reason) in [(&web, "all peers are cluster nodes"), (&local, "no vipcast renews a member Lease")] {
+        wait::until(&format!("an Event with {reason:?}"), CHECK_TIMEOUT, || {
+            let events = service.events()?;
+            ensure!(events.iter().any(|event| event.contains(reason)), "the Events are {events:#?}");
+            Ok(())
+        })?;
+    }
+    wait_services_down(cluster.site.node(1)?, &["default/invalid", "default/local"])?;
+
+    local.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    wait_services_down(cluster.site.node(1)?, &["default/invalid"])
+}
+
+fn wait_services_down(node: &Host, expected: &[&str]) -> Result<()> {
+    wait::until(&format!("the status to list {expected:?} as down"), TIMEOUT, || {
+        let status = status_document(node)?;
+        ensure!(status.get("services_down") == Some(&json!(expected)), "the status is {status:#}");
+        Ok(())
+    })
+}
+
+/// Services request addresses that they cannot have. Each is refused with its reason, and nothing else is disturbed.
+pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
+    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let api = cluster.api(1)?;
+    api.grant_events()?;
+    let elsewhere = lan_address(90);
+    register_node(&api, "elsewhere", elsewhere)?;
+
+    let spec = spec(cluster, 1, &[&bird])?.switch("controlplane").flag("address", VIP);
+    let spec = spec.flag("controlPlaneHealthCheckAddress", "off");
+    let vipcast = cluster.site.vipcast(1, &spec)?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+
+    let good = Service::at(&api, "good", WEB_IP)?;
+    good.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+    let cluster_ip = good.object()?.text_at("/spec/clusterIP").parse().context("no ClusterIP")?;
+    let cases = [
+        conflicting("cluster", cluster_ip, "is a Service's ClusterIP"),
+        conflicting("twice", WEB_IP.parse()?, "is already used by default/good on port 80/TCP"),
+        conflicting("own", node_address(1), "belongs to a node"),
+        conflicting("another", elsewhere, "belongs to a node"),
+        conflicting("router", Kind::Bird.address(), "belongs to a router"),
+        conflicting("plane", VIP.into(), "is a control-plane VIP"),
+        RefusedAddress {
+            service: "long",
+            address: "x".repeat(200_000),
+            reason: format!(
+                "{:?}… is not an IP address; expected a value such as 10.0.0.40 or 2001:db8::40",
+                "x".repeat(64)
+            ),
+        },
+    ];
+
+    // This shows that vipcast has read the Node whose address one of the cases requests.
+    let status = status_document(cluster.site.node(1)?)?;
+    let reason = "leader election is disabled; see the node's status page";
+    let page = format!("http://{elsewhere}:2112/");
+    let others = json!([{"node": "elsewhere", "state": "unknown", "reason": reason, "page": page}]);
+    ensure!(status.get("other_nodes") == Some(&others), "the status is {status:#}");
+
+    for case in &cases {
+        let bad = Service::at(&api, case.service, &case.address)?;
+        bad.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
+        bad.wait_event(&format!("Warning Refused: {}", case.reason), TIMEOUT)?;
+    }
+
+    // Only the good Service and the control-plane VIP are advertised.
+    wait_nodes(&bird, WEB_IP, &[1])?;
+    bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    ensure!(bird.count()? == 2, "there are {} routes", bird.count()?);
+    cluster.site.node(1)?.expect_bound(Net::Data.device(), node_address(1))?;
+    vipcast.alive()?;
+
+    for case in &cases {
+        api.delete(&format!("{SERVICES}/{}", case.service))?;
+    }
+
+    api.delete(&format!("{NODES}/elsewhere"))?;
+    good.delete()
+}
+
+/// A Service that requests an address that it cannot have.
+struct RefusedAddress {
+    service: &'static str,
+    address: String,
+    reason: String,
+}
+
+fn conflicting(service: &'static str, address: IpAddr, problem: &str) -> RefusedAddress {
+    let reason = format!("{address} {problem}; choose a different address");
+    RefusedAddress { service, address: address.to_string(), reason }
+}

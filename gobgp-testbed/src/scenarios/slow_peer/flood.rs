@@ -1,0 +1,176 @@
+//! A peer that sends a full routing table.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail, ensure};
+
+use super::table::{TableGenerator, batches, withdraw};
+use crate::clock;
+use crate::lab::{VIP, VIP6};
+use crate::outcome::timing;
+use crate::parts::scripted::wire::{KEEPALIVE, capabilities};
+use crate::parts::scripted::{Event, Session};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::conformance::{AS, ConformanceFixture, FIRST_PORT, open_with, peer, read_routes, still_up};
+use crate::site::Site;
+
+/// Roughly the size of the Internet's routing table.
+const ROUTES: u32 = 1_000_000;
+/// How many routes are withdrawn and advertised again with another path.
+const CHURN: u32 = ROUTES / 5;
+/// The allowed growth of vipcast's memory.
+const MAX_GROWTH_KIB: u64 = 5 * 1024;
+/// The shortest hold time that BGP allows, so that a delayed KEEPALIVE shows.
+const HOLD_SECONDS: u16 = 3;
+
+/// Tracks the longest gap between received KEEPALIVEs.
+#[derive(Default)]
+struct KeepaliveGaps {
+    last: Option<Duration>,
+    longest: Duration,
+    count: u32,
+}
+
+impl KeepaliveGaps {
+    /// Waits up to `within` for a message, which must be a KEEPALIVE.
+    fn listen(&mut self, session: &mut Session, within: Duration) -> Result<()> {
+        match session.next(within)? {
+            Event::Message(message) if message.bytes == KEEPALIVE => {
+                if let Some(last) = self.last {
+                    self.longest = self.longest.max(message.at.saturating_sub(last));
+                }
+                self.last = Some(message.at);
+                self.count += 1;
+                Ok(())
+            }
+            Event::Timeout => Ok(()),
+            other => bail!("expected a KEEPALIVE, got {other:?}"),
+        }
+    }
+
+    /// Prints the gaps, and fails if one was too long.
+    fn expect_timely(&self, peer_name: &str) -> Result<()> {
+        println!("    figure: {peer_name}: {} KEEPALIVEs, at most {} ms apart", self.count, self.longest.as_millis());
+
+        // With a hold time of 3 s, one is due every second. The bound adds a margin for a loaded machine.
+        ensure!(self.count > 1, "only {} KEEPALIVEs were received", self.count);
+        timing!(self.longest < Duration::from_millis(1800), "KEEPALIVEs were {:?} apart", self.longest);
+        Ok(())
+    }
+}
+
+/// One peer sends a full table while another only listens. vipcast must send KEEPALIVEs to both on time, and must not
+/// store the routes.
+pub(super) fn full_table(site: &mut Site) -> Result<()> {
+    let fixture = ConformanceFixture::new(site, 2)?;
+    let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
+    let spec = spec.peer_text(peer(AS.into(), FIRST_PORT)).peer_text(peer(AS.into(), FIRST_PORT + 1));
+    let vipcast = site.vipcast(1, &spec)?;
+
+    let mut sessions = Vec::new();
+    for listener in &fixture.listeners {
+        let mut session = listener.accept(TIMEOUT)?;
+        session.establish(&open_with(AS, HOLD_SECONDS, &capabilities(AS.into())))?;
+        let routes = read_routes(&mut session)?;
+        sessions.push((session, routes));
+    }
+
+    let [(sender, routes), (bystander, bystander_routes)] = sessions.as_mut_slice() else {
+        bail!("two sessions are needed")
+    };
+
+    // VmRSS is the resident memory, and VmHWM its peak.
+    let rss_before = vipcast.memory_kib("VmRSS")?;
+    let peak_before = vipcast.memory_kib("VmHWM")?;
+
+    let table_sent = AtomicBool::new(false);
+    let start = clock::now();
+    let (bytes, gaps, bystander_gaps) = thread::scope(|scope| -> Result<_> {
+        let monitor = scope.spawn(|| monitor_other_peer(bystander, &table_sent));
+        let result = send_table(sender);
+        table_sent.store(true, Ordering::SeqCst);
+        let monitor = monitor.join().map_err(|_| anyhow!("the bystander panicked"))?;
+        let (bytes, gaps) = result?;
+        Ok((bytes, gaps, monitor?))
+    })?;
+    let elapsed = clock::since(start);
+
+    // A response proves that vipcast has read the whole table. Only KEEPALIVEs came before it, so nothing was
+    // withdrawn.
+    still_up(sender, routes)?;
+    still_up(bystander, bystander_routes)?;
+    let rss_after = vipcast.memory_kib("VmRSS")?;
+    let peak_after = vipcast.memory_kib("VmHWM")?;
+
+    println!(
+        "    figure: {ROUTES} routes and the churn of {CHURN}: {:.1} MB in {:.1} s",
+        f64::from(u32::try_from(bytes)?) / 1e6,
+        elapsed.as_secs_f64()
+    );
+    println!(
+        "    figure: memory before {rss_before} KiB (peak {peak_before}), after {rss_after} KiB (peak {peak_after})"
+    );
+
+    gaps.expect_timely("the flooding peer")?;
+    bystander_gaps.expect_timely("another peer")?;
+    let growth = peak_after.saturating_sub(rss_before);
+    ensure!(growth <= MAX_GROWTH_KIB, "the memory grew by {growth} KiB");
+    Ok(())
+}
+
+/// Sends the table and its churn while recording KEEPALIVEs. Returns the number of bytes sent and the gaps.
+fn send_table(session: &mut Session) -> Result<(usize, KeepaliveGaps)> {
+    const ROUTES_PER_BATCH: u16 = 20_000;
+    let mut table = TableGenerator::new();
+    let mut gaps = KeepaliveGaps::default();
+    let mut total = 0;
+    for numbers in batches(0..ROUTES, ROUTES_PER_BATCH) {
+        total += send_all(session, &table.announce(numbers), &mut gaps)?;
+    }
+
+    for numbers in batches(0..CHURN, ROUTES_PER_BATCH) {
+        let readvertisement = table.announce(numbers.clone());
+        total += send_all(session, &[withdraw(numbers), readvertisement].concat(), &mut gaps)?;
+    }
+
+    // Wait for two more KEEPALIVEs, which any backlog from the table would delay.
+    let keepalives_so_far = gaps.count;
+    let sent_at = clock::now();
+    while gaps.count < keepalives_so_far + 2 {
+        gaps.listen(session, Duration::from_millis(50))?;
+        ensure!(clock::since(sent_at) < TIMEOUT, "no KEEPALIVE came after the table");
+    }
+
+    Ok((total, gaps))
+}
+
+/// Sends `bytes` in chunks and records KEEPALIVEs in between.
+fn send_all(session: &mut Session, bytes: &[u8], gaps: &mut KeepaliveGaps) -> Result<usize> {
+    const CHUNK_BYTES: usize = 64 * 1024;
+
+    let mut remaining = bytes;
+    while !remaining.is_empty() {
+        let sent = session.send_some(remaining.get(..CHUNK_BYTES).unwrap_or(remaining))?;
+        remaining = remaining.get(sent..).unwrap_or_default();
+        gaps.listen(session, Duration::from_millis(1))?;
+    }
+
+    Ok(bytes.len())
+}
+
+/// Keeps a second session alive and records its KEEPALIVEs until the table is sent.
+fn monitor_other_peer(session: &mut Session, table_sent: &AtomicBool) -> Result<KeepaliveGaps> {
+    let mut gaps = KeepaliveGaps::default();
+    let mut sent = clock::now();
+    while !table_sent.load(Ordering::SeqCst) {
+        gaps.listen(session, Duration::from_millis(50))?;
+        if clock::since(sent) > Duration::from_secs(1) {
+            sent = clock::now();
+            session.send(KEEPALIVE)?;
+        }
+    }
+
+    Ok(gaps)
+}

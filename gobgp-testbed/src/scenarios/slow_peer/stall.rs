@@ -1,0 +1,111 @@
+//! A peer that stops reading, so that its TCP window closes.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+
+use crate::cluster::{ADVERTISE_WINDOW, Cluster};
+use crate::events::event;
+use crate::host::Host;
+use crate::lab::{Cut, Net, VIP, VIP6, node_address};
+use crate::parts::capture::{Capture, EventKind};
+use crate::parts::router::{Conf, Kind};
+use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
+use crate::parts::scripted::{Listener, Session};
+use crate::scenarios::TIMEOUT;
+use crate::scenarios::conformance::{AS, FIRST_PORT, SPEAKER_HOST, open_with, peer, read_routes};
+use crate::scenarios::expect::{LO, VIP_ADDRESS, print_timing};
+use crate::scenarios::isolation::expect_reset_by_session;
+use crate::site::PREFIX;
+use crate::{clock, wait};
+
+/// Tolerance for observing the end of [`ADVERTISE_WINDOW`].
+const SLACK: Duration = Duration::from_millis(500);
+/// The sysctl with the minimum, default and maximum size of a TCP send buffer.
+const SEND_BUFFER: &str = "net.ipv4.tcp_wmem";
+/// A stable send queue above this size indicates a stalled connection.
+const FULL_SEND_QUEUE: u64 = 4096;
+
+/// A peer stops reading, and the node then loses the API. The withdrawal cannot be delivered, so vipcast must reset
+/// that session before its right to advertise ends.
+pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
+    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let host = cluster.site.host("scripted", SPEAKER_HOST)?;
+    let listener = Listener::with_small_buffer(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), FIRST_PORT)))?;
+
+    // Shrink the send buffer, because the default takes up to a minute to fill.
+    let node = cluster.site.node(1)?.clone();
+    let original = node.exec("sysctl", &["-n", SEND_BUFFER])?;
+    node.sysctl(&[&format!("{SEND_BUFFER}=4096 16384 16384")])?;
+
+    // Use a long hold time, so that the hold timer cannot be what closes the session.
+    let spec = cluster.spec(1, &[&gobgpd])?.flag("bgpHoldTimer", 90).flag("address", format!("{VIP},{VIP6}"));
+    let vipcast = cluster.site.vipcast(1, &spec.peer_text(peer(AS.into(), FIRST_PORT)))?;
+    let mut session = listener.accept(TIMEOUT)?;
+    session.establish(&open_with(AS, 90, &capabilities(AS.into())))?;
+    read_routes(&mut session)?;
+    gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
+    let queued = fill_send_queue(&node, &mut session)?;
+    println!("    {queued} bytes wait in vipcast's socket");
+    node.sysctl(&[&format!("{SEND_BUFFER}={}", original.trim())])?;
+
+    let capture = Capture::start(&node, Net::Data)?;
+    let cut = clock::now();
+    cluster.site.lab.cut(&node, Net::Management, Cut::Both)?;
+
+    // The peer keeps sending KEEPALIVEs without reading, so only a reset can end the session.
+    let reset = wait::until("the reset", ADVERTISE_WINDOW * 3, || match session.send(KEEPALIVE) {
+        Ok(()) => Err(anyhow!("the connection is still open")),
+        Err(_) => Ok(clock::since(cut)),
+    })?;
+    print_timing("API partition to reset of a zero-window peer", reset);
+
+    // The healthy peer gets a withdrawal and keeps its session.
+    wait::until("the VIPs to be unbound", Duration::from_secs(2), || {
+        node.expect_unbound(LO, VIP_ADDRESS)?;
+        node.expect_unbound(LO, IpAddr::V6(VIP6))
+    })?;
+    print_timing("the VIPs are unbound after", clock::since(cut));
+    gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
+    gobgpd.wait_established(node_address(1), TIMEOUT)?;
+    ensure!(reset < ADVERTISE_WINDOW + SLACK, "the connection outlived the grant");
+    expect_timely_withdrawal(&capture, cut)?;
+    let line = vipcast.wait_log(&event("session_state").field("from", "Established").field("to", "Idle"), TIMEOUT)?;
+    expect_reset_by_session(&line)?;
+    vipcast.alive()
+}
+
+/// The stalled peer must not delay the withdrawal to the healthy peer beyond the grant deadline.
+fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
+    let healthy = Kind::Gobgpd.address();
+    let withdrawal = capture
+        .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.what == EventKind::Withdraw)?;
+    let elapsed = withdrawal.at.saturating_sub(cut);
+    print_timing("withdrawal reaches a healthy peer after", elapsed);
+    ensure!(elapsed < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the grant deadline");
+    Ok(())
+}
+
+/// Sends ROUTE-REFRESH requests without reading the responses until vipcast's send queue stalls. Returns the queue's
+/// length.
+fn fill_send_queue(node: &Host, session: &mut Session) -> Result<u64> {
+    // For IPv4 unicast: AFI 1, SAFI 1.
+    let requests = wire::route_refresh(1, 1).repeat(200);
+    let filter = format!("dport = :{FIRST_PORT}");
+    let start = clock::now();
+    let mut previous_bytes = 0;
+    let mut changed_at = clock::now();
+    loop {
+        session.send(&requests)?;
+        let table = node.exec("ss", &["-Htn", "state", "established", &filter])?;
+        let queued_bytes: u64 = table.split_whitespace().nth(1).context("no connection")?.parse()?;
+        if queued_bytes != previous_bytes {
+            previous_bytes = queued_bytes;
+            changed_at = clock::now();
+        } else if queued_bytes > FULL_SEND_QUEUE && clock::since(changed_at) > Duration::from_millis(300) {
+            return Ok(queued_bytes);
+        }
+        ensure!(clock::since(start) < TIMEOUT * 2, "vipcast still sends; {queued_bytes} bytes wait");
+    }
+}

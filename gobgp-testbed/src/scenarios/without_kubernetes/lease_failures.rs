@@ -1,0 +1,75 @@
+//! `status` and `check` diagnose an API server that rejects the requests for the Lease.
+
+use std::net::{SocketAddr, TcpListener};
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use super::lease_stores::{LEASE_CHECK, expect_check, wait_reason};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::lab::Net;
+use crate::parts::api::Api;
+use crate::scenarios::control::Control;
+use crate::scenarios::expect::management_address;
+use crate::scenarios::preflight::Verdict;
+use crate::scenarios::{Run, Scenario, TIMEOUT};
+
+pub(super) const FAILURES: Scenario = Scenario {
+    name: "44-lease-failures",
+    description: "`status` and `check` report a hanging admission webhook; `status` reports an expired certificate",
+    run: Run::Cluster(lease_failures),
+};
+const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+
+/// n2 has an expired client certificate, and an admission webhook then blocks the renewals of n1.
+fn lease_failures(cluster: &mut Cluster) -> Result<()> {
+    let started = clock::now();
+    let api = cluster.api(1)?;
+    let node = cluster.site.node(1)?.clone();
+    let spec = cluster.lan_spec(1, Net::Data.device())?;
+    cluster.site.vipcast(1, &spec)?;
+    cluster.wait_holder("n1", TIMEOUT)?;
+
+    // n2's status reports that the API rejects its certificate.
+    let kubeconfig = cluster.site.node(2)?.file("expired.conf");
+    let server = format!("https://{}:6443", management_address(2));
+    cluster.pki.kubeconfig(&kubeconfig, &server, &cluster.pki.expired_client("expired")?)?;
+    let expired = cluster.lan_spec(2, Net::Data.device())?.flag("k8sConfigPath", kubeconfig.display());
+    cluster.site.vipcast(2, &expired)?;
+    wait_reason(cluster.site.node(2)?, started, &[LEASE_CHECK, "last get failed", "401"])?;
+
+    // The kernel accepts connections to this socket, and nothing ever responds.
+    let listener = node.in_namespace(|| Ok(TcpListener::bind((management_address(1), 0))?))?;
+    create_webhook(&api, listener.local_addr()?)?;
+    let reported = wait_reason(&node, started, &[LEASE_CHECK, "no renewal seen for", "last update failed"])
+        .and_then(|()| expect_check(&node, &spec, LEASE_CHECK, Verdict::Wrong, "dry-run write failed"));
+
+    api.delete(&format!("{WEBHOOKS}/hangs"))?;
+    drop(listener);
+    reported?;
+
+    // Without the webhook, n1 recovers.
+    Control::of(&node).wait(started, "/fitness/reason", &Value::Null)?;
+    expect_check(&node, &spec, LEASE_CHECK, Verdict::Good, "n1")
+}
+
+/// Sends every update of the control plane's Lease to an admission webhook at `server`.
+fn create_webhook(api: &Api, server: SocketAddr) -> Result<()> {
+    let rule = json!({
+        "apiGroups": ["coordination.k8s.io"],
+        "apiVersions": ["v1"],
+        "operations": ["UPDATE"],
+        "resources": ["leases"],
+    });
+    let webhook = json!({
+        "name": "hangs.vipcast.test",
+        "admissionReviewVersions": ["v1"],
+        "sideEffects": "None",
+        "clientConfig": {"url": format!("https://{server}/")},
+        "rules": [rule],
+        "matchConditions": [{"name": "vip", "expression": "object.metadata.name == 'plndr-cp-lock'"}],
+    });
+    api.create(WEBHOOKS, &json!({"metadata": {"name": "hangs"}, "webhooks": [webhook]}))?;
+    Ok(())
+}
