@@ -14,36 +14,39 @@ pub(crate) enum Request {
 /// The server's response.
 #[derive(Clone, Debug)]
 pub(crate) enum Response {
-    Got(Option<Record>),
-    Wrote(Result<Record, WriteError>),
+    /// The Lease, if it exists.
+    Read(Option<Record>),
+    /// The Lease as stored.
+    Written(Result<Record, WriteError>),
 }
 
 /// The state of the only Lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Api {
     pub object: Option<Record>,
+    /// The number of writes, which a restore sets back.
     revision: u64,
     /// How often it was restored.
-    restored: u64,
+    restores: u64,
 }
 
 /// An upper bound on the number of restores in a run.
-const RESTORES: u64 = 64;
+const MAX_RESTORES: u64 = 64;
 
 impl Api {
     pub(crate) fn perform(&mut self, request: Request) -> Response {
         match (request, &self.object) {
-            (Request::Get, object) => Response::Got(object.clone()),
-            (Request::Create(_), Some(_)) => Response::Wrote(Err(WriteError::AlreadyExists)),
-            (Request::Update(_), None) => Response::Wrote(Err(WriteError::NotFound)),
+            (Request::Get, object) => Response::Read(object.clone()),
+            (Request::Create(_), Some(_)) => Response::Written(Err(WriteError::AlreadyExists)),
+            (Request::Update(_), None) => Response::Written(Err(WriteError::NotFound)),
             (Request::Update(record), Some(object)) if record.version != object.version => {
-                Response::Wrote(Err(WriteError::Conflict))
+                Response::Written(Err(WriteError::Conflict))
             }
             (Request::Create(record), None) => {
                 let uid = format!("uid-{}", self.revision);
-                Response::Wrote(Ok(self.store(Record { uid, ..record })))
+                Response::Written(Ok(self.store(Record { uid, ..record })))
             }
-            (Request::Update(record), Some(_)) => Response::Wrote(Ok(self.store(record))),
+            (Request::Update(record), Some(_)) => Response::Written(Ok(self.store(record))),
         }
     }
 
@@ -61,17 +64,16 @@ impl Api {
 
     /// Reverts to `snapshot`, and continues from its revision.
     pub(crate) fn restore(&mut self, snapshot: &Self) {
-        *self = Self { restored: self.restored + 1, ..snapshot.clone() };
+        *self = Self { restores: self.restores + 1, ..snapshot.clone() };
     }
 
-    /// Counts writes.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The current resourceVersion. A restored etcd counts from the snapshot again. The model never reuses a version,
-    /// because compare-and-swap cannot detect that.
+    /// The current resourceVersion. As in etcd, it goes back after a restore. Its low digits count the restores, so
+    /// that none is reused: compare-and-swap could not detect that.
     pub(crate) fn version(&self) -> Version {
-        Version((self.revision * RESTORES + self.restored % RESTORES).to_string())
+        Version((self.revision * MAX_RESTORES + self.restores % MAX_RESTORES).to_string())
     }
 }

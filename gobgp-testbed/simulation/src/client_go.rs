@@ -2,17 +2,19 @@
 
 use vipcast::election::record::{MicroTime, Record, Spec};
 
-use crate::api::{Request, Response};
-use crate::clock::Ms;
+use crate::api::Request;
+use crate::clock::{Ms, millis};
 
+/// The candidate's holder identity.
 pub(crate) const NAME: &str = "go";
 
-/// client-go's state.
+/// One candidate that runs client-go's algorithm.
 #[derive(Debug, Default)]
 pub(crate) struct GoCandidate {
+    /// The last spec that it has seen, in whole seconds, and when it first saw it.
     observed: Option<(Spec, Ms)>,
     /// When it sent its last write.
-    wrote_at: Option<Ms>,
+    write_sent_at: Option<Ms>,
     pub leads_until: Ms,
 }
 
@@ -21,43 +23,57 @@ impl GoCandidate {
         now < self.leads_until
     }
 
-    /// Applies the response to a GET, and returns the write that follows, if any. Durations are in milliseconds.
-    pub(crate) fn got(&mut self, now: Ms, wall: MicroTime, object: Option<&Record>, duration: Ms) -> Option<Request> {
+    /// Applies the response to a GET, and returns the write that follows, if any. `duration` is its lease duration.
+    pub(crate) fn handle_read(
+        &mut self,
+        now: Ms,
+        wall: MicroTime,
+        object: Option<&Record>,
+        duration: Ms,
+    ) -> Option<Request> {
         let Some(object) = object else {
             // client-go creates a missing Lease at once, even if it knew a holder.
-            self.wrote_at = Some(now);
-            return Some(Request::Create(Record { spec: spec(None, wall, duration), ..Record::default() }));
+            self.write_sent_at = Some(now);
+            return Some(Request::Create(Record { spec: own_spec(None, wall, duration), ..Record::default() }));
         };
-        let raw = truncate(object.spec.clone());
-        if self.observed.as_ref().map(|(spec, _)| spec) != Some(&raw) {
-            self.observed = Some((raw, now));
-        }
+        let unchanged_since = self.observe(now, &object.spec);
+        let expires_at = unchanged_since + object.spec.duration().map_or(duration, millis);
 
-        let since = self.observed.as_ref().map_or(now, |(_, at)| *at);
-        let wait = object.spec.duration().map_or(duration, |d| Ms::try_from(d.as_millis()).unwrap_or(Ms::MAX));
         let holder = object.spec.holder();
         if holder != Some(NAME) {
             self.leads_until = 0;
         }
-        if holder.is_some_and(|holder| holder != NAME) && now < since + wait {
+        let is_held_by_other = holder.is_some_and(|holder| holder != NAME);
+        if is_held_by_other && now < expires_at {
             return None;
         }
-        self.wrote_at = Some(now);
-        Some(Request::Update(Record { spec: spec(Some(&object.spec), wall, duration), ..object.clone() }))
+        self.write_sent_at = Some(now);
+        Some(Request::Update(Record { spec: own_spec(Some(&object.spec), wall, duration), ..object.clone() }))
     }
 
-    /// Applies the response to a write.
-    pub(crate) fn wrote(&mut self, now: Ms, response: &Response, renew_deadline: Ms) {
-        if let Response::Wrote(Ok(record)) = response
-            && let Some(sent) = self.wrote_at
+    /// Records a spec that was read, and returns when it was first seen.
+    fn observe(&mut self, now: Ms, spec: &Spec) -> Ms {
+        let spec = in_whole_seconds(spec.clone());
+        if let Some((known, since)) = &self.observed
+            && *known == spec
         {
-            self.observed = Some((truncate(record.spec.clone()), now));
+            return *since;
+        }
+        self.observed = Some((spec, now));
+        now
+    }
+
+    /// Applies the response to a write that was stored as `record`.
+    pub(crate) fn handle_write(&mut self, now: Ms, record: &Record, renew_deadline: Ms) {
+        if let Some(sent) = self.write_sent_at {
+            self.observed = Some((in_whole_seconds(record.spec.clone()), now));
             self.leads_until = sent + renew_deadline;
         }
     }
 }
 
-fn spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
+/// The spec of a claim or a renewal that replaces `old`.
+fn own_spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
     let is_renewal = old.and_then(Spec::holder) == Some(NAME);
     let acquired = if is_renewal { old.and_then(|spec| spec.acquire_time) } else { None };
     let transitions = old.and_then(|spec| spec.transitions).unwrap_or(0);
@@ -72,7 +88,7 @@ fn spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
 }
 
 /// client-go compares the record as JSON, where times have whole seconds.
-fn truncate(mut spec: Spec) -> Spec {
+fn in_whole_seconds(mut spec: Spec) -> Spec {
     let seconds = |time: MicroTime| MicroTime(time.0 / 1_000_000);
     spec.renew_time = spec.renew_time.map(seconds);
     spec.acquire_time = spec.acquire_time.map(seconds);

@@ -1,18 +1,26 @@
-//! The simulated LAN: kernels answer for bound addresses, and neighbors follow the latest gratuitous ARP.
+//! ARP mode: the VIP's lifetime in the kernel, gratuitous ARP (GARP), and the clients' ARP cache.
+//!
+//! - A kernel answers for the VIP until its lifetime ends, even if the process is dead or frozen. The leader extends
+//!   the lifetime after each renewal of the lease.
+//! - Clients send to the node whose GARP they have received last. A leader sends one when its term begins, and then
+//!   periodically.
+//! - A leader that receives another node's GARP *defends* the address with one of its own. During a handover it
+//!   *yields* instead: it stops announcing, because the GARP is its successor's.
 
 use std::time::Duration;
 
 use vipcast::election::elector::Elector;
-use vipcast::time::{Instant, LATE, Until, lifetime};
+use vipcast::time::{Instant, LATE as MAX_REMOVAL_DELAY, Until, lifetime};
 use vipcast::vip::{self, Lifetimes, VipSet, Wish as DesiredVip};
 
 use crate::Defect;
-use crate::clock::Ms;
-use crate::fabric::Reached;
-use crate::node::Announcement;
-use crate::plan::{Fabric, NODES, millis};
-use crate::speaker::{Target, VIP};
-use crate::world::{Event, World};
+use crate::clock::{Ms, millis};
+use crate::event::Event;
+use crate::node::{Announcement, TimedAnnouncement};
+use crate::reconciler::VIP;
+use crate::routing::Destination;
+use crate::scenario::{Fabric, NODES};
+use crate::world::World;
 
 /// The delay before an address is defended.
 const DEFEND_DELAY: Ms = 50;
@@ -25,15 +33,16 @@ const MAX_LATENCY: Ms = 5;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ArpState {
     /// When the kernel expires the address, on the node's clock. This outlives the process.
-    expires: Option<Instant>,
-    /// The process that bound the address.
+    expires_at: Option<Instant>,
+    /// The incarnation of the process that bound the address.
     pub bound_by: u32,
-    /// When that process sent the lease write that entitled it.
+    /// When that process sent the lease write that entitled it. The checker excuses a clock that has stopped since.
     pub entitled_at: Ms,
-    /// The lifetimes that the process has set.
+    /// The shipped schedule for extending the lifetime.
     lifetimes: Lifetimes,
     /// What the process announces, and until when.
-    announcement: Target,
+    announcement: Option<TimedAnnouncement>,
+    /// When the next GARP is due. Any event that was scheduled for an earlier time is obsolete.
     next_garp_at: Ms,
     /// Whether the successor has announced the address, so that this node has given it up.
     has_yielded: bool,
@@ -57,7 +66,7 @@ impl World {
     /// Whether this node's kernel answers for the address.
     pub(crate) fn has_address(&self, node: usize) -> bool {
         let host = &self.nodes[node];
-        let has_expired = host.lan.expires.is_some_and(|expiry| host.clock.now(self.now) >= expiry);
+        let has_expired = host.lan.expires_at.is_some_and(|expiry| host.clock.now(self.now) >= expiry);
         host.bound && !has_expired
     }
 
@@ -66,7 +75,7 @@ impl World {
         self.nodes[node].elector.as_ref().is_some_and(Elector::is_ending)
     }
 
-    /// Binds the address. In ARP mode it gets a lifetime that ends by `until`.
+    /// Binds the address. In ARP mode it gets a lifetime that ends by `until`, and with BGP it gets none.
     pub(crate) fn bind_until(&mut self, node: usize, until: Option<Instant>) {
         let host = &mut self.nodes[node];
         if self.scenario.fabric != Fabric::Lan || self.defect == Some(Defect::NoLifetime) {
@@ -78,24 +87,29 @@ impl World {
         let until = until.map_or(Until::Forever, Until::At);
         // Lifetimes are whole seconds, so the address is not bound if less than one remains.
         let Some(seconds) = lifetime(until, now) else { return };
-        // The kernel removes an expired address up to `LATE` afterwards.
-        let removal_delay_ms = host.random.below(millis(LATE));
+        // The kernel removes an expired address somewhat late.
+        let removal_delay_ms = host.random.below(millis(MAX_REMOVAL_DELAY));
         let removal_delay = Duration::from_millis(removal_delay_ms.unsigned_abs());
         let expiry = now + Duration::from_secs(seconds.into()) + removal_delay;
 
+        // The process records the lifetime that it has set, to know when an extension is due.
         host.lan.lifetimes.tell(VIP, until, now);
         host.bound = true;
-        host.lan.expires = Some(expiry);
+        host.lan.expires_at = Some(expiry);
         host.lan.bound_by = host.incarnation;
         host.lan.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
 
         // The expiry is not an event itself, so check the invariants just after it.
         let check_at = host.clock.when(expiry, self.now) + 1;
-        self.at(check_at, Event::Check);
+        self.schedule_at(check_at, Event::CheckInvariants);
     }
 
     /// Returns `target`, unless the node has yielded the address to its successor.
-    pub(crate) fn unless_yielded(&mut self, node: usize, target: Target) -> Target {
+    pub(crate) fn unless_yielded(
+        &mut self,
+        node: usize,
+        target: Option<TimedAnnouncement>,
+    ) -> Option<TimedAnnouncement> {
         // Yielding ends with the handover, so that a node that leads again also announces again.
         if !self.is_handing_over(node) {
             self.nodes[node].lan.has_yielded = false;
@@ -103,33 +117,38 @@ impl World {
         if self.nodes[node].lan.has_yielded { None } else { target }
     }
 
-    /// Renews the address and announces a new term. Returns when the lifetime must be extended next.
-    pub(crate) fn update_arp(&mut self, node: usize, target: Target) -> Option<Instant> {
+    /// Extends the address's lifetime, and announces a new term. Returns when the lifetime must be extended next.
+    pub(crate) fn update_arp(&mut self, node: usize, target: Option<TimedAnnouncement>) -> Option<Instant> {
         if self.scenario.fabric != Fabric::Lan {
             return None;
         }
-        let Some((announcement, until)) = target else {
+        let Some(TimedAnnouncement { announcement, until }) = target else {
             self.nodes[node].lan.announcement = None;
             return None;
         };
 
-        let deadline = until.map_or(Until::Forever, Until::At);
-        let renewal = vip::Announcement::new(deadline);
-        let desired = VipSet::from([(VIP, DesiredVip::Announce(renewal))]);
-        let now = self.nodes[node].clock.now(self.now);
-        let is_renewal_due = !self.nodes[node].lan.lifetimes.due(&desired, now).is_empty();
-        if is_renewal_due {
-            self.bind_until(node, until);
-        }
+        let next_extension = self.extend_lifetime(node, until);
 
         let host = &mut self.nodes[node];
-        let previous_term = host.lan.announcement.map(|(previous, _)| previous.term);
+        let previous_term = host.lan.announcement.map(|previous| previous.announcement.term);
         host.lan.announcement = target;
         // In a new term, the neighbors may still send to the previous owner.
         if previous_term != Some(announcement.term) {
             host.lan.next_garp_at = self.now;
             let incarnation = host.incarnation;
             self.send_garp(node, incarnation);
+        }
+        next_extension
+    }
+
+    /// Extends the address's lifetime towards `until` if the shipped schedule says so. Returns when to do that next.
+    fn extend_lifetime(&mut self, node: usize, until: Option<Instant>) -> Option<Instant> {
+        let deadline = until.map_or(Until::Forever, Until::At);
+        let desired = VipSet::from([(VIP, DesiredVip::Announce(vip::Announcement::new(deadline)))]);
+        let now = self.nodes[node].clock.now(self.now);
+        let is_renewal_due = !self.nodes[node].lan.lifetimes.due(&desired, now).is_empty();
+        if is_renewal_due {
+            self.bind_until(node, until);
         }
         self.nodes[node].lan.lifetimes.next(&desired, now)
     }
@@ -142,32 +161,32 @@ impl World {
             return;
         }
 
-        let Some((announcement, until)) = host.lan.announcement else { return };
+        let Some(TimedAnnouncement { announcement, until }) = host.lan.announcement else { return };
         let has_expired = until.is_some_and(|until| host.clock.now(self.now) >= until);
         // The entitlement may have ended during a pause, and the successor must be the last to announce.
         if has_expired || self.is_handing_over(node) {
-            self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
+            self.schedule_in(GARP_INTERVAL, Event::SendGarp { node, incarnation });
             return;
         }
 
         let host = &mut self.nodes[node];
         host.lan.next_garp_at = self.now + GARP_INTERVAL;
         let delay = 1 + host.random.below(MAX_LATENCY);
-        self.after(GARP_INTERVAL, Event::SendGarp { node, incarnation });
-        if !self.cut(node) {
+        self.schedule_in(GARP_INTERVAL, Event::SendGarp { node, incarnation });
+        if !self.is_uplink_down(node) {
             self.broadcast_garp(node, announcement, delay);
         }
     }
 
     /// Delivers a gratuitous ARP to the neighbors and to every other connected node after `delay`.
     fn broadcast_garp(&mut self, node: usize, announcement: Announcement, delay: Ms) {
-        self.note(|| format!("node-{node} sends gratuitous ARP, term {}", announcement.term));
+        self.trace(|| format!("node-{node} sends gratuitous ARP, term {}", announcement.term));
         self.check_advertisement(node, announcement);
-        self.after(delay, Event::ArpCacheUpdate { to: node });
+        self.schedule_in(delay, Event::ArpCacheUpdate { to: node });
         for other in 0..NODES {
-            if other != node && !self.cut(other) {
+            if other != node && !self.is_uplink_down(other) {
                 let incarnation = self.nodes[other].incarnation;
-                self.after(delay, Event::GarpReceived { node: other, incarnation });
+                self.schedule_in(delay, Event::GarpReceived { node: other, incarnation });
             }
         }
     }
@@ -189,7 +208,7 @@ impl World {
         lan.next_garp_at = lan.next_garp_at.min(self.now + DEFEND_DELAY);
         // It may be overdue, and an event cannot be scheduled in the past.
         let send_at = lan.next_garp_at.max(self.now);
-        self.at(send_at, Event::SendGarp { node, incarnation });
+        self.schedule_at(send_at, Event::SendGarp { node, incarnation });
     }
 
     /// A change of the link affects the node's health at once, and makes an owner announce again.
@@ -197,13 +216,17 @@ impl World {
         let host = &mut self.nodes[node];
         let incarnation = host.incarnation;
         host.lan.next_garp_at = self.now;
-        self.after(0, Event::SendGarp { node, incarnation });
-        self.after(0, Event::CheckHealth { node, incarnation });
+        self.schedule_in(0, Event::SendGarp { node, incarnation });
+        self.schedule_in(0, Event::CheckHealth { node, incarnation });
     }
 
     /// The destination of a neighbor's packet.
-    pub(crate) fn arp_target(&self) -> Reached {
-        let Some(node) = self.arp_cache else { return Reached::Nowhere };
-        if self.has_address(node) && !self.cut(node) { Reached::Node(node) } else { Reached::Nowhere }
+    pub(crate) fn arp_target(&self) -> Destination {
+        let Some(node) = self.arp_cache else { return Destination::Nowhere };
+        if self.has_address(node) && !self.is_uplink_down(node) {
+            Destination::Node(node)
+        } else {
+            Destination::Nowhere
+        }
     }
 }

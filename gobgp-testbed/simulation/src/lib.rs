@@ -19,6 +19,9 @@
 //! Some scenarios add standby routes, the AS-path fence, nodes in different ASes, or an API that denies candidate
 //! Leases.
 //!
+//! The crate can use only vipcast's released API, whose names are older than the daemon's: `Fitness` is the node's
+//! health, a `Mandate` is a grant, and a `Wish` is a desired VIP or a Paxos operation.
+//!
 //! A seed selects a scenario and a list of faults. Every [`Invariant`] must hold after each event. A [`Defect`] shows
 //! that the checker notices a violation. [`explain`] removes faults from a failing seed for as long as it fails.
 
@@ -29,28 +32,41 @@ mod candidacy;
 mod checker;
 mod client_go;
 mod clock;
+mod event;
 mod fabric;
-mod faults;
+mod fault;
+mod forwarding;
+mod health;
+mod injection;
+mod kube_vip;
 mod lan;
 mod lease_writes;
 mod members;
 mod node;
 mod plan;
 mod process;
+mod proposals;
+mod queue;
 mod random;
+mod reconciler;
 mod requests;
 mod router;
+mod routing;
+mod safety;
+mod scenario;
 mod shrink;
+mod shutdown;
 mod speaker;
+mod watch;
 mod world;
 
 use std::fmt::Write as _;
 use std::str::FromStr;
 
 pub use checker::{Invariant, Violation};
-pub use plan::FaultProfile;
-use plan::Scenario;
-pub use requests::as_if_offered;
+pub use scenario::FaultProfile;
+use scenario::Scenario;
+pub use watch::as_if_offered;
 use world::{Tracing, World};
 
 /// A deliberate defect, which the checker must find.
@@ -128,7 +144,7 @@ pub const fn fault_profile(seed: u64) -> FaultProfile {
 /// # Errors
 /// The first violation.
 pub fn run_seed(seed: u64, defect: Option<Defect>) -> Result<u64, Violation> {
-    let scenario = Scenario::of(seed, fault_profile(seed));
+    let scenario = Scenario::from_seed(seed, fault_profile(seed));
     let plan = plan::faults(seed, &scenario);
     World::new(seed, &scenario, &plan, defect, Tracing::Off).run()
 }
@@ -136,7 +152,7 @@ pub fn run_seed(seed: u64, defect: Option<Defect>) -> Result<u64, Violation> {
 /// The event trace of a seed.
 #[must_use]
 pub fn trace(seed: u64) -> String {
-    let scenario = Scenario::of(seed, fault_profile(seed));
+    let scenario = Scenario::from_seed(seed, fault_profile(seed));
     let plan = plan::faults(seed, &scenario);
     let mut world = World::new(seed, &scenario, &plan, None, Tracing::On);
     let outcome = match world.run() {
@@ -149,7 +165,7 @@ pub fn trace(seed: u64) -> String {
 /// The trace of a failing seed, with as few faults as possible. `None` if the seed passes.
 #[must_use]
 pub fn explain(seed: u64, defect: Option<Defect>) -> Option<String> {
-    let scenario = Scenario::of(seed, fault_profile(seed));
+    let scenario = Scenario::from_seed(seed, fault_profile(seed));
     let all = plan::faults(seed, &scenario);
     let violation = World::new(seed, &scenario, &all, defect, Tracing::Off).run().err()?;
     let (minimal, violation) = shrink::shrink(seed, &scenario, &all, defect, violation);

@@ -21,6 +21,7 @@ Exit code: 0 all invariants held, 1 an invariant was violated, 2 usage error.";
 
 /// Seeds that a thread takes at a time.
 const BATCH: u64 = 50;
+const USAGE_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -42,7 +43,7 @@ fn main() -> ExitCode {
         Err(text) => {
             // The reader may have closed the pipe.
             let _ = writeln!(std::io::stderr(), "simulate: {text}\n\n{HELP}");
-            ExitCode::from(2)
+            ExitCode::from(USAGE_ERROR)
         }
     }
 }
@@ -56,21 +57,21 @@ enum Command {
 fn parse(args: &[String]) -> Result<Command, String> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args.as_slice() {
-        ["tell", seed] => Ok(Command::Trace(number(seed)?)),
-        [seeds] => Ok(Command::Run(range(seeds)?, None)),
-        [seeds, "--broken", kind] => Ok(Command::Run(range(seeds)?, Some(kind.parse()?))),
+        ["tell", seed] => Ok(Command::Trace(parse_seed(seed)?)),
+        [seeds] => Ok(Command::Run(parse_seeds(seeds)?, None)),
+        [seeds, "--broken", kind] => Ok(Command::Run(parse_seeds(seeds)?, Some(kind.parse()?))),
         _ => Err("expected a seed or a range of seeds".to_owned()),
     }
 }
 
-fn number(text: &str) -> Result<u64, String> {
+fn parse_seed(text: &str) -> Result<u64, String> {
     text.parse().map_err(|error| format!("invalid seed '{text}': {error}"))
 }
 
-fn range(text: &str) -> Result<Range<u64>, String> {
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     let seeds = match text.split_once("..") {
-        Some((first, end)) => number(first)?..number(end)?,
-        None => number(text)?..number(text)?.saturating_add(1),
+        Some((first, end)) => parse_seed(first)?..parse_seed(end)?,
+        None => parse_seed(text)?..parse_seed(text)?.saturating_add(1),
     };
     if seeds.is_empty() {
         return Err(format!("empty seed range {text}: expected N..M with N less than M"));

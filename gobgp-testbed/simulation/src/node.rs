@@ -1,4 +1,4 @@
-//! The state of a simulated node: clocks, process, links and advertised routes.
+//! The state of a simulated node: its machine, its vipcast process, and the faults that affect them.
 
 use std::time::Duration;
 
@@ -9,12 +9,17 @@ use vipcast::election::record::Spec;
 use vipcast::time::Instant;
 use vipcast::vip::{Fitness as NodeHealth, Preference};
 
-use crate::client_go::GoCandidate;
 use crate::clock::{Clock, Ms};
 use crate::lan::ArpState;
 use crate::members::Member;
-use crate::plan::NODES;
-use crate::random::Random;
+use crate::random::{Random, Stream};
+
+/// The longest time that a machine has been up when a run starts.
+const MAX_UPTIME_MICROS: i64 = 1_000_000_000;
+/// Clocks are up to 1 % fast or slow.
+const MAX_DRIFT_PPM: i64 = 10_000;
+/// Wall clocks are off by up to this long.
+const MAX_WALL_OFFSET_SECONDS: i64 = 30;
 
 /// The route as a node announces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,18 +27,27 @@ pub(crate) struct Announcement {
     /// Zero for a standby route.
     pub term: u64,
     pub preference: Preference,
+    /// Whether it is a follower's backup route.
     pub standby: bool,
 }
 
-/// One session, seen from the node.
+/// An announcement, and the time on the node's clock at which it must end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimedAnnouncement {
+    pub announcement: Announcement,
+    /// `None` if it never expires.
+    pub until: Option<Instant>,
+}
+
+/// One BGP session, seen from the node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
-    /// Its number, or `None` if it is down.
-    pub up: Option<u32>,
+    /// `None` if the session is down.
+    pub number: Option<u32>,
     /// The advertised route and its deadline.
-    pub sent: Option<(Announcement, Option<Instant>)>,
+    pub sent: Option<TimedAnnouncement>,
     /// The deadline of a route whose withdrawal is not acknowledged, if there is such a route and it has one.
-    pub withdrawn: Option<Instant>,
+    pub withdrawn_until: Option<Instant>,
     /// Messages that are not acknowledged.
     pub unacknowledged: u32,
     /// When the last of them arrives. They arrive in order.
@@ -49,25 +63,23 @@ pub(crate) struct ApiLink {
     pub requests_arrive: bool,
     pub degraded_until: Ms,
     /// The percentage of messages that are lost while the link is degraded.
-    pub lost: i64,
+    pub loss_percent: i64,
     /// The percentage that are delayed.
-    pub late: i64,
+    pub delay_percent: i64,
 }
 
 /// The shutdown phase of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Leaving {
+pub(crate) enum ShutdownPhase {
     #[default]
-    No,
+    Running,
     /// It waits for a successor before it withdraws.
     HandingOver,
-    /// It withdraws.
-    Quiet,
-    /// It releases the lease.
+    Withdrawing,
     Releasing,
 }
 
-/// A process's entitlement, derived from the API's history without the elector.
+/// How long a process may advertise as leader. The checker derives it from the API's history, without the elector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entitlement {
     /// On the node's clock.
@@ -76,20 +88,25 @@ pub(crate) struct Entitlement {
     pub sent: Ms,
 }
 
+/// One machine. A field that ends in `_until` is the end of a fault.
 pub(crate) struct Node {
+    // The machine and its process.
     pub clock: Clock,
     pub random: Random,
     pub powered: bool,
     /// The process, if one runs.
     pub elector: Option<Elector>,
-    /// Counts processes.
+    /// The number of the current or last process.
     pub incarnation: u32,
+    /// Until then, all threads are stopped.
     pub frozen_until: Ms,
+    /// Until then, only the watchdog and BFD run.
     pub hung_until: Ms,
-    pub leaving: Leaving,
+    pub shutdown: ShutdownPhase,
     /// The delay between the end of a graceful shutdown and the next process.
     pub restart_after: Ms,
 
+    // Health and candidates.
     pub health: NodeHealth,
     pub started: Ms,
     /// When a session was last established or closed.
@@ -97,32 +114,41 @@ pub(crate) struct Node {
     pub unhealthy_until: Ms,
     pub drained_until: Ms,
     /// The other candidates.
-    pub table: Table,
-    pub candidate_watch_until: Ms,
-    /// When the next of them expires.
+    pub candidates: Table,
+    /// When the last event of their watch arrives. Events arrive in order.
+    pub last_candidate_event_at: Ms,
+    /// When the next candidate expires.
     pub candidates_expire_at: Option<Instant>,
     /// The term that was reported to the elector as advertised.
     pub announced_term: Option<u64>,
 
+    // The lease store.
     pub api: ApiLink,
     pub member: Member,
-    /// The request in flight.
-    pub awaits: Option<u64>,
-    /// The last request that was hedged.
-    pub doubled: Option<u64>,
+    /// The ID of the request in flight.
+    pub in_flight: Option<u64>,
+    /// The ID of the last request that was hedged.
+    pub hedged: Option<u64>,
     /// The leadership that the speaker last received.
     pub published: Leadership,
     /// The elector's deadline, on its own clock and on the simulation's.
-    pub due: Option<(Instant, Ms)>,
-    pub watch_until: Ms,
+    pub elector_deadline: Option<(Instant, Ms)>,
+    /// When the last event of the Lease's watch arrives.
+    pub last_watch_event_at: Ms,
+    /// Until then, both watches deliver nothing.
     pub stalled_until: Ms,
+    /// Until then, the Lease's watch lags by up to `max_lag`.
     pub lag_until: Ms,
-    pub lag: Ms,
+    pub max_lag: Ms,
 
+    // The address and its routes.
     pub uplink_cut_until: Ms,
+    /// Until then, BGP messages take up to `max_uplink_delay`.
     pub slow_until: Ms,
-    pub late: Ms,
+    pub max_uplink_delay: Ms,
+    /// Whether the VIP was added to the interface and not removed. In ARP mode it may have expired since.
     pub bound: bool,
+    /// Whether a request to add it is in progress.
     pub binding: bool,
     /// The state in ARP mode.
     pub lan: ArpState,
@@ -130,25 +156,27 @@ pub(crate) struct Node {
     pub sessions: Vec<Session>,
     pub next_reconcile_at: Option<Ms>,
     pub watchdog_at: Option<Ms>,
+
+    // What the checker allows the process to advertise.
     pub entitlement: Option<Entitlement>,
-    /// The deadline of a standby route. `seen_record` is the record behind it, with the time of its first arrival.
+    /// The deadline of a standby route.
     pub standby_grant: Option<Instant>,
+    /// The record that justifies the standby route, and when it first arrived.
     pub seen_record: Option<(Spec, Ms)>,
-    /// The entitlement and term that a defect makes the process assume. `last_write_time` is the duration of its last
-    /// write.
+
+    // Injected defects.
+    /// The deadline and term of a leadership that the process wrongly assumes.
     pub defective_grant: Option<(Instant, u64)>,
+    /// How long its last write took.
     pub last_write_time: Ms,
 }
 
 impl Node {
     pub(crate) fn new(index: usize, seed: u64, routers: usize) -> Self {
-        let mut random = Random::new(seed, 10 + u64::try_from(index).unwrap_or(0));
-        // Up to 1 % of drift, and a wall clock that is off by up to 30 s.
-        let clock = Clock::new(
-            random.below(1_000_000_000),
-            random.between(-10_000, 10_000),
-            random.between(-30, 30) * 1_000_000,
-        );
+        let mut random = Random::new(seed, Stream::Node(index));
+        let uptime = random.below(MAX_UPTIME_MICROS);
+        let drift = random.between(-MAX_DRIFT_PPM, MAX_DRIFT_PPM);
+        let clock = Clock::new(uptime, drift, random_wall_offset(&mut random));
         Self {
             clock,
             random,
@@ -157,30 +185,30 @@ impl Node {
             incarnation: 0,
             frozen_until: 0,
             hung_until: 0,
-            leaving: Leaving::No,
+            shutdown: ShutdownPhase::Running,
             restart_after: 0,
             health: NodeHealth::Unknown,
             started: 0,
             session_changed_at: 0,
             unhealthy_until: 0,
             drained_until: 0,
-            table: Table::new(Instant::from_boot(Duration::ZERO), ""),
-            candidate_watch_until: 0,
+            candidates: Table::new(Instant::from_boot(Duration::ZERO), ""),
+            last_candidate_event_at: 0,
             candidates_expire_at: None,
             announced_term: None,
             api: ApiLink::default(),
             member: Member::default(),
-            awaits: None,
-            doubled: None,
+            in_flight: None,
+            hedged: None,
             published: Leadership::UNKNOWN,
-            due: None,
-            watch_until: 0,
+            elector_deadline: None,
+            last_watch_event_at: 0,
             stalled_until: 0,
             lag_until: 0,
-            lag: 0,
+            max_lag: 0,
             uplink_cut_until: 0,
             slow_until: 0,
-            late: 0,
+            max_uplink_delay: 0,
             bound: false,
             binding: false,
             lan: ArpState::default(),
@@ -197,17 +225,23 @@ impl Node {
 
     /// Whether the process advertises the VIP as a leader, to a router or on the LAN.
     pub(crate) fn leads(&self) -> bool {
-        let has_leader_route = self.sessions.iter().any(|session| {
-            let Some((announcement, _)) = session.sent else { return false };
-            session.up.is_some() && !announcement.standby
-        });
+        let has_leader_route = self.advertised_routes().any(|announcement| !announcement.standby);
         self.lan.is_announcing() || has_leader_route
     }
 
     /// Whether it advertises a standby route.
-    pub(crate) fn stands_by(&self) -> bool {
-        let stands_by = |(announcement, _): (Announcement, _)| announcement.standby;
-        self.sessions.iter().any(|session| session.up.is_some() && session.sent.is_some_and(stands_by))
+    pub(crate) fn advertises_standby(&self) -> bool {
+        self.advertised_routes().any(|announcement| announcement.standby)
+    }
+
+    fn advertised_routes(&self) -> impl Iterator<Item = Announcement> {
+        let established = self.sessions.iter().filter(|session| session.number.is_some());
+        established.filter_map(|session| session.sent).map(|sent| sent.announcement)
+    }
+
+    /// Whether the process with this number exists. It may be frozen or hung.
+    pub(crate) fn has_process(&self, incarnation: u32) -> bool {
+        self.incarnation == incarnation && self.elector.is_some()
     }
 
     /// Whether its process exists and is neither frozen nor hung.
@@ -216,15 +250,15 @@ impl Node {
     }
 
     /// Clears the state of the process.
-    pub(crate) fn clear(&mut self) {
+    pub(crate) fn reset_process(&mut self) {
         self.elector = None;
         self.published = Leadership::UNKNOWN;
         self.frozen_until = 0;
         self.hung_until = 0;
-        self.leaving = Leaving::No;
-        self.awaits = None;
-        self.doubled = None;
-        self.due = None;
+        self.shutdown = ShutdownPhase::Running;
+        self.in_flight = None;
+        self.hedged = None;
+        self.elector_deadline = None;
         self.next_reconcile_at = None;
         self.watchdog_at = None;
         self.candidates_expire_at = None;
@@ -239,21 +273,7 @@ impl Node {
     }
 }
 
-/// kube-vip, on a node of its own.
-pub(crate) struct KubeVip {
-    pub candidate: GoCandidate,
-    pub attempt: u64,
-    /// The offset of its wall clock, in microseconds.
-    pub wall: i64,
-    pub announces: bool,
-    pub api: ApiLink,
-    pub random: Random,
-}
-
-impl KubeVip {
-    pub(crate) fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed, 10 + u64::try_from(NODES).unwrap_or(0));
-        let wall = random.between(-30, 30) * 1_000_000;
-        Self { candidate: GoCandidate::default(), attempt: 0, wall, announces: false, api: ApiLink::default(), random }
-    }
+/// Draws the offset of a wall clock, in microseconds.
+pub(crate) fn random_wall_offset(random: &mut Random) -> i64 {
+    random.between(-MAX_WALL_OFFSET_SECONDS, MAX_WALL_OFFSET_SECONDS) * 1_000_000
 }

@@ -1,13 +1,44 @@
 //! Seeded random numbers. Each component has its own stream, so removing a fault barely changes the rest of a run.
 
-/// splitmix64.
+/// The independent sequences of one seed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stream {
+    /// The scenario's timers and topology.
+    Topology,
+    Faults,
+    Routers,
+    /// The scenario's optional features.
+    Features,
+    /// Whether the scenario uses ARP.
+    Arp,
+    /// Whether it uses the member election.
+    Members,
+    /// The clock and the latencies of the node with this index.
+    Node(usize),
+}
+
+impl Stream {
+    /// Changing a number changes the run of every seed.
+    fn number(self) -> u64 {
+        match self {
+            Self::Topology => 1,
+            Self::Faults => 2,
+            Self::Routers => 3,
+            Self::Features => 4,
+            Self::Arp => 5,
+            Self::Members => 6,
+            Self::Node(index) => 10 + u64::try_from(index).unwrap_or(0),
+        }
+    }
+}
+
+/// The SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
 impl Random {
-    /// The stream number `stream` of `seed`.
-    pub(crate) fn new(seed: u64, stream: u64) -> Self {
-        let mut random = Self(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
+    pub(crate) fn new(seed: u64, stream: Stream) -> Self {
+        let mut random = Self(seed ^ stream.number().wrapping_mul(0xd6e8_feb8_6659_fd93));
         random.next();
         random
     }

@@ -1,63 +1,51 @@
-//! Requests, responses and watches between the API and the candidates, including kube-vip.
-
-use std::time::Duration;
+//! The network between the candidates and the API: it delays, loses and duplicates requests and responses.
 
 use vipcast::election::elector::{Attempt, Input, WriteError};
-use vipcast::election::record::{INSTANCE, OFFER, Record, Version};
-use vipcast::time::Instant;
 
-use crate::Defect;
 use crate::api::{Request, Response};
-use crate::client_go::NAME;
-use crate::clock::{Clock, Ms};
-use crate::plan::NODES;
-use crate::world::{Caller, Event, World};
+use crate::clock::Ms;
+use crate::event::{Caller, Event};
+use crate::scenario::KUBE_VIP;
+use crate::world::World;
 
-/// Rewrites an old offer as if the holder had made it in this record.
-#[must_use]
-pub fn as_if_offered(mut record: Record) -> Record {
-    let Some(offer) = record.annotations.get(OFFER) else { return record };
-    let to = offer.rsplit(' ').next().unwrap_or_default();
-    let Some(term) = record.term() else { return record };
-    let Some(renewed) = record.spec.renew_time else { return record };
-    let Some(holder) = record.spec.holder() else { return record };
-    let offer = format!("{term} {} {to}", renewed.0);
-
-    // An offer counts only in a record that vipcast wrote.
-    if !record.is_of_vipcast() {
-        let instance = format!("{holder}/stale");
-        record.annotations.insert(INSTANCE.to_owned(), instance);
-    }
-    record.annotations.insert(OFFER.to_owned(), offer);
-    record
-}
+/// The longest time that a message takes while the link to the API works.
+pub(crate) const MAX_API_LATENCY: Ms = 20;
+/// The daemon hedges after this fraction of the timeout if another server is ready.
+const EARLY_HEDGE_DIVISOR: Ms = 9;
+/// Otherwise it hedges after this fraction.
+const LATE_HEDGE_DIVISOR: Ms = 3;
+/// A delayed request may arrive this many timeouts after it was sent.
+const MAX_LATE_TIMEOUTS: Ms = 3;
 
 impl World {
-    /// Sends a request, and hedges it if no response arrives, as `kube::Route` does.
+    /// Sends a request, and hedges it if no response arrives, as the daemon's client does.
     pub(crate) fn send_request(&mut self, from: Caller, request: Request) {
-        let limit = self.scenario.renew_deadline();
-        self.after(limit, Event::Timeout { from, get: matches!(request, Request::Get) });
-        if self.scenario.members {
-            return self.send_to_members(from, request);
+        let timeout = self.scenario.renew_deadline();
+        self.schedule_in(timeout, Event::Timeout { from, is_read: matches!(request, Request::Get) });
+        if self.scenario.uses_members {
+            self.send_to_members(from, request);
+            return;
         }
-        if from.node < NODES {
-            let hedge_delay = if self.nodes[from.node].random.chance(50) { limit / 9 } else { limit / 3 };
-            self.after(hedge_delay, Event::Hedge { from, request: Box::new(request.clone()) });
+        if from.node != KUBE_VIP {
+            let is_early = self.nodes[from.node].random.chance(50);
+            let hedge_delay = if is_early { timeout / EARLY_HEDGE_DIVISOR } else { timeout / LATE_HEDGE_DIVISOR };
+            self.schedule_in(hedge_delay, Event::Hedge { from, request: Box::new(request.clone()) });
         }
-        self.send(from, request);
+        self.transmit(from, request);
     }
 
+    /// Sends a second copy of a request that still has no response.
     pub(crate) fn hedge(&mut self, from: Caller, request: Request) {
         let host = &mut self.nodes[from.node];
-        if host.incarnation == from.incarnation && host.awaits == Some(from.attempt) {
-            host.doubled = host.awaits;
-            self.send(from, request);
+        if host.incarnation == from.incarnation && host.in_flight == Some(from.attempt) {
+            host.hedged = host.in_flight;
+            self.transmit(from, request);
         }
     }
 
     /// Sends a request over the network. It may be lost or delayed, and may arrive after its caller has given up.
-    fn send(&mut self, from: Caller, request: Request) {
-        let limit = self.scenario.renew_deadline();
+    fn transmit(&mut self, from: Caller, request: Request) {
+        let timeout = self.scenario.renew_deadline();
         let now = self.now;
         let (random, api) = match self.nodes.get_mut(from.node) {
             Some(node) => (&mut node.random, node.api),
@@ -65,101 +53,55 @@ impl World {
         };
 
         let is_degraded = now < api.degraded_until;
-        let cut = now < api.cut_until;
-        if (cut && !api.requests_arrive) || (is_degraded && random.chance(api.lost)) {
+        let is_cut = now < api.cut_until;
+        if (is_cut && !api.requests_arrive) || (is_degraded && random.chance(api.loss_percent)) {
             return;
         }
-        let is_request_late = is_degraded && random.chance(api.late);
-        let request_delay = random.below(if is_request_late { limit * 3 } else { 20 });
+        let is_request_late = is_degraded && random.chance(api.delay_percent);
+        let request_delay = random.below(if is_request_late { timeout * MAX_LATE_TIMEOUTS } else { MAX_API_LATENCY });
 
-        let is_response_lost = cut || (is_degraded && random.chance(api.lost));
-        let is_response_late = is_degraded && random.chance(api.late);
-        let response_delay = random.below(if is_response_late { limit } else { 20 });
+        let is_response_lost = is_cut || (is_degraded && random.chance(api.loss_percent));
+        let is_response_late = is_degraded && random.chance(api.delay_percent);
+        let response_delay = random.below(if is_response_late { timeout } else { MAX_API_LATENCY });
         let response_delay = if is_response_lost { None } else { Some(response_delay) };
-        self.after(request_delay, Event::Arrive { from, request: Box::new(request), response_delay });
+        self.schedule_in(request_delay, Event::RequestArrives { from, request: Box::new(request), response_delay });
     }
 
-    pub(crate) fn arrive(&mut self, from: Caller, request: Request, response_delay: Option<Ms>) {
-        let before = self.api.revision();
-        let old = self.api.object.clone();
+    /// Executes a request in the API, and sends the response unless it is lost.
+    pub(crate) fn execute_request(&mut self, from: Caller, request: Request, response_delay: Option<Ms>) {
+        let revision = self.api.revision();
+        let before = self.api.object.clone();
         let response = self.api.perform(request);
-        if self.api.revision() != before {
-            self.written(from, old.as_ref());
+        if self.api.revision() != revision {
+            self.check_write(from, before.as_ref());
             self.notify_watches();
         }
         if let Some(response_delay) = response_delay {
-            self.after(response_delay, Event::Response { from, response: Box::new(response) });
-        }
-    }
-
-    /// Sends the current Lease to every watch, in order and with each node's lag.
-    pub(crate) fn notify_watches(&mut self) {
-        self.update_newest();
-        for node in 0..NODES {
-            if self.now < self.nodes[node].stalled_until {
-                continue;
-            }
-            let host = &mut self.nodes[node];
-            let lag = if self.now < host.lag_until { host.random.below(host.lag) } else { host.random.below(10) };
-            let version = self.api.version();
-            let record = self.api.object.clone();
-            self.send_watch_event(node, lag, version, record);
-        }
-    }
-
-    pub(crate) fn see(&mut self, node: usize, incarnation: u32, version: Version, record: Option<Record>) {
-        let record = record.map(|record| self.presented(record));
-        if self.nodes[node].incarnation == incarnation {
-            self.note_record_seen(node, record.as_ref());
-        }
-        self.with(node, incarnation, |elector, at| elector.handle(at, Input::Seen { version, record }));
-    }
-
-    /// The record that an elector receives. With the defect, any offer in it is current.
-    fn presented(&self, record: Record) -> Record {
-        if self.defect == Some(Defect::StaleOffer) { as_if_offered(record) } else { record }
-    }
-
-    /// Delivers the list with which a watch begins. It has the object's own version.
-    pub(crate) fn list(&mut self, node: usize) {
-        if self.scenario.members {
-            return self.list_of_members(node);
-        }
-        let record = self.api.object.clone();
-        let version = record.as_ref().map_or_else(|| self.api.version(), |record| record.version.clone());
-        let lag = self.nodes[node].random.below(50);
-        self.send_watch_event(node, lag, version, record);
-    }
-
-    fn send_watch_event(&mut self, node: usize, lag: Ms, version: Version, record: Option<Record>) {
-        let host = &mut self.nodes[node];
-        if host.elector.is_some() {
-            host.watch_until = host.watch_until.max(self.now + lag);
-            let at = host.watch_until;
-            let incarnation = host.incarnation;
-            self.at(at, Event::Watch { node, incarnation, version, record: record.map(Box::new) });
+            self.schedule_in(response_delay, Event::Response { from, response: Box::new(response) });
         }
     }
 
     pub(crate) fn deliver_response(&mut self, from: Caller, response: Response) {
-        if from.node == NODES {
-            return self.handle_kube_vip_response(from, &response);
+        if from.node == KUBE_VIP {
+            self.handle_kube_vip_response(from, &response);
+            return;
         }
 
         let attempt = Attempt(from.attempt);
         let input = match response {
-            Response::Got(record) => {
-                let record = record.map(|record| self.presented(record));
+            Response::Read(record) => {
+                let record = record.map(|record| self.with_offer_defect(record));
                 if self.nodes[from.node].incarnation == from.incarnation {
-                    self.note_record_seen(from.node, record.as_ref());
+                    self.entitle_standby(from.node, record.as_ref());
                 }
                 Input::Got { attempt, result: Ok(record) }
             }
-            Response::Wrote(result) => {
+            Response::Written(result) => {
                 self.nodes[from.node].last_write_time = self.now - from.sent;
-                let is_doubled = self.nodes[from.node].doubled == Some(from.attempt);
+                // The other copy of a hedged write may have caused the conflict.
+                let was_hedged = self.nodes[from.node].hedged == Some(from.attempt);
                 let result = result.map_err(|error| match error {
-                    WriteError::Conflict | WriteError::AlreadyExists if is_doubled => WriteError::Doubled,
+                    WriteError::Conflict | WriteError::AlreadyExists if was_hedged => WriteError::Doubled,
                     error => error,
                 });
                 Input::Wrote { attempt, result }
@@ -168,62 +110,27 @@ impl World {
         self.complete_request(from, input);
     }
 
-    pub(crate) fn time_out(&mut self, from: Caller, get: bool) {
-        let attempt = Attempt(from.attempt);
-        let text = "no answer".to_owned();
-        if from.node < NODES {
-            let input = if get {
-                Input::Got { attempt, result: Err(text) }
-            } else {
-                Input::Wrote { attempt, result: Err(WriteError::Failed(text)) }
-            };
-            self.complete_request(from, input);
-        }
-    }
-
-    fn complete_request(&mut self, from: Caller, input: Input) {
-        let host = &mut self.nodes[from.node];
-        if host.incarnation == from.incarnation && host.awaits == Some(from.attempt) {
-            host.awaits = None;
-            self.with(from.node, from.incarnation, |elector, at| elector.handle(at, input));
-        }
-    }
-
-    /// Sends kube-vip's periodic read of the Lease.
-    pub(crate) fn poll(&mut self) {
-        self.kube_vip.attempt += 1;
-        let from = Caller {
-            node: NODES,
-            incarnation: 0,
-            attempt: self.kube_vip.attempt,
-            sent: self.now,
-            sent_local: Instant::from_boot(Duration::ZERO),
-        };
-        self.send_request(from, Request::Get);
-        self.after(self.scenario.retry_period(), Event::Poll);
-    }
-
-    fn handle_kube_vip_response(&mut self, from: Caller, response: &Response) {
-        if from.attempt != self.kube_vip.attempt {
+    /// Fails a request that has no response yet. kube-vip needs no timeout, because it polls again anyway.
+    pub(crate) fn time_out(&mut self, from: Caller, is_read: bool) {
+        if from.node == KUBE_VIP {
             return;
         }
+        let attempt = Attempt(from.attempt);
+        let reason = "no answer".to_owned();
+        let input = if is_read {
+            Input::Got { attempt, result: Err(reason) }
+        } else {
+            Input::Wrote { attempt, result: Err(WriteError::Failed(reason)) }
+        };
+        self.complete_request(from, input);
+    }
 
-        let duration = self.scenario.duration();
-        let deadline = self.scenario.renew_deadline();
-        let wall = Clock::new(0, 0, self.kube_vip.wall).wall(self.now);
-        match response {
-            Response::Got(object) => {
-                if let Some(request) = self.kube_vip.candidate.got(self.now, wall, object.as_ref(), duration) {
-                    self.send_request(from, request);
-                }
-            }
-            Response::Wrote(result) => {
-                self.kube_vip.candidate.wrote(self.now, response, deadline);
-                if result.as_ref().is_ok_and(|record| record.spec.holder() == Some(NAME)) {
-                    self.at(self.kube_vip.candidate.leads_until, Event::KubeVip);
-                }
-            }
+    /// Passes the outcome of a request to the elector, unless it already has one.
+    fn complete_request(&mut self, from: Caller, input: Input) {
+        let host = &mut self.nodes[from.node];
+        if host.incarnation == from.incarnation && host.in_flight == Some(from.attempt) {
+            host.in_flight = None;
+            self.call_elector(from.node, from.incarnation, |elector, at| elector.handle(at, input));
         }
-        self.update_kube_vip_routes();
     }
 }

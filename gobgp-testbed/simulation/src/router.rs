@@ -1,13 +1,18 @@
 //! A simulated router with best-path selection (RFC 4271 §9.1.2.2).
 
-use crate::clock::Ms;
-use crate::plan::NODES;
+use std::cmp::Reverse;
 
-/// The source of a route: the index of a node, of which kube-vip is the last, or of a router after them.
+use crate::clock::Ms;
+use crate::scenario::KUBE_VIP;
+
+/// What routers assign to a route from another AS.
+pub(crate) const DEFAULT_LOCAL_PREF: u32 = 100;
+
+/// The index of a neighbor in a router's table: first the nodes, then kube-vip, then the other routers.
 pub(crate) type Slot = usize;
 
 /// The slot of router 0, which follows those of the nodes and of kube-vip.
-pub(crate) const FIRST_ROUTER_SLOT: Slot = NODES + 1;
+pub(crate) const FIRST_ROUTER_SLOT: Slot = KUBE_VIP + 1;
 
 /// A route to the VIP as a router holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,11 +25,12 @@ pub(crate) struct Route {
     /// As received on iBGP, and the default of 100 on eBGP.
     pub local_pref: u32,
     /// The length of the AS path.
-    pub hops: u32,
+    pub path_length: u32,
     /// The first AS of the path. MED is compared only among routes with the same one.
     pub neighbor_as: u32,
     /// The routers in the path, one bit each, for loop detection.
-    pub passed: u8,
+    pub routers_in_path: u8,
+    /// Whether it was received on iBGP.
     pub internal: bool,
 }
 
@@ -32,9 +38,9 @@ pub(crate) struct Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Implementation {
     /// FRR and GoBGP keep the older of two eBGP routes. BIRD and OpenBGPD compare router IDs.
-    pub oldest_wins: bool,
+    pub prefers_oldest: bool,
     /// Whether a new connection is refused while the neighbor's old session is Established, rather than replacing it.
-    pub refuses_second: bool,
+    pub refuses_second_session: bool,
 }
 
 /// A router's state for one neighbor.
@@ -42,10 +48,12 @@ pub(crate) struct Implementation {
 pub(crate) struct Neighbor {
     /// The session's number, or `None` if it is down.
     pub session: Option<u32>,
+    /// Its route, and when that was received.
     pub route: Option<(Route, Ms)>,
-    /// Counts the changes of `silent`, so that an outdated timer is ignored.
-    pub watch: u32,
-    pub silent: bool,
+    /// Increases whenever the hold timer starts or stops, so that an outdated timer is ignored.
+    pub generation: u32,
+    /// Whether the neighbor has stopped sending KEEPALIVEs.
+    pub is_silent: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -54,6 +62,7 @@ pub(crate) struct Router {
     pub asn: u32,
     /// By slot.
     pub neighbors: Vec<Neighbor>,
+    /// The neighbor whose route is selected.
     pub best: Option<Slot>,
 }
 
@@ -71,14 +80,14 @@ impl Router {
     }
 
     /// Selects the best route, and returns whether it has changed.
-    pub(crate) fn decide(&mut self) -> bool {
-        let best = self.choose();
+    pub(crate) fn select_best(&mut self) -> bool {
+        let best = self.best_path();
         let changed = best != self.best;
         self.best = best;
         changed
     }
 
-    fn choose(&self) -> Option<Slot> {
+    fn best_path(&self) -> Option<Slot> {
         let mut candidates = Vec::new();
         for (slot, neighbor) in self.neighbors.iter().enumerate() {
             if let Some((route, since)) = neighbor.route {
@@ -89,13 +98,13 @@ impl Router {
         let first = candidates.iter().map(Candidate::rank).min()?;
         candidates.retain(|candidate| candidate.rank() == first);
 
-        // Step c is not a total order: a route is removed if one from the same neighbor AS has a lower MED.
+        // MED gives no total order: a route is removed if one from the same neighbor AS has a lower MED.
         let remaining =
             candidates.iter().filter(|candidate| !candidates.iter().any(|other| other.beats_by_med(candidate)));
 
         // The router ID increases with the slot.
         let best = remaining.min_by_key(|candidate| {
-            let age = if self.implementation.oldest_wins { candidate.since } else { 0 };
+            let age = if self.implementation.prefers_oldest { candidate.since } else { 0 };
             (candidate.route.internal, age, candidate.slot)
         })?;
         Some(best.slot)
@@ -112,7 +121,7 @@ struct Candidate {
 impl Candidate {
     /// Lower is better: the highest `LOCAL_PREF`, then the shortest AS path.
     fn rank(&self) -> impl Ord + use<> {
-        (u32::MAX - self.route.local_pref, self.route.hops)
+        (Reverse(self.route.local_pref), self.route.path_length)
     }
 
     fn beats_by_med(&self, other: &Self) -> bool {
@@ -132,24 +141,24 @@ mod tests {
             standby: false,
             med: Some(med),
             local_pref: 100,
-            hops: 1,
+            path_length: 1,
             neighbor_as: 65000,
-            passed: 0,
+            routers_in_path: 0,
             internal: false,
         }
     }
 
     /// The best route for a router that prefers the oldest, and for one that does not.
     fn best(routes: &[Route]) -> [Option<Slot>; 2] {
-        [true, false].map(|oldest_wins| {
+        [true, false].map(|prefers_oldest| {
             let neighbors = vec![Neighbor::default(); routes.len()];
-            let implementation = Implementation { oldest_wins, refuses_second: false };
+            let implementation = Implementation { prefers_oldest, refuses_second_session: false };
             let mut router = Router { implementation, asn: 65100, neighbors, best: None };
             // The highest slot is the oldest.
             for (now, (slot, route)) in (0..).zip(routes.iter().enumerate().rev()) {
                 router.receive(slot, Some(*route), now);
             }
-            router.decide();
+            router.select_best();
             router.best
         })
     }
@@ -170,9 +179,9 @@ mod tests {
 
     #[test]
     fn local_pref_comes_before_length_and_length_before_med() {
-        let long = Route { hops: 2, ..route(0) };
+        let long = Route { path_length: 2, ..route(0) };
         assert_eq!(best(&[long, route(9)]), [Some(1), Some(1)]);
-        let preferred = Route { local_pref: 101, hops: 9, ..route(9) };
+        let preferred = Route { local_pref: 101, path_length: 9, ..route(9) };
         assert_eq!(best(&[preferred, route(0)]), [Some(0), Some(0)]);
     }
 

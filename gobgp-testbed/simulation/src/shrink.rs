@@ -2,7 +2,8 @@
 
 use crate::Defect;
 use crate::checker::{Invariant, Violation};
-use crate::plan::{Fault, Scenario};
+use crate::fault::Fault;
+use crate::scenario::Scenario;
 use crate::world::{Tracing, World};
 
 /// The violation of this invariant that these faults cause, if any.

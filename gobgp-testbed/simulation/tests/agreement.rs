@@ -1,19 +1,29 @@
-//! Model-checks three members that store one value. Two clients create it, and a third reads it after one has
-//! succeeded. Requests and replies arrive in any order, or never. In one configuration a member restarts and loses its
-//! state, and the value is a lease that expires.
+//! Model-checks the shipped Paxos proposer and acceptor with three members that store one value.
+//!
+//! Two clients try to create the value, and a third reads it after one has succeeded. Requests and replies arrive in
+//! any order, or never. In one configuration a member restarts and loses its state, and the value is a lease that
+//! expires.
+//!
+//! In the released API, a proposal ends with `Step::Is` (the register's value), `Differs` (a version mismatch) or
+//! `Late` (preempted by a higher ballot).
 
 #![expect(clippy::indexing_slicing, reason = "a test may panic, and says where")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use stateright::{Checker, Model, Property};
-use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Reply, Request, Step, Wish as Operation};
+use vipcast::paxos::{Acceptor, Ballot, Numbered, Proposer, Request, Step, Wish as Operation};
 
 const MEMBERS: usize = 3;
 /// The lease duration, counted from the request. A restarted member abstains for as long.
 const LEASE: u8 = 2;
 /// The last point in time that is explored.
 const END: u8 = 4;
+
+/// The indices of the clients.
+const FIRST_WRITER: usize = 0;
+const SECOND_WRITER: usize = 1;
+const READER: usize = 2;
 
 const SINGLE_WRITER: &str = "at most one client creates the value";
 const READ_SEES_WRITE: &str = "a read returns the written value";
@@ -23,17 +33,25 @@ const WRITE_SUCCEEDS: &str = "a write succeeds";
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Client {
     operation: Operation<u8>,
+    /// The number of its attempt, which is also its ballot's round.
     attempt: u8,
     /// When it began.
-    since: u8,
+    started_at: u8,
     /// The number of requests that it has sent to all members.
     request_count: u8,
     proposer: Proposer<u8>,
-    end: Option<Step<u8>>,
+    /// `None` while the attempt is in progress.
+    outcome: Option<Step<u8>>,
 }
 
-/// The client, the number of its request, and the receiving member.
-type MessageId = (usize, u8, usize);
+/// The copy of a request that goes to one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct MessageId {
+    client: usize,
+    /// Counts the client's requests.
+    request: u8,
+    member: usize,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ModelState {
@@ -41,6 +59,7 @@ struct ModelState {
     clients: Vec<Client>,
     /// The requests that have not arrived, including earlier ones of a client that has sent another.
     in_flight: BTreeSet<MessageId>,
+    /// Every request so far, by client and number.
     requests: BTreeMap<(usize, u8), Request<u8>>,
     now: u8,
     /// The member that was restarted, and when it votes again.
@@ -60,11 +79,12 @@ enum Action {
 }
 
 impl ModelState {
+    /// Starts a new attempt of the client with this index.
     fn begin(&mut self, index: usize, operation: Operation<u8>, attempt: u8) {
         let ballot = Ballot { round: u64::from(attempt), by: index as u64 };
         let (proposer, request) = Proposer::new(MEMBERS, ballot, operation.clone());
         let request_count = self.clients.get(index).map_or(0, |client| client.request_count);
-        let client = Client { operation, attempt, since: self.now, request_count, proposer, end: None };
+        let client = Client { operation, attempt, started_at: self.now, request_count, proposer, outcome: None };
         if index == self.clients.len() {
             self.clients.push(client)
         } else {
@@ -77,34 +97,62 @@ impl ModelState {
         self.clients[index].request_count += 1;
         let request_count = self.clients[index].request_count;
         self.requests.insert((index, request_count), request.clone());
-        self.in_flight.extend((0..MEMBERS).map(|member| (index, request_count, member)));
+        self.in_flight.extend((0..MEMBERS).map(|member| MessageId { client: index, request: request_count, member }));
     }
 
-    /// A member's reply to a request, or `None` if it abstains.
-    fn answer(&mut self, id: MessageId) -> Option<Reply<u8>> {
-        let (index, request_count, member) = id;
+    /// Delivers a request, and the member's reply unless it abstains or the client has moved on.
+    fn deliver(&mut self, id: MessageId) {
         self.in_flight.remove(&id);
-        let is_silent = self.restarted.is_some_and(|(silent, until)| silent == member && self.now < until);
-        (!is_silent).then(|| self.acceptors[member].answer(self.requests[&(index, request_count)].clone()))
+        let abstains = self.restarted.is_some_and(|(member, until)| member == id.member && self.now < until);
+        if abstains {
+            return;
+        }
+        let request = self.requests[&(id.client, id.request)].clone();
+        let reply = self.acceptors[id.member].answer(request);
+
+        let client = &mut self.clients[id.client];
+        if client.request_count != id.request || client.outcome.is_some() {
+            return;
+        }
+        match client.proposer.hear(reply) {
+            Some(Step::Ask(next)) => self.broadcast(id.client, &next),
+            outcome => client.outcome = outcome,
+        }
     }
 
+    /// Lets a client try to create the value, with its own index as the content.
     fn write(&mut self, index: usize) {
         let value = u8::try_from(index).unwrap_or_default();
-        self.begin(index, Operation::Replace(None, Numbered { number: u64::from(value) + 1, value }), 1);
+        let first_attempt = 1;
+        self.begin(index, Operation::Replace(None, Numbered { number: u64::from(value) + 1, value }), first_attempt);
     }
 
     /// The written values on which their writers may still rely.
     fn written(&self) -> Vec<u8> {
-        let is_valid =
-            |client: &&Client| matches!(client.operation, Operation::Replace(..)) && self.now < client.since + LEASE;
-        let writers = self.clients.iter().filter(is_valid);
-        writers
-            .filter_map(|client| if let Some(Step::Is(Some(value))) = &client.end { Some(value.value) } else { None })
-            .collect()
+        let mut values = Vec::new();
+        for client in &self.clients {
+            let is_writer = matches!(client.operation, Operation::Replace(..));
+            let has_expired = self.now >= client.started_at + LEASE;
+            if is_writer
+                && !has_expired
+                && let Some(Step::Is(Some(stored))) = &client.outcome
+            {
+                values.push(stored.value);
+            }
+        }
+        values
+    }
+
+    /// Whether the reader has returned the written value, or has no result.
+    fn read_sees_write(&self) -> bool {
+        let Some(reader) = self.clients.get(READER) else { return true };
+        let Some(Step::Is(read)) = &reader.outcome else { return true };
+        read.as_ref().map(|read| read.value) == self.written().first().copied()
     }
 }
 
-struct Instance {
+/// Which clients and faults one model has.
+struct Cluster {
     /// How often the first writer may try, if the second one overtakes it.
     attempts: u8,
     /// Whether a client reads.
@@ -113,7 +161,7 @@ struct Instance {
     restarts: bool,
 }
 
-impl Model for Instance {
+impl Model for Cluster {
     type State = ModelState;
     type Action = Action;
 
@@ -126,21 +174,19 @@ impl Model for Instance {
             now: 0,
             restarted: None,
         };
-        state.write(0);
+        state.write(FIRST_WRITER);
         if !self.restarts {
-            state.write(1);
+            state.write(SECOND_WRITER);
         }
         vec![state]
     }
 
     fn actions(&self, state: &ModelState, actions: &mut Vec<Action>) {
         actions.extend(state.in_flight.iter().copied().map(Action::Deliver));
-        let late = state
-            .clients
-            .first()
-            .is_some_and(|client| matches!(client.end, Some(Step::Late(_))) && client.attempt < self.attempts);
-        if late {
-            actions.push(Action::Retry(0));
+        let first_writer = &state.clients[FIRST_WRITER];
+        let is_preempted = matches!(first_writer.outcome, Some(Step::Late(_)));
+        if is_preempted && first_writer.attempt < self.attempts {
+            actions.push(Action::Retry(FIRST_WRITER));
         }
         if self.has_reader && state.clients.len() == 2 && !state.written().is_empty() {
             actions.push(Action::Read);
@@ -148,7 +194,7 @@ impl Model for Instance {
 
         if self.restarts {
             if state.clients.len() == 1 {
-                actions.push(Action::BeginWrite(1));
+                actions.push(Action::BeginWrite(SECOND_WRITER));
             }
             if state.now < END {
                 actions.push(Action::Tick);
@@ -162,19 +208,7 @@ impl Model for Instance {
     fn next_state(&self, last: &ModelState, action: Action) -> Option<ModelState> {
         let mut state = last.clone();
         match action {
-            Action::Deliver(id) => {
-                let reply = state.answer(id);
-                let (index, request_count, _) = id;
-                if let Some(reply) = reply
-                    && state.clients[index].request_count == request_count
-                    && state.clients[index].end.is_none()
-                {
-                    match state.clients[index].proposer.hear(reply) {
-                        Some(Step::Ask(next)) => state.broadcast(index, &next),
-                        end => state.clients[index].end = end,
-                    }
-                }
-            }
+            Action::Deliver(id) => state.deliver(id),
             Action::Retry(index) => {
                 let operation = state.clients[index].operation.clone();
                 let attempt = state.clients[index].attempt + 1;
@@ -186,7 +220,7 @@ impl Model for Instance {
                 state.restarted = Some((member, state.now + LEASE));
             }
             Action::Tick => state.now += 1,
-            Action::Read => state.begin(2, Operation::Read, self.attempts + 1),
+            Action::Read => state.begin(READER, Operation::Read, self.attempts + 1),
         }
         Some(state)
     }
@@ -194,12 +228,7 @@ impl Model for Instance {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(SINGLE_WRITER, |_, state: &ModelState| state.written().len() < 2),
-            Property::always(READ_SEES_WRITE, |_, state: &ModelState| {
-                match state.clients.get(2).and_then(|client| client.end.as_ref()) {
-                    Some(Step::Is(read)) => read.as_ref().map(|read| read.value) == state.written().first().copied(),
-                    _ => true,
-                }
-            }),
+            Property::always(READ_SEES_WRITE, |_, state: &ModelState| state.read_sees_write()),
             Property::sometimes(WRITE_SUCCEEDS, |_, state: &ModelState| !state.written().is_empty()),
         ]
     }
@@ -207,8 +236,11 @@ impl Model for Instance {
 
 #[test]
 fn members_agree() {
-    for (attempts, has_reader, restarts) in [(2, false, false), (1, true, false), (1, false, true)] {
-        let checker = Instance { attempts, has_reader, restarts }.checker().threads(2).spawn_bfs().join();
+    let basic = Cluster { attempts: 1, has_reader: false, restarts: false };
+    let clusters =
+        [Cluster { attempts: 2, ..basic }, Cluster { has_reader: true, ..basic }, Cluster { restarts: true, ..basic }];
+    for cluster in clusters {
+        let checker = cluster.checker().threads(2).spawn_bfs().join();
         println!("{} states", checker.unique_state_count());
         checker.assert_properties();
     }

@@ -39,11 +39,11 @@ struct Budget {
     /// Processes that are killed and restarted.
     kills: u8,
     /// Graceful shutdowns.
-    leaves: u8,
+    shutdowns: u8,
     /// Claims of an expired lease by client-go.
     claims: u8,
     /// A deliberate defect: candidates see old offers as if they were made in the current record.
-    stale_offers_stand: bool,
+    accepts_stale_offers: bool,
 }
 
 /// A request between a candidate and the API.
@@ -66,28 +66,29 @@ struct Node {
     incarnation: u8,
     in_flight: Option<InFlight>,
     /// The version that its watch showed last.
-    seen: u64,
+    watched_version: u64,
     announced_term: Option<u64>,
-    left: bool,
+    is_shutting_down: bool,
     /// The record shows that it has handed the lease over. It advertises until its successor does.
     has_handed_over: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ModelState {
+    /// In seconds.
     now: u64,
     nodes: Vec<Node>,
     object: Option<Record>,
     version: u64,
     /// When the object's spec last changed.
-    changed: u64,
+    spec_changed_at: u64,
     /// Requests whose callers gave up; they may still arrive.
     late_requests: Vec<Request>,
     budget: Budget,
     /// Whether a process took a lease that was not free, expired, offered to it, or held by its own node.
-    stolen: bool,
+    was_stolen: bool,
     /// Whether a handover has occurred.
-    handed_over: bool,
+    was_handed_over: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,7 +99,9 @@ enum Step {
     Leap,
     /// A node handles its deadline.
     Wake(usize),
+    /// A node's request reaches the API.
     Arrive(usize),
+    /// The response reaches the node.
     Respond(usize),
     /// The caller gives up, because the request or its response is lost or late.
     Lose(usize),
@@ -106,14 +109,17 @@ enum Step {
     ArriveLate,
     /// The watch shows the object as it is now.
     Watch(usize),
+    /// A leader's routes have been advertised.
     Announced(usize),
+    /// A process crashes and restarts.
     Kill(usize),
-    Leave(usize),
+    /// A process starts its graceful shutdown.
+    Shutdown(usize),
     /// client-go takes the lease, and preserves its annotations.
     Claim,
 }
 
-struct Instance {
+struct Cluster {
     budget: Budget,
 }
 
@@ -129,6 +135,14 @@ fn config() -> LeaseConfig {
 
 fn name(node: usize) -> String {
     format!("n{node}")
+}
+
+/// Whether `record` has an offer for `instance` that belongs to this record. It does not use the elector's parser.
+fn is_offered_to(record: &Record, instance: &str) -> bool {
+    let Some(offer) = record.annotations.get(OFFER) else { return false };
+    let Some(renewed) = record.spec.renew_time else { return false };
+    let Some(term) = record.term() else { return false };
+    record.is_of_vipcast() && *offer == format!("{term} {} {instance}", renewed.0)
 }
 
 impl ModelState {
@@ -148,12 +162,12 @@ impl ModelState {
             elector,
             incarnation,
             in_flight: None,
-            seen: 0,
+            watched_version: 0,
             announced_term: None,
-            left: false,
+            is_shutting_down: false,
             has_handed_over: false,
         };
-        node.send();
+        node.take_requests();
         node
     }
 
@@ -162,7 +176,7 @@ impl ModelState {
     }
 
     /// Executes a request in the API.
-    fn perform(&mut self, by: Option<usize>, request: Request) -> Result<Option<Record>, WriteError> {
+    fn perform(&mut self, author: Option<usize>, request: Request) -> Result<Option<Record>, WriteError> {
         let record = match (request, &self.object) {
             (Request::Get, object) => return Ok(object.clone()),
             (Request::Create(_), Some(_)) => return Err(WriteError::AlreadyExists),
@@ -172,43 +186,55 @@ impl ModelState {
             }
             (Request::Create(record) | Request::Update(record), _) => record,
         };
-        self.check_write(by, &record);
+        self.check_write(author, &record);
         self.version += 1;
         if self.object.as_ref().map(|object| &object.spec) != Some(&record.spec) {
-            self.changed = self.now;
+            self.spec_changed_at = self.now;
         }
         let stored = Record { version: Version(self.version.to_string()), ..record };
         self.object = Some(stored.clone());
         Ok(Some(stored))
     }
 
-    fn check_write(&mut self, by: Option<usize>, record: &Record) {
+    /// Records whether a write changes the holding process, and with what right. `author` is `None` for client-go and
+    /// for a late request.
+    fn check_write(&mut self, author: Option<usize>, record: &Record) {
         let Some(before) = self.object.as_ref() else { return };
-        let (Some(was), Some(_)) = (before.spec.holder(), record.spec.holder()) else { return };
-        if before.instance() == record.instance() && before.spec.holder() == record.spec.holder() {
+        let Some(previous_holder) = before.spec.holder() else { return };
+        let Some(holder) = record.spec.holder() else { return };
+        let is_renewal = before.instance() == record.instance() && holder == previous_holder;
+        if is_renewal {
             return;
         }
 
-        let offer = before.annotations.get(OFFER).zip(before.spec.renew_time.zip(before.term()));
-        let offered = before.is_of_vipcast()
-            && offer.is_some_and(|(offer, (renewed, term))| {
-                *offer == format!("{term} {} {}", renewed.0, record.instance().unwrap_or_default())
-            });
-        let waited_out = self.now >= self.changed + DURATION;
-        let resumes = by.is_some_and(|node| name(node) == was) && !before.is_resumed();
-        let is_late_request =
-            by.is_none() && record.spec.holder() != Some(CLIENT_GO) && record.spec.holder() == Some(was);
+        let is_offered = is_offered_to(before, record.instance().unwrap_or_default());
+        let has_expired = self.now >= self.spec_changed_at + DURATION;
+        // A restarted process may resume its node's lease once.
+        let resumes = author.is_some_and(|node| name(node) == previous_holder) && !before.is_resumed();
+        // Its request may also arrive after it has given up.
+        let resumes_late = author.is_none() && holder != CLIENT_GO && holder == previous_holder;
 
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            let is_new = record.spec.holder() == Some(&name(index));
-            node.has_handed_over = !is_new && (node.has_handed_over || (offered && was == name(index)));
+            if holder == name(index) {
+                node.has_handed_over = false;
+            } else if is_offered && previous_holder == name(index) {
+                node.has_handed_over = true;
+            }
         }
-        self.handed_over |= offered;
-        self.stolen |= !offered && !waited_out && !resumes && !is_late_request;
+        if is_offered {
+            self.was_handed_over = true;
+        } else if !has_expired && !resumes && !resumes_late {
+            self.was_stolen = true;
+        }
+    }
+
+    /// Whether the node leads, and has not handed the lease over.
+    fn is_sole_leader(&self, node: usize) -> bool {
+        !self.nodes[node].has_handed_over && matches!(self.leadership(node), Leadership::Held { .. })
     }
 
     /// Takes a step. Returns `None` if it is not possible.
-    fn take(&mut self, step: &Step) -> Option<()> {
+    fn apply(&mut self, step: &Step) -> Option<()> {
         let at = self.moment();
         match *step {
             Step::Tick => {
@@ -219,20 +245,21 @@ impl ModelState {
                 self.budget.leaps -= 1;
                 self.now += DURATION;
             }
-            Step::Wake(node) => self.nodes[node].act(|elector| elector.handle_timeout(at)),
+            Step::Wake(node) => self.nodes[node].call_elector(|elector| elector.handle_timeout(at)),
             Step::Arrive(node) => {
                 let InFlight::Request(attempt, request) = self.nodes[node].in_flight.clone()? else { return None };
-                let get = request == Request::Get;
+                let is_read = request == Request::Get;
                 let response = self.perform(Some(node), request);
-                let input = match (get, response) {
-                    (true, response) => Input::Got { attempt, result: Ok(response.ok()?) },
-                    (false, response) => Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) },
+                let input = if is_read {
+                    Input::Got { attempt, result: Ok(response.ok()?) }
+                } else {
+                    Input::Wrote { attempt, result: response.map(Option::unwrap_or_default) }
                 };
                 self.nodes[node].in_flight = Some(InFlight::Response(input));
             }
             Step::Respond(node) => {
                 let InFlight::Response(input) = self.nodes[node].in_flight.take()? else { return None };
-                self.nodes[node].act(|elector| elector.handle(at, input));
+                self.nodes[node].call_elector(|elector| elector.handle(at, input));
             }
             Step::Lose(node) => self.lose(node)?,
             Step::ArriveLate => {
@@ -243,33 +270,34 @@ impl ModelState {
                 let version = Version(self.version.to_string());
                 let record = self.object.clone();
                 let version = record.as_ref().map_or(version, |record| record.version.clone());
-                let record = record.map(|record| self.presented(record));
-                self.nodes[node].seen = self.version;
-                self.nodes[node].act(|elector| elector.handle(at, Input::Seen { version, record }));
+                let record = record.map(|record| self.with_offer_defect(record));
+                self.nodes[node].watched_version = self.version;
+                self.nodes[node].call_elector(|elector| elector.handle(at, Input::Seen { version, record }));
             }
             Step::Announced(node) => {
                 let Leadership::Held { term, .. } = self.leadership(node) else { return None };
                 self.nodes[node].announced_term = Some(term);
-                self.nodes[node].act(|elector| elector.announced(at, term));
+                self.nodes[node].call_elector(|elector| elector.announced(at, term));
             }
             Step::Kill(node) => {
                 self.budget.kills -= 1;
                 self.nodes[node] = self.start(node, self.nodes[node].incarnation + 1);
             }
-            Step::Leave(node) => {
-                self.budget.leaves -= 1;
-                self.nodes[node].left = true;
-                self.nodes[node].act(|elector| elector.hand_over(at));
+            Step::Shutdown(node) => {
+                self.budget.shutdowns -= 1;
+                self.nodes[node].is_shutting_down = true;
+                self.nodes[node].call_elector(|elector| elector.hand_over(at));
             }
             Step::Claim => self.claim()?,
         }
         Some(())
     }
 
-    fn presented(&self, record: Record) -> Record {
-        if self.budget.stale_offers_stand { as_if_offered(record) } else { record }
+    fn with_offer_defect(&self, record: Record) -> Record {
+        if self.budget.accepts_stale_offers { as_if_offered(record) } else { record }
     }
 
+    /// Fails the node's request. A write that has not arrived yet may still do so later.
     fn lose(&mut self, node: usize) -> Option<()> {
         self.budget.losses -= 1;
         let at = self.moment();
@@ -285,10 +313,11 @@ impl ModelState {
             InFlight::Response(Input::Wrote { attempt, .. }) => failed(attempt),
             InFlight::Response(Input::Seen { .. }) => return None,
         };
-        self.nodes[node].act(|elector| elector.handle(at, input));
+        self.nodes[node].call_elector(|elector| elector.handle(at, input));
         Some(())
     }
 
+    /// Lets client-go take the expired lease.
     fn claim(&mut self) -> Option<()> {
         self.budget.claims -= 1;
         let known = self.object.clone()?;
@@ -306,12 +335,13 @@ impl ModelState {
 }
 
 impl Node {
-    fn act(&mut self, act: impl FnOnce(&mut Elector)) {
-        act(&mut self.elector);
-        self.send();
+    fn call_elector(&mut self, call: impl FnOnce(&mut Elector)) {
+        call(&mut self.elector);
+        self.take_requests();
     }
 
-    fn send(&mut self) {
+    /// Moves the elector's next request into the network.
+    fn take_requests(&mut self) {
         while let Some(action) = self.elector.poll_action() {
             let (attempt, request) = match action {
                 ElectorAction::Get { attempt } => (attempt, Request::Get),
@@ -324,7 +354,7 @@ impl Node {
     }
 }
 
-impl Model for Instance {
+impl Model for Cluster {
     type State = ModelState;
     type Action = Step;
 
@@ -334,11 +364,11 @@ impl Model for Instance {
             nodes: Vec::new(),
             object: None,
             version: 0,
-            changed: 0,
+            spec_changed_at: 0,
             late_requests: Vec::new(),
             budget: self.budget.clone(),
-            stolen: false,
-            handed_over: false,
+            was_stolen: false,
+            was_handed_over: false,
         };
         state.nodes = (0..NODES).map(|node| state.start(node, 0)).collect();
 
@@ -347,7 +377,7 @@ impl Model for Instance {
             [Step::Arrive(0), Step::Respond(0), Step::Arrive(0), Step::Respond(0), Step::Announced(0)];
         let the_other_reads = [Step::Arrive(1), Step::Respond(1), Step::Watch(0), Step::Watch(1)];
         for step in read_then_create.into_iter().chain(the_other_reads) {
-            state.take(&step).expect("the initial steps are possible");
+            state.apply(&step).expect("the initial steps are possible");
         }
         vec![state]
     }
@@ -367,7 +397,7 @@ impl Model for Instance {
                 steps.push(Step::Wake(index));
             }
 
-            if node.seen < state.version {
+            if node.watched_version < state.version {
                 steps.push(Step::Watch(index));
             }
             if let Leadership::Held { term, successor: None, .. } = state.leadership(index)
@@ -378,8 +408,8 @@ impl Model for Instance {
             if state.budget.kills > 0 {
                 steps.push(Step::Kill(index));
             }
-            if state.budget.leaves > 0 && !node.left {
-                steps.push(Step::Leave(index));
+            if state.budget.shutdowns > 0 && !node.is_shutting_down {
+                steps.push(Step::Shutdown(index));
             }
         }
         if !state.late_requests.is_empty() {
@@ -387,7 +417,7 @@ impl Model for Instance {
         }
 
         let holder = state.object.as_ref().and_then(|object| object.spec.holder());
-        let expired = state.now >= state.changed + DURATION && holder.is_some_and(|holder| holder != CLIENT_GO);
+        let expired = state.now >= state.spec_changed_at + DURATION && holder.is_some_and(|holder| holder != CLIENT_GO);
         if expired && state.budget.claims > 0 {
             steps.push(Step::Claim);
         }
@@ -401,17 +431,14 @@ impl Model for Instance {
 
     fn next_state(&self, last: &ModelState, step: Step) -> Option<ModelState> {
         let mut state = last.clone();
-        state.take(&step)?;
+        state.apply(&step)?;
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(SINGLE_LEADER, |_, state: &ModelState| {
-                let alone = |node: usize| {
-                    !state.nodes[node].has_handed_over && matches!(state.leadership(node), Leadership::Held { .. })
-                };
-                !(alone(0) && alone(1))
+                !(state.is_sole_leader(0) && state.is_sole_leader(1))
             }),
             Property::always(SUCCESSOR_IS_NAMED, |_, state: &ModelState| {
                 (0..NODES).all(|node| match state.leadership(node) {
@@ -419,8 +446,8 @@ impl Model for Instance {
                     Leadership::Held { .. } | Leadership::Follower { .. } => true,
                 })
             }),
-            Property::always(NOT_STOLEN, |_, state: &ModelState| !state.stolen),
-            Property::sometimes(HANDED_OVER, |_, state: &ModelState| state.handed_over),
+            Property::always(NOT_STOLEN, |_, state: &ModelState| !state.was_stolen),
+            Property::sometimes(HANDED_OVER, |_, state: &ModelState| state.was_handed_over),
             Property::sometimes(CLIENT_GO_HOLDS, |_, state: &ModelState| {
                 state.object.as_ref().and_then(|object| object.spec.holder()) == Some(CLIENT_GO)
             }),
@@ -429,49 +456,49 @@ impl Model for Instance {
 }
 
 /// Explores all states within this budget, and prints their number.
-fn exhaust(label: &str, budget: Budget) -> impl Checker<Instance> {
-    let checker = Instance { budget }.checker().threads(2).spawn_bfs().join();
+fn explore(label: &str, budget: Budget) -> impl Checker<Cluster> {
+    let checker = Cluster { budget }.checker().threads(2).spawn_bfs().join();
     println!("{label}: {} states, the longest history has {} steps", checker.unique_state_count(), checker.max_depth());
     checker
 }
 
 /// Asserts that every property holds, and that the budget's handover or claim occurs.
-fn holds(label: &str, budget: Budget) {
-    let happens = [(HANDED_OVER, budget.leaves > 0), (CLIENT_GO_HOLDS, budget.claims > 0)];
-    let checker = exhaust(label, budget);
+fn assert_holds(label: &str, budget: Budget) {
+    let expected_discoveries = [(HANDED_OVER, budget.shutdowns > 0), (CLIENT_GO_HOLDS, budget.claims > 0)];
+    let checker = explore(label, budget);
     for property in [SINGLE_LEADER, SUCCESSOR_IS_NAMED, NOT_STOLEN] {
         checker.assert_no_discovery(property);
     }
-    for (property, expected) in happens {
+    for (property, expected) in expected_discoveries {
         assert_eq!(checker.discovery(property).is_some(), expected, "{property}");
     }
 }
 
 const NOTHING: Budget =
-    Budget { seconds: 0, leaps: 0, losses: 0, kills: 0, leaves: 0, claims: 0, stale_offers_stand: false };
+    Budget { seconds: 0, leaps: 0, losses: 0, kills: 0, shutdowns: 0, claims: 0, accepts_stale_offers: false };
 
 #[test]
 fn shutdown_with_a_tick() {
-    holds("leave", Budget { seconds: 1, leaves: 1, ..NOTHING });
+    assert_holds("leave", Budget { seconds: 1, shutdowns: 1, ..NOTHING });
 }
 
 #[test]
 fn shutdown_with_a_crash() {
-    holds("leave, kill", Budget { kills: 1, leaves: 1, ..NOTHING });
+    assert_holds("leave, kill", Budget { kills: 1, shutdowns: 1, ..NOTHING });
 }
 
 #[test]
 fn crash_with_a_lost_response_and_a_claim_by_client_go() {
-    holds("kill, lose, expire, claim", Budget { leaps: 1, losses: 1, kills: 1, claims: 1, ..NOTHING });
+    assert_holds("kill, lose, expire, claim", Budget { leaps: 1, losses: 1, kills: 1, claims: 1, ..NOTHING });
 }
 
 #[test]
 fn shutdown_with_a_claim_by_client_go() {
-    holds("leave, expire, claim", Budget { leaps: 1, leaves: 1, claims: 1, ..NOTHING });
+    assert_holds("leave, expire, claim", Budget { leaps: 1, shutdowns: 1, claims: 1, ..NOTHING });
 }
 
 #[test]
 fn a_stale_offer_is_found_to_steal_the_lease() {
-    let budget = Budget { leaps: 1, leaves: 1, claims: 1, stale_offers_stand: true, ..NOTHING };
-    exhaust("stale offer", budget).assert_any_discovery(NOT_STOLEN);
+    let budget = Budget { leaps: 1, shutdowns: 1, claims: 1, accepts_stale_offers: true, ..NOTHING };
+    explore("stale offer", budget).assert_any_discovery(NOT_STOLEN);
 }

@@ -1,21 +1,23 @@
-//! Applies injected faults.
+//! Injects a fault into the run. Most faults only set an end time, which the affected handlers compare with the clock.
 
 use crate::clock::Ms;
-use crate::plan::{Fault, FaultKind, FaultTarget, NODES};
-use crate::world::{Event, World};
+use crate::event::Event;
+use crate::fault::{Fault, FaultKind, FaultTarget};
+use crate::scenario::{KUBE_VIP, NODES};
+use crate::world::World;
 
 impl World {
-    pub(crate) fn fault(&mut self, fault: Fault) {
+    pub(crate) fn inject_fault(&mut self, fault: Fault) {
         let holder = (0..NODES).find(|&node| self.nodes[node].leads());
-        self.note(|| format!("fault: {fault} (the leader is {holder:?})"));
-        if fault.target == FaultTarget::Node(NODES) {
+        self.trace(|| format!("fault: {fault} (the leader is {holder:?})"));
+        if fault.target == FaultTarget::Node(KUBE_VIP) {
             self.kube_vip.api.cut_until = self.now + fault.kind.duration();
             return;
         }
 
         for node in 0..NODES {
             let is_target = match fault.target {
-                FaultTarget::Node(this) => this == node,
+                FaultTarget::Node(target) => target == node,
                 FaultTarget::Holder => holder == Some(node),
                 FaultTarget::Others => holder != Some(node),
             };
@@ -26,68 +28,46 @@ impl World {
     }
 
     fn apply_to_node(&mut self, node: usize, kind: FaultKind) {
+        let now = self.now;
         match kind {
             FaultKind::Kill { restart_after } => self.kill(node, restart_after),
             FaultKind::PowerLoss { restart_after } => self.lose_power(node, restart_after),
-            FaultKind::Leave { restart_after } => self.terminate(node, restart_after),
-            FaultKind::Unfit { duration } => self.fail_api_server(node, duration),
+            FaultKind::Terminate { restart_after } => self.terminate(node, restart_after),
+            FaultKind::FailApiServer { duration } => self.fail_api_server(node, duration),
             FaultKind::FailedChecks { duration } => self.fail_checks(node, duration),
             FaultKind::Drain { duration } => self.drain(node, duration),
             FaultKind::Freeze { duration } => self.freeze(node, duration),
             FaultKind::Hang { duration } => self.hang(node, duration),
-            FaultKind::StopClock { duration } => {
-                let now = self.now;
-                self.nodes[node].clock.stop(now, now + duration);
-            }
-            FaultKind::StepWallBack { .. } if self.scenario.members => {}
-            FaultKind::StepWallBack { by } => self.nodes[node].clock.wall -= by * 1000,
+            FaultKind::StopClock { duration } => self.nodes[node].clock.stop(now, now + duration),
+            // Members require clocks that differ by less than a lease duration.
+            FaultKind::StepWallBack { .. } if self.scenario.uses_members => {}
+            FaultKind::StepWallBack { by } => self.nodes[node].clock.wall_offset_micros -= by * 1000,
             FaultKind::RestartRouter { router } => self.restart_router(router),
             FaultKind::CutUplink { duration } => self.cut_uplink(node, duration),
-            FaultKind::SlowUplink { duration, late } => {
-                let host = &mut self.nodes[node];
-                host.slow_until = self.now + duration;
-                host.late = late;
+            FaultKind::SlowUplink { duration, max_delay } => {
+                self.nodes[node].slow_until = now + duration;
+                self.nodes[node].max_uplink_delay = max_delay;
             }
             FaultKind::CutBoth { duration } => {
                 self.cut_uplink(node, duration);
-                self.cut_api(node, duration, false);
+                self.apply_to_node(node, FaultKind::CutApi { duration, requests_arrive: false });
             }
+            // With the member election there is no API server to watch, and no other client.
             FaultKind::StallWatch { .. } | FaultKind::LagWatch { .. } | FaultKind::Annotate
-                if self.scenario.members => {}
-            FaultKind::StallWatch { .. }
-            | FaultKind::LagWatch { .. }
-            | FaultKind::DegradeApi { .. }
-            | FaultKind::CutApi { .. }
-            | FaultKind::Annotate
-            | FaultKind::Snapshot
-            | FaultKind::Restore
-            | FaultKind::Delete => self.apply_api_fault(node, kind),
-        }
-    }
-
-    fn apply_api_fault(&mut self, node: usize, kind: FaultKind) {
-        let now = self.now;
-        match kind {
-            FaultKind::StallWatch { duration } => self.stall(node, duration),
-            FaultKind::LagWatch { duration, lag } => {
-                let host = &mut self.nodes[node];
-                host.lag_until = now + duration;
-                host.lag = lag;
+                if self.scenario.uses_members => {}
+            FaultKind::StallWatch { duration } => self.stall_watches(node, duration),
+            FaultKind::LagWatch { duration, max_lag } => {
+                self.nodes[node].lag_until = now + duration;
+                self.nodes[node].max_lag = max_lag;
             }
-            FaultKind::DegradeApi { duration, lost, late } => {
+            FaultKind::DegradeApi { duration, loss_percent, delay_percent } => {
                 let api = &mut self.nodes[node].api;
                 api.degraded_until = now + duration;
-                api.lost = lost;
-                api.late = late;
+                api.loss_percent = loss_percent;
+                api.delay_percent = delay_percent;
             }
             FaultKind::CutApi { duration, requests_arrive } => self.cut_api(node, duration, requests_arrive),
-            FaultKind::Annotate => {
-                if let Some(mut object) = self.api.object.clone() {
-                    object.annotations.insert("example.org/note".to_owned(), now.to_string());
-                    self.api.store(object);
-                    self.notify_watches();
-                }
-            }
+            FaultKind::Annotate => self.annotate_lease(),
             FaultKind::Snapshot => self.snapshot = self.api.clone(),
             FaultKind::Restore => {
                 self.api.restore(&self.snapshot);
@@ -97,36 +77,43 @@ impl World {
                 self.api.delete();
                 self.relist_after_object_fault();
             }
-            _ => {}
         }
+    }
+
+    /// Changes the Lease's metadata, and thus its version, as another client might.
+    fn annotate_lease(&mut self) {
+        let Some(mut object) = self.api.object.clone() else { return };
+        object.annotations.insert("example.org/note".to_owned(), self.now.to_string());
+        self.api.store(object);
+        self.notify_watches();
     }
 
     /// Restarts every watch after the Lease was deleted or restored.
     fn relist_after_object_fault(&mut self) {
-        self.checker.object_fault = Some(self.now);
-        self.checker.changed = self.now;
-        self.update_newest();
+        self.checker.object_fault_at = Some(self.now);
+        self.checker.spec_changed_at = self.now;
+        self.update_holder();
         for node in 0..NODES {
-            self.list(node);
+            self.list_lease(node);
         }
     }
 
     fn lose_power(&mut self, node: usize, restart_after: Ms) {
         let host = &mut self.nodes[node];
-        host.clear();
+        host.reset_process();
         host.powered = false;
         host.bound = false;
-        self.update_liveness(node);
+        self.update_router_timers(node);
         let incarnation = self.nodes[node].incarnation;
-        self.after(restart_after, Event::Start { node, incarnation });
+        self.schedule_in(restart_after, Event::Start { node, incarnation });
     }
 
     fn freeze(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
         if host.elector.is_some() {
             host.frozen_until = host.frozen_until.max(self.now + duration);
-            self.update_liveness(node);
-            self.after(duration, Event::UpdateLiveness { node });
+            self.update_router_timers(node);
+            self.schedule_in(duration, Event::UpdateRouterTimers { node });
         }
     }
 
@@ -134,23 +121,24 @@ impl World {
         let host = &mut self.nodes[node];
         if host.elector.is_some() {
             host.hung_until = host.hung_until.max(self.now + duration);
-            self.update_liveness(node);
-            self.after(duration, Event::UpdateLiveness { node });
+            self.update_router_timers(node);
+            self.schedule_in(duration, Event::UpdateRouterTimers { node });
         }
     }
 
     fn cut_uplink(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
         host.uplink_cut_until = host.uplink_cut_until.max(self.now + duration);
-        self.update_liveness(node);
-        self.after(duration, Event::UpdateLiveness { node });
+        self.update_router_timers(node);
+        self.schedule_in(duration, Event::UpdateRouterTimers { node });
 
-        let detection_time = self.scenario.bfd.unwrap_or(self.scenario.hold);
+        // The node itself ends its sessions if the cut lasts long enough.
+        let detection_time = self.scenario.bfd.unwrap_or(self.scenario.hold_time);
         for router in 0..self.routers.len() {
-            if let Some(session) = self.nodes[node].sessions[router].up
+            if let Some(session) = self.nodes[node].sessions[router].number
                 && detection_time <= duration
             {
-                self.after(detection_time, Event::NodeHoldTimer { node, router, session });
+                self.schedule_in(detection_time, Event::NodeHoldTimer { node, router, session });
             }
         }
     }
@@ -159,14 +147,14 @@ impl World {
         let api = &mut self.nodes[node].api;
         api.cut_until = self.now + duration;
         api.requests_arrive = requests_arrive;
-        self.stall(node, duration);
+        self.stall_watches(node, duration);
     }
 
-    /// Leaves the watch half-open: it delivers nothing until it is restarted.
-    fn stall(&mut self, node: usize, duration: Ms) {
+    /// Leaves the watches half-open: they deliver nothing until they are restarted.
+    fn stall_watches(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
         host.stalled_until = host.stalled_until.max(self.now + duration);
         let until = host.stalled_until;
-        self.at(until, Event::Relist { node });
+        self.schedule_at(until, Event::Relist { node });
     }
 }

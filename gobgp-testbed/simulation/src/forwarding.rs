@@ -1,0 +1,165 @@
+//! Checks where the routers forward the VIP's traffic: to the newest leader, without loss during planned moves, and to
+//! the lease holder once all faults have ended.
+
+use vipcast::election::Leadership;
+use vipcast::election::fence::{DEFAULT_STEP, MARGIN};
+
+use crate::checker::{Holder, Invariant};
+use crate::clock::{Ms, millis};
+use crate::router::Route;
+use crate::routing::Destination;
+use crate::scenario::{Fabric, KUBE_VIP, NODES};
+use crate::world::World;
+
+/// How long the old leader may advertise after its successor's acknowledgement: 0.75 s, the watch lag and the clock
+/// drift.
+const OVERLAP: Ms = 850;
+/// The prepend count of the first leader.
+const FULL_PREPEND: u32 = (DEFAULT_STEP * MARGIN) as u32;
+
+impl World {
+    /// Checks a leader's report that its AS-path margin is exhausted, so that a stale route may be as short as its own.
+    pub(crate) fn check_fence_exhausted(&mut self, node: usize) {
+        // The response to its write may be so late that it does not lead yet.
+        if let Some(Holder { node: newest, term }) = self.checker.holder
+            && newest == node
+        {
+            self.checker.exhausted_term = Some(term);
+        }
+
+        // The margin covers the first leader and `MARGIN` successors, unless kube-vip or a lost record has used it up.
+        let has_full_margin =
+            !self.scenario.has_kube_vip && self.checker.has_kept_record() && self.scenario.fence_step.is_some();
+        if has_full_margin && self.checker.terms <= usize::from(MARGIN) + 1 {
+            let terms = self.checker.terms;
+            self.report_violation(
+                Invariant::NewestRouteWins,
+                format!("node-{node} reports its fence exhausted after {terms} terms"),
+            );
+        }
+    }
+
+    /// Checks that every router that has the newest leader's route uses it, as far as that is guaranteed.
+    pub(crate) fn check_best_paths(&mut self) {
+        let Some(Holder { node: newest, term }) = self.checker.holder else { return };
+        for index in 0..self.routers.len() {
+            let router = &self.routers[index];
+            let is_newest = |route: &Route| route.node == newest && route.term == term && !route.standby;
+            let Some(best) = router.best.and_then(|best| router.route(best)) else { continue };
+            if is_newest(&best) {
+                continue;
+            }
+
+            let direct = router.route(newest).filter(is_newest);
+            let mut all_routes = (0..router.neighbors.len()).filter_map(|slot| router.route(slot));
+            let Some(received) = direct.or_else(|| all_routes.find(is_newest)) else { continue };
+            if self.must_prefer(&received, direct.is_some(), &best) {
+                let description =
+                    format!("router {index} has a route from node {newest} in term {term}, but forwards to {best:?}");
+                self.report_violation(Invariant::NewestRouteWins, description);
+            }
+        }
+    }
+
+    /// Whether vipcast guarantees that a router prefers the `newest` leader's route to `other`. `is_direct` is set if
+    /// the router has that route from the node itself, because MED and LOCAL_PREF go no further.
+    fn must_prefer(&self, newest: &Route, is_direct: bool, other: &Route) -> bool {
+        if other.standby {
+            return true;
+        }
+
+        let is_ibgp = self.scenario.fabric == Fabric::Ibgp;
+        let compares_med = is_direct && self.scenario.asn(newest.node) == self.scenario.asn(other.node);
+        // kube-vip sends no MED, which counts as the best. On iBGP its LOCAL_PREF of 100 loses first.
+        if newest.node == KUBE_VIP {
+            return compares_med && !is_ibgp;
+        }
+        if other.node == KUBE_VIP {
+            return is_direct && is_ibgp;
+        }
+
+        // A leader whose clock has stopped may outlast the stale bound, after which the newest path is long again.
+        let may_prepend = self.scenario.fence_step.is_some() || self.scenario.has_mixed_as;
+        if may_prepend && newest.path_length > FULL_PREPEND && self.was_suspended(other.node) {
+            return false;
+        }
+        if self.is_path_fenced(newest.node, newest.term) {
+            return true;
+        }
+
+        // After the Lease was deleted or restored, terms rely on the wall clocks and prepend counts are lost.
+        let is_ordered_by_term = other.term < newest.term && !may_prepend;
+        compares_med && (self.checker.has_kept_record() || is_ordered_by_term)
+    }
+
+    /// Whether the node's clock has stopped, or its process was frozen, while routers may still have its routes.
+    fn was_suspended(&self, node: usize) -> bool {
+        let stale = millis(self.scenario.stale_route_time());
+        self.cannot_keep_deadline(node) || !self.nodes[node].clock.ran_since(self.now - stale)
+    }
+
+    /// Whether each leader's path is shorter than all stale ones.
+    fn is_path_fenced(&self, newest: usize, term: u64) -> bool {
+        let is_exhausted = self.checker.exhausted_term == Some(term);
+        newest != KUBE_VIP && self.scenario.fence_step.is_some() && !is_exhausted && self.checker.has_kept_record()
+    }
+
+    /// Checks that the lease has a holder, and that all traffic reaches it.
+    pub(crate) fn check_convergence(&mut self) {
+        let Some(Holder { node: newest, .. }) = self.checker.holder else {
+            self.report_violation(Invariant::Converges, "the lease has no holder".to_owned());
+            return;
+        };
+
+        let holds = match newest {
+            KUBE_VIP => self.kube_vip.candidate.leads(self.now),
+            node => matches!(self.leadership(node), Leadership::Held { .. }),
+        };
+        if !holds {
+            self.report_violation(
+                Invariant::Converges,
+                format!("node {newest} holds the lease but has no entitlement"),
+            );
+            return;
+        }
+        for router in 0..self.scenario.fabric.entry_points() {
+            let reached = self.forwarding_target(router);
+            if reached != Destination::Node(newest) {
+                let description = format!("node {newest} holds the lease, but router {router} forwards to {reached:?}");
+                self.report_violation(Invariant::Converges, description);
+                return;
+            }
+        }
+    }
+
+    /// Checks that traffic, once it is served, always reaches an owner, and that an old leader withdraws in time.
+    pub(crate) fn check_no_loss(&mut self) {
+        let blackholing_router = (0..self.scenario.fabric.entry_points())
+            .find(|&router| self.forwarding_target(router) == Destination::Nowhere);
+        // If the routes of two leaves tie at the spine, a leaf that loses its own route has none until the spine
+        // reacts.
+        let is_fenced = self.checker.holder.is_some_and(|holder| self.is_path_fenced(holder.node, holder.term));
+        let may_tie = self.scenario.fabric == Fabric::LeafSpine && !is_fenced;
+        match blackholing_router {
+            Some(router) if self.checker.was_served && !may_tie => {
+                self.report_violation(
+                    Invariant::Lossless,
+                    format!("router {router} does not forward to an owner of the VIP"),
+                );
+            }
+            Some(_) => {}
+            None => self.checker.was_served = true,
+        }
+
+        let is_overlap_over = self.checker.acknowledged_at.is_some_and(|at| self.now > at + OVERLAP);
+        if !is_overlap_over {
+            return;
+        }
+        if let Some(node) = (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].leads()) {
+            self.report_violation(
+                Invariant::Lossless,
+                format!("node-{node} still advertises after its successor took over"),
+            );
+        }
+    }
+}

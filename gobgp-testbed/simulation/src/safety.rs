@@ -1,0 +1,149 @@
+//! Checks that a node advertises only while it is entitled to, and that no two nodes serve the VIP at once.
+//!
+//! A leader's entitlement follows from its stored writes (see `lease_writes`), and that of a standby from the records
+//! that have reached it.
+
+use vipcast::election::record::Record;
+
+use crate::checker::{Invariant, MAX_WATCH_LAG, ROUNDING};
+use crate::clock::{Ms, millis};
+use crate::event::Event;
+use crate::lan::ArpState;
+use crate::node::Announcement;
+use crate::scenario::{KUBE_VIP, NODES, node_name};
+use crate::speaker::WATCHDOG_GRACE;
+use crate::world::World;
+
+/// How long a resumed process needs to run each of its tasks once.
+const RESUME_TIME: Ms = 50;
+
+impl World {
+    /// Checks that a node that advertises a route is entitled to.
+    pub(crate) fn check_advertisement(&mut self, node: usize, announcement: Announcement) {
+        let host = &self.nodes[node];
+        let now = host.clock.now(self.now);
+        let term = announcement.term;
+        if announcement.standby {
+            if host.standby_grant.is_none_or(|until| now >= until) {
+                self.report_violation(
+                    Invariant::AdvertisedOnlyIfEntitled,
+                    format!("node-{node} advertises a standby route without an entitlement"),
+                );
+            }
+            return;
+        }
+        if host.entitlement.is_none_or(|entitlement| now >= entitlement.until) {
+            self.report_violation(
+                Invariant::AdvertisedOnlyIfEntitled,
+                format!("node-{node} advertises in term {term} without an entitlement"),
+            );
+        }
+    }
+
+    /// Applies a record that has reached a node. A new record of another holder entitles it to a standby route.
+    pub(crate) fn entitle_standby(&mut self, node: usize, record: Option<&Record>) {
+        if !self.scenario.has_standby || self.nodes[node].elector.is_none() {
+            return;
+        }
+
+        let lease = &self.scenario.lease;
+        let host = &mut self.nodes[node];
+        let other = record.filter(|record| record.spec.holder().is_some_and(|holder| holder != node_name(node)));
+        let Some(record) = other else {
+            host.seen_record = None;
+            return;
+        };
+
+        let first_seen = match host.seen_record.take() {
+            Some((spec, first_seen)) if spec == record.spec => first_seen,
+            Some(_) | None => self.now,
+        };
+        host.seen_record = Some((record.spec.clone(), first_seen));
+
+        // A repeated record counts only soon after its first arrival, or during a fault: the elector may need a read
+        // to confirm a watch event, and responses may be late or lost.
+        let is_undisturbed = self.checker.object_fault_at.is_none() && self.now >= host.api.degraded_until;
+        if is_undisturbed && self.now > first_seen + MAX_WATCH_LAG + millis(lease.retry_period) * 2 {
+            return;
+        }
+
+        let duration = record.spec.duration().unwrap_or_default().max(lease.duration) + lease.retry_period;
+        let until = host.clock.now(self.now) + duration;
+        host.standby_grant = Some(until);
+        // There may be no other event when the deadline passes.
+        let end = host.clock.when(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
+        self.schedule_at(end, Event::CheckInvariants);
+    }
+
+    /// Checks that every process that can run has withdrawn its expired routes.
+    pub(crate) fn check_deadlines(&mut self) {
+        for node in 0..NODES {
+            let host = &self.nodes[node];
+            let now = host.clock.now(self.now);
+            let is_awake = self.now >= host.frozen_until + RESUME_TIME;
+            let is_unentitled =
+                host.entitlement.is_none_or(|entitlement| now >= entitlement.until + WATCHDOG_GRACE + ROUNDING);
+            let is_standby_over = host.standby_grant.is_none_or(|until| now >= until + WATCHDOG_GRACE + ROUNDING);
+            let leads_too_long = is_awake && host.leads() && is_unentitled;
+            let stands_by_too_long = is_awake && host.advertises_standby() && is_standby_over;
+
+            if leads_too_long {
+                self.report_violation(
+                    Invariant::WithdrawnByDeadline,
+                    format!("node-{node} still advertises after its entitlement expired"),
+                );
+            }
+            if stands_by_too_long {
+                self.report_violation(
+                    Invariant::WithdrawnByDeadline,
+                    format!("node-{node} advertises a standby route after its deadline"),
+                );
+            }
+        }
+    }
+
+    /// Whether the process cannot keep its deadline: it is frozen, or its clock has stopped since its last renewal.
+    pub(crate) fn cannot_keep_deadline(&self, node: usize) -> bool {
+        let host = &self.nodes[node];
+        self.now < host.frozen_until + RESUME_TIME
+            || host.entitlement.is_some_and(|entitlement| !host.clock.ran_since(entitlement.sent))
+    }
+
+    /// Checks that at most one node advertises as leader, apart from those that the design excuses.
+    pub(crate) fn check_single_advertiser(&mut self) {
+        let announcers = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
+        let count = announcers.clone().count() + usize::from(self.kube_vip.announces);
+        if count < 2 || self.is_after_object_fault() {
+            return;
+        }
+
+        let mut advertisers: Vec<usize> = announcers.collect();
+        if self.kube_vip.announces {
+            advertisers.push(KUBE_VIP);
+        }
+        self.report_violation(Invariant::SingleAdvertiser, format!("several nodes advertise: {advertisers:?}"));
+    }
+
+    fn counts_as_advertiser(&self, node: usize) -> bool {
+        self.nodes[node].leads() && !self.cannot_keep_deadline(node) && !self.has_handed_over(node)
+    }
+
+    /// In ARP mode the kernels count, whether or not their process runs. A stopped clock delays the address's expiry.
+    pub(crate) fn check_single_binding(&mut self) {
+        let owners: Vec<usize> = (0..NODES).filter(|&node| self.counts_as_owner(node)).collect();
+        if owners.len() > 1 && !self.is_after_object_fault() {
+            self.report_violation(Invariant::SingleBinding, format!("dual ownership: {owners:?}"));
+        }
+    }
+
+    fn counts_as_owner(&self, node: usize) -> bool {
+        let ArpState { bound_by, entitled_at, .. } = self.nodes[node].lan;
+        let has_handed_over = self.checker.handed_over_by.contains(&(node, bound_by));
+        self.has_address(node) && !has_handed_over && self.nodes[node].clock.ran_since(entitled_at)
+    }
+
+    /// Whether the record shows that this process has handed the lease over.
+    pub(crate) fn has_handed_over(&self, node: usize) -> bool {
+        self.checker.handed_over_by.contains(&(node, self.nodes[node].incarnation))
+    }
+}
