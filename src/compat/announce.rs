@@ -1,4 +1,7 @@
 //! Binds and advertises the desired VIPs.
+//!
+//! Preserves the released `vipcast::announce`. [`Announcer`] wraps the daemon's `announcer::Announcer`, and converts
+//! its channels and its backend.
 
 mod backends;
 mod deprecated;

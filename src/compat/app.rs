@@ -1,4 +1,6 @@
 //! The composition root.
+//!
+//! Preserves the released `vipcast::app`. It converts the configuration and calls `daemon::app`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,7 @@
 //! A TCP load balancer that proxies connections to healthy backends, typically the cluster's API servers.
+//!
+//! Preserves the released `vipcast::balance`. It re-exports `daemon::balance` under the released names, and converts
+//! `watch` channels.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Bidirectional Forwarding Detection (RFC 5880), single hop (RFC 5881) and multihop (RFC 5883).
+//!
+//! Preserves the released `vipcast::bfd` by re-exporting `protocols::bfd` under the released names.
 
 #[cfg(feature = "daemon")]
 mod service;

@@ -1,4 +1,7 @@
 //! The BGP speaker.
+//!
+//! Preserves the released `vipcast::bgp`. It re-exports `protocols::bgp` under the released names, and forwards each
+//! renamed method to its successor.
 
 pub mod adj_out;
 #[cfg(feature = "daemon")]

@@ -1,4 +1,6 @@
 //! Derives the control-plane VIP claims and their leases from the configuration.
+//!
+//! Preserves the released `vipcast::claims`. It converts the configuration and calls `ownership::claims`.
 
 use crate::compat::config::{Config, LeaseConfig};
 use crate::compat::convert::Released;

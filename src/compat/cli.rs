@@ -1,4 +1,7 @@
 //! The command-line interface.
+//!
+//! Preserves the released `vipcast::cli`. It re-exports `commands::cli` under the released names, and converts its
+//! `Action` to [`Request`].
 
 use std::ffi::OsString;
 

@@ -1,4 +1,7 @@
 //! Configuration parsing and validation.
+//!
+//! Preserves the released `vipcast::config`. It re-exports `settings` under the released names, and converts
+//! [`Config`], [`Facts`] and errors that were released as text.
 
 mod facts;
 mod validated;

@@ -1,4 +1,6 @@
 //! The control socket and HTTP endpoints.
+//!
+//! Preserves the released `vipcast::control`. It forwards to `daemon::control`, and converts the status document.
 
 #[cfg(feature = "daemon")]
 mod server;

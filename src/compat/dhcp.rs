@@ -1,4 +1,7 @@
 //! The DHCP client for control-plane VIPs and Service addresses.
+//!
+//! Preserves the released `vipcast::dhcp`. It re-exports `protocols::dhcp` under the released names, and forwards each
+//! renamed method.
 
 use std::net::IpAddr;
 use std::time::Duration;

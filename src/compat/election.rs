@@ -1,4 +1,7 @@
 //! Leader election on a Lease, compatible with client-go.
+//!
+//! Preserves the released `vipcast::election`. It re-exports `ownership::election` under the released names, and wraps
+//! the types whose shape has changed.
 
 pub mod candidates;
 mod deprecated;

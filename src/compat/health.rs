@@ -1,4 +1,7 @@
 //! Node health.
+//!
+//! Preserves the released `vipcast::health`, and forwards to `ownership::health`. [`Hearing`] converts to the daemon's
+//! `Connectivity`, [`Served`] to `Coverage`, and [`Ability`] to `ServingStatus`.
 
 mod deprecated;
 

@@ -1,4 +1,6 @@
 //! A read-only HTTP server for health probes, metrics and the status page.
+//!
+//! Preserves the released `vipcast::http` by re-exporting `daemon::http`.
 
 pub use crate::daemon::http::{Alive, Page, Pages, TEXT, serve};
 

@@ -1,4 +1,7 @@
 //! The Kubernetes client.
+//!
+//! Preserves the released `vipcast::kube`. It re-exports `integrations::kube` under the released names, and converts
+//! [`Settings`] to `EndpointSettings`.
 
 pub(super) mod adapter;
 mod etcd;

@@ -1,4 +1,4 @@
-//! The former path of [`crate::protocols::dns::Directory`].
+//! Preserves `vipcast::names`, the former path of [`crate::protocols::dns::Directory`].
 #![doc(hidden)]
 
 #[deprecated(note = "use vipcast::dns::Directory")]

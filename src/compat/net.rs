@@ -1,4 +1,7 @@
 //! Host networking.
+//!
+//! Preserves the released `vipcast::net`. It re-exports `host::net` under the released names, and forwards each renamed
+//! method.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;

@@ -1,4 +1,7 @@
 //! An in-memory compare-and-swap register, replicated to a majority of the nodes by Paxos without a log.
+//!
+//! Preserves the released `vipcast::paxos`. It re-exports `ownership::paxos` under the released names, and converts
+//! [`Reply`] and [`Step`], whose variants were renamed.
 
 #[cfg(feature = "daemon")]
 mod member;

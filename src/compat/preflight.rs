@@ -1,4 +1,7 @@
 //! `vipcast check`.
+//!
+//! Preserves the released `vipcast::preflight`. [`Inspection`] is the daemon's `PreflightReport`, and each method here
+//! forwards to its successor.
 
 use super::config::Config;
 use super::convert::Released as _;

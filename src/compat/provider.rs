@@ -1,4 +1,7 @@
 //! Sources of settings that are learned at run time.
+//!
+//! Preserves the released `vipcast::provider`. It re-exports `integrations::provider` under the released names, and
+//! converts channels and errors.
 
 #[cfg(feature = "daemon")]
 pub use crate::integrations::provider::Reported;
@@ -59,31 +62,31 @@ pub mod metal {
         /// # Errors
         /// If a failure affects all addresses.
         pub async fn assignments(&mut self, addresses: &[IpAddr]) -> Result<Assignments, Fault> {
-            let found = self.look_up(addresses).await?;
-            Ok(found
-                .into_iter()
-                .map(|(address, result)| (address, result.map_err(|error| error.to_string())))
-                .collect())
+            let mut assignments = Assignments::new();
+            for (address, result) in self.look_up(addresses).await? {
+                assignments.insert(address, result.map_err(|error| error.to_string()));
+            }
+            Ok(assignments)
         }
     }
 
     impl Fault {
         /// An error that requires operator action.
         #[must_use]
-        pub fn lasting(what: &str, why: &str) -> Self {
-            Self::permanent(what, why)
+        pub fn lasting(action: &str, reason: &str) -> Self {
+            Self::permanent(action, reason)
         }
 
         /// A transient error.
         #[must_use]
-        pub fn passing(what: &str, why: &str) -> Self {
-            Self::transient(what, why)
+        pub fn passing(action: &str, reason: &str) -> Self {
+            Self::transient(action, reason)
         }
 
         /// Classifies a non-2xx response. Redacts `token`, which the API may echo.
         #[must_use]
-        pub fn of_status(what: &str, status: u16, retry_after: Option<Duration>, body: &[u8], token: &str) -> Self {
-            Self::from_status(what, status, retry_after, body, token)
+        pub fn of_status(action: &str, status: u16, retry_after: Option<Duration>, body: &[u8], token: &str) -> Self {
+            Self::from_status(action, status, retry_after, body, token)
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Configuration reload.
+//!
+//! Preserves the released `vipcast::reload`. [`Remake`] converts to the daemon's `ConfigLoader`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! The controller for Services of type LoadBalancer.
+//!
+//! Preserves the released `vipcast::services`. It re-exports `controller` under the released names, and forwards each
+//! renamed method.
 
 mod state;
 #[cfg(feature = "daemon")]

@@ -1,4 +1,6 @@
 //! Signal handling.
+//!
+//! Preserves the released `vipcast::shutdown` by re-exporting `daemon::shutdown`.
 
 pub use crate::daemon::shutdown::{SignalStream, Signals, death_on_demand, die, hang_on_demand};
 

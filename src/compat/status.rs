@@ -1,4 +1,7 @@
 //! One snapshot of the node and its renderings.
+//!
+//! Preserves the released `vipcast::status`. It converts the released document to the daemon's `NodeStatus`, which
+//! `daemon::status` renders.
 
 pub mod document;
 

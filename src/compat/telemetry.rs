@@ -1,4 +1,6 @@
 //! Logging.
+//!
+//! Preserves the released `vipcast::telemetry` by forwarding to `daemon::telemetry`.
 
 pub use crate::daemon::telemetry::{init, set_level};
 

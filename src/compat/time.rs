@@ -1,4 +1,6 @@
 //! Instants and expiry times on CLOCK_BOOTTIME.
+//!
+//! Preserves the released `vipcast::time` by re-exporting `base::time`. [`Said`] is the daemon's `LogThrottle`.
 
 pub use crate::base::time::{FOREVER, Instant, LATE, LogThrottle as Said, Until, lifetime};
 

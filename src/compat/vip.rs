@@ -1,4 +1,7 @@
 //! The desired state.
+//!
+//! Preserves the released `vipcast::vip`. It re-exports the types of `base::vip` that are unchanged, and converts the
+//! others.
 
 mod claim;
 mod condition;

@@ -1,4 +1,7 @@
 //! The backends for ARP, routing tables and Elastic IPs.
+//!
+//! Preserves their released names in `vipcast::announce`. Each type wraps the backend or task in its field, and
+//! converts `watch` channels to the daemon's.
 
 use std::io;
 use std::time::Duration;
@@ -21,14 +24,19 @@ use crate::host::net::{self, Addresses, Links};
 pub struct Lans(ArpBackend);
 
 impl Lans {
-    /// Creates the backend with an announcer for the default interface.
+    /// Creates the backend with an announcer for the default `interface`.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub fn new(usual: &str, every: Duration, lease: Duration, links: watch::Receiver<Links>) -> io::Result<Self> {
+    pub fn new(
+        interface: &str,
+        garp_interval: Duration,
+        lease: Duration,
+        links: watch::Receiver<Links>,
+    ) -> io::Result<Self> {
         let (_, facts) = publish::channel(vip::Facts::default());
         let links = channel::import(links, Links::clone);
-        ArpBackend::open(usual, ArpSettings::new(every, lease, links), facts).map(Self)
+        ArpBackend::open(interface, ArpSettings::new(garp_interval, lease, links), facts).map(Self)
     }
 }
 

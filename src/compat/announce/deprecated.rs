@@ -1,4 +1,7 @@
-//! The parts of the announcer that only `c922dc6` exported.
+//! The parts of the announcer that only release `c922dc6` exported.
+//!
+//! Preserves them in `vipcast::announce`. Each is computed by the released `orders` and `Bgp`, and so by the daemon's
+//! announcer.
 
 #![allow(deprecated, reason = "the items of this module refer to each other")]
 

@@ -1,4 +1,7 @@
 //! The interface of advertisement backends.
+//!
+//! Preserves the released `vipcast::announce::Medium`, which the daemon calls `Backend`. `tell` is its `apply`, and
+//! `told` its `status`.
 
 use super::orders::from_directives;
 use super::{Orders, Told};
@@ -45,7 +48,8 @@ impl<A: Medium, B: Medium> Medium for (A, B) {
     fn told(&mut self) -> Option<Told> {
         let first = self.0.told().to_internal();
         let second = self.1.told().to_internal();
-        Released::from_internal(&CombinedStatus::new(Agreement::All).update(first.into_iter().chain(second)))
+        let combined = CombinedStatus::new(Agreement::All).update(first.into_iter().chain(second));
+        Released::from_internal(&combined)
     }
 
     async fn changed(&mut self) -> bool {

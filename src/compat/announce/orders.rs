@@ -1,4 +1,7 @@
 //! Computes what to advertise, bind and unbind.
+//!
+//! Preserves these parts of the released `vipcast::announce`. [`Order`] converts to the daemon's `Directive`, and
+//! [`View`] to `BoundAddresses`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

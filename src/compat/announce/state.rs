@@ -1,4 +1,7 @@
 //! The state that the announcer and its backends report.
+//!
+//! Preserves these parts of the released `vipcast::announce`. [`State`] converts to the daemon's `AnnouncerState`,
+//! [`Told`] to `BackendStatus`, and [`Audience`] to `Recipient`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,22 +56,22 @@ impl Released for Told {
     fn from_internal(internal: &BackendStatus) -> Self {
         Self {
             outstanding: internal.outstanding.iter().copied().collect(),
-            out: export(&internal.advertised),
+            out: to_btree_map(&internal.advertised),
             heard: internal.contested.iter().copied().collect(),
             audience: Released::from_internal(&internal.recipients),
-            untold: export(&internal.lan_errors),
-            remarks: export(&internal.warnings),
+            untold: to_btree_map(&internal.lan_errors),
+            remarks: to_btree_map(&internal.warnings),
         }
     }
 
     fn to_internal(&self) -> BackendStatus {
         BackendStatus {
             outstanding: self.outstanding.iter().copied().collect(),
-            advertised: import(&self.out),
+            advertised: to_keyed_map(&self.out),
             contested: self.heard.iter().copied().collect(),
             recipients: self.audience.to_internal(),
-            lan_errors: import(&self.untold),
-            warnings: import(&self.remarks),
+            lan_errors: to_keyed_map(&self.untold),
+            warnings: to_keyed_map(&self.remarks),
         }
     }
 }
@@ -90,7 +93,7 @@ impl Released for State {
     fn from_internal(internal: &AnnouncerState) -> Self {
         Self {
             bound: internal.bound.iter().copied().collect(),
-            failures: export(&internal.failures),
+            failures: to_btree_map(&internal.failures),
             told: Told::from_internal(&internal.backend),
         }
     }
@@ -98,16 +101,16 @@ impl Released for State {
     fn to_internal(&self) -> AnnouncerState {
         AnnouncerState {
             bound: self.bound.iter().copied().collect(),
-            failures: import(&self.failures),
+            failures: to_keyed_map(&self.failures),
             backend: self.told.to_internal(),
         }
     }
 }
 
-fn export<V: Clone>(map: &Map<Vip, V>) -> BTreeMap<Vip, V> {
+fn to_btree_map<V: Clone>(map: &Map<Vip, V>) -> BTreeMap<Vip, V> {
     map.clone().into_iter().collect()
 }
 
-fn import<V: Clone>(map: &BTreeMap<Vip, V>) -> Map<Vip, V> {
+fn to_keyed_map<V: Clone>(map: &BTreeMap<Vip, V>) -> Map<Vip, V> {
     map.clone().into_iter().collect()
 }

@@ -1,4 +1,7 @@
 //! Handles to the BFD thread and to its sessions.
+//!
+//! Preserves these parts of the released `vipcast::bfd`. [`Handle`] wraps the daemon's `SessionHandle`, and [`Status`]
+//! converts to `SessionStatus`.
 
 use std::io;
 

@@ -1,4 +1,7 @@
 //! The Adj-RIB-Out (RFC 4271 §3.2).
+//!
+//! Preserves the released `vipcast::bgp::adj_out`. Each method forwards to `protocols::bgp::adj_out`, and converts its
+//! route sets and maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! The BGP backend of the announcer.
+//!
+//! Preserves the released `vipcast::announce::Bgp`. It wraps the daemon's `BgpBackend`, and converts routes and peer
+//! status to `watch` channels.
 
 use std::collections::BTreeMap;
 

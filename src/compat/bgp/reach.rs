@@ -1,4 +1,6 @@
 //! Tests whether a peer is reachable.
+//!
+//! Preserves the released `vipcast::bgp::reach`. It calls the daemon's function of that name, and converts the result.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,9 @@
 //! The speaker and its handle.
+//!
+//! Preserves these parts of the released `vipcast::bgp` by wrapping those of `protocols::bgp`.
+//!
+//! The released API passes routes and peer status on `watch` channels, so both are copied. It also promises that a
+//! route is listed as outstanding before a peer can advertise it, which `StatusMirror` maintains across the copy.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -40,28 +45,35 @@ struct StatusMirror {
 }
 
 impl StatusMirror {
-    /// The copy lags behind the peers. So that it misses no advertisement, a connected peer lists each desired route
-    /// as outstanding before it has read it. No peer advertises an expired route.
+    /// Copies the current status, and wakes the receivers if it has changed.
     fn refresh(&self) {
+        // The snapshot is taken under the channel's lock, so that concurrent calls cannot publish an older one last.
         self.sink.send_if_modified(|published| {
-            // A status that is read after a route set covers all earlier route sets.
-            let desired = self.routes.get();
-            let unexpired = desired.routes.iter().filter(|(_, route)| !route.until(&desired.deadlines).is_over(now()));
-            let unexpired: Vec<_> = unexpired.map(|(prefix, _)| *prefix).collect();
-            let mut peers = BTreeMap::new();
-            for (key, internal) in self.source.get().iter() {
-                let mut peer = PeerStatus::from_internal(internal);
-                if peer.state >= StateName::OpenSent {
-                    let sendable = unexpired.iter().filter(|prefix| !internal.unsendable.contains_key(*prefix));
-                    peer.outstanding.extend(sendable);
-                }
-                peers.insert(key.clone(), peer);
-            }
-
+            let peers = self.snapshot();
             let is_changed = *published != peers;
             *published = peers;
             is_changed
         });
+    }
+
+    /// The status in the released type. The copy lags behind the peers. So that it misses no advertisement, a connected
+    /// peer lists each desired route as outstanding before it has read it. No peer advertises an expired route.
+    fn snapshot(&self) -> BTreeMap<PeerKey, PeerStatus> {
+        // A status that is read after a route set covers all earlier route sets.
+        let desired = self.routes.get();
+        let unexpired = desired.routes.iter().filter(|(_, route)| !route.until(&desired.deadlines).is_over(now()));
+        let unexpired: Vec<_> = unexpired.map(|(prefix, _)| *prefix).collect();
+
+        let mut peers = BTreeMap::new();
+        for (key, internal) in self.source.get().iter() {
+            let mut peer = PeerStatus::from_internal(internal);
+            if peer.state >= StateName::OpenSent {
+                let sendable = unexpired.iter().filter(|prefix| !internal.unsendable.contains_key(*prefix));
+                peer.outstanding.extend(sendable);
+            }
+            peers.insert(key.clone(), peer);
+        }
+        peers
     }
 
     /// Passes a route set to the peers. The caller's borrow blocks the next one until the status covers this one.

@@ -1,4 +1,7 @@
 //! The status of a peer.
+//!
+//! Preserves the released `vipcast::bgp::PeerStatus`. It converts to the daemon's type of that name, which has more
+//! fields and other collections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};

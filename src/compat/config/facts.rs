@@ -1,4 +1,6 @@
 //! The released form of the host facts, in which the error of a password file is text.
+//!
+//! Preserves `vipcast::config::Facts`, and converts it to `settings::HostFacts`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,7 +1,9 @@
 //! The released forms of a validated configuration. They lack the newer options, which get their defaults.
+//!
+//! Preserves `Config` and `Checked` in `vipcast::config`, and converts them to those of `settings`.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -12,6 +14,12 @@ use crate::settings::{
     LeaseStoreKind, LogConfig, MetalConfig, NamesConfig, PrefixLengths, Priority, ProviderConfig, RuntimeInputs,
     ServicesConfig, TableConfig,
 };
+
+// Defaults of the options that the released type lacks. A test compares them with the option table.
+const ARP_BURST_RATE: u32 = 2000;
+const KUBE_PROXY_HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10256);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+const HEARTBEAT_PORT: u16 = 7470;
 
 /// The validated configuration of the daemon.
 #[derive(Clone, Debug)]
@@ -186,7 +194,7 @@ impl Released for Config {
             drain_on_cordon: self.drain_on_cordon,
             log: self.log,
             kubernetes_addr: String::new(),
-            arp_burst_rate: 2000,
+            arp_burst_rate: ARP_BURST_RATE,
             graceful_restart: None,
             detects_path_fence: true,
             symmetric_return_path: false,
@@ -194,9 +202,9 @@ impl Released for Config {
             honors_exclude_label: false,
             shares_control_plane_vip: false,
             metallb_namespace: None,
-            kube_proxy_health: Some(([127, 0, 0, 1], 10256).into()),
-            heartbeat_interval: Some(Duration::from_millis(100)),
-            heartbeat_port: 7470,
+            kube_proxy_health: Some(KUBE_PROXY_HEALTH),
+            heartbeat_interval: Some(HEARTBEAT_INTERVAL),
+            heartbeat_port: HEARTBEAT_PORT,
             preserves_vip: false,
             services_holdover: true,
             services_lease: None,

@@ -1,4 +1,6 @@
 //! The released control server, which adapts a [`Node`] to the daemon's own server.
+//!
+//! Preserves these parts of `vipcast::control`. A [`Node`] converts to the daemon's `Controllable`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! The table of other candidates, built from their per-node Leases, and the expiry of its entries.
+//!
+//! Preserves the released `vipcast::election::candidates`. [`Table`] wraps the daemon's `CandidateTable`, and [`Note`]
+//! converts to `CandidateRecord`.
 
 use super::record::{MicroTime, Version};
 use super::{Candidate, Neighbour, Others};
@@ -78,7 +81,7 @@ impl Table {
     /// The healthy candidates, ordered by most routers, then by longest time healthy.
     #[must_use]
     pub fn others(&self, now: Instant) -> Others {
-        Others::of(self.0.others(now))
+        Others::from_candidates(self.0.others(now))
     }
 
     /// All unexpired candidates, with the health that they report.

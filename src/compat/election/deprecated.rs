@@ -1,4 +1,6 @@
-//! The accessors of the election that only `c922dc6` exported.
+//! The accessors of the election that only release `c922dc6` exported.
+//!
+//! Preserves them in `vipcast::election` by forwarding to the later release's methods.
 
 #![allow(deprecated, reason = "the tests call the deprecated methods")]
 

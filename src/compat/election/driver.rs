@@ -1,4 +1,8 @@
 //! The tasks of an election, which take Kubernetes endpoints and `watch` channels.
+//!
+//! Preserves these parts of the released `vipcast::election` by wrapping those of `ownership::election`.
+//! [`Circumstances`] converts to `ElectionInputs`, [`Heard`] to `CandidateOutputs`, and [`Order`] from
+//! `ShutdownCommand`.
 
 use std::io;
 use std::sync::Arc;
@@ -118,7 +122,7 @@ pub enum Order {
 }
 
 impl Order {
-    const fn of(command: &ShutdownCommand) -> Self {
+    const fn from_internal(command: &ShutdownCommand) -> Self {
         match *command {
             ShutdownCommand::Run => Self::Stand,
             ShutdownCommand::HandOver => Self::HandOver,
@@ -138,7 +142,7 @@ impl Releaser {
         let (command, command_rx) = publish::channel(ShutdownCommand::Run);
         let (handed_over, handed_over_rx) = watch::channel(false);
         let releaser = election::Releaser { command, handed_over: import(handed_over_rx, Clone::clone) };
-        (Self(releaser), export(command_rx, Order::of), handed_over)
+        (Self(releaser), export(command_rx, Order::from_internal), handed_over)
     }
 
     /// Stops campaigning and offers a held lease to a healthy candidate. Returns when the successor advertises, or when

@@ -1,4 +1,7 @@
 //! The leader election state machine.
+//!
+//! Preserves the released `vipcast::election::elector`. Each method forwards to the daemon's `Elector`, and converts
+//! its inputs and actions.
 
 mod types;
 
@@ -95,6 +98,6 @@ impl Elector {
 
     /// Returns the next queued action.
     pub fn poll_action(&mut self) -> Option<Action> {
-        self.0.poll_action().map(Action::of)
+        self.0.poll_action().map(Action::from_internal)
     }
 }

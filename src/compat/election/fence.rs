@@ -1,4 +1,7 @@
 //! AS path fencing.
+//!
+//! Preserves the released `vipcast::election::fence`. Each method forwards to `ownership::election::fence`, and
+//! converts its notices.
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    pub(super) const fn of(internal: fence::Notice) -> Self {
+    pub(super) const fn from_internal(internal: fence::Notice) -> Self {
         match internal {
             fence::Notice::Exhausted { clear_in } => Self::Spent { clear_in },
             fence::Notice::OtherAs { theirs, ours } => Self::OtherAs { theirs, ours },
@@ -80,12 +83,12 @@ impl Fence {
 
     /// Applies a confirmed write by this node in `term`.
     pub fn took(&mut self, now: Instant, term: u64, record: &Record) -> Vec<Notice> {
-        self.0.confirm(now, term, record).into_iter().map(Notice::of).collect()
+        self.0.confirm(now, term, record).into_iter().map(Notice::from_internal).collect()
     }
 
     /// Restores the full margin once all stale routes have expired.
     pub fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
-        self.0.handle_timeout(now).map(Notice::of)
+        self.0.handle_timeout(now).map(Notice::from_internal)
     }
 
     /// When [`Self::handle_timeout`] has something to do.

@@ -1,4 +1,6 @@
 //! Deprecated access to the member election through a Kubernetes client. The daemon does not use it.
+//!
+//! Preserves the released `vipcast::election::members` by presenting the daemon's `MemberStore` as an API server.
 
 use std::time::Duration;
 

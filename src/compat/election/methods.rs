@@ -1,4 +1,6 @@
 //! The released names of methods that have been renamed.
+//!
+//! Preserves them on types that `vipcast::election` re-exports. Each forwards to its successor.
 
 use super::elector::Event;
 use super::record::Notes;

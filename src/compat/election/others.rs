@@ -1,4 +1,7 @@
 //! What a node knows about the other candidates.
+//!
+//! Preserves these parts of the released `vipcast::election`. [`Others`] converts to the daemon's `OtherCandidates`,
+//! [`Neighbour`] to `OtherNode`, and [`Share`] to `LeaseSpread`.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +22,7 @@ pub struct Others {
 }
 
 impl Others {
-    pub(super) fn of(internal: OtherCandidates) -> Self {
+    pub(super) fn from_candidates(internal: OtherCandidates) -> Self {
         Self { fit: internal.healthy, are_unknown: internal.are_unknown }
     }
 
@@ -32,7 +35,7 @@ impl Released for Others {
     type Internal = OtherCandidates;
 
     fn from_internal(internal: &OtherCandidates) -> Self {
-        Self::of(internal.clone())
+        Self::from_candidates(internal.clone())
     }
 
     fn to_internal(&self) -> OtherCandidates {
@@ -83,6 +86,6 @@ impl Share<'_> {
     pub fn stand(&self, condition: &Condition, others: &Others) -> (Condition, Others) {
         let spread = LeaseSpread { lease: self.lease, eligible: self.able, node: self.node, is_held: self.is_held };
         let (condition, others) = spread.adjust(&condition.to_internal(), &others.to_internal());
-        (Condition::from_internal(&condition), Others::of(others))
+        (Condition::from_internal(&condition), Others::from_candidates(others))
     }
 }

@@ -1,4 +1,7 @@
 //! Derives what this node may announce from its leadership or, without an election, from its health.
+//!
+//! Preserves these parts of the released `vipcast::election`. [`Rule`] wraps the daemon's `AnnounceRule`, and converts
+//! its `Grant` to a [`Mandate`].
 
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ impl Rule {
 
     /// What this node may do.
     pub fn mandate(&mut self, now: Instant, leadership: &Leadership, fitness: Fitness, access: Access) -> Mandate {
-        Mandate::of(self.0.grant(now, leadership, fitness.into_internal(), access))
+        Mandate::from_grant(self.0.grant(now, leadership, fitness.into_internal(), access))
     }
 }
 
@@ -35,5 +38,5 @@ impl Rule {
 /// VIPs are kept until the first health check. With `fail_open`, an unhealthy node advertises a last-resort route.
 #[must_use]
 pub const fn without_election(fitness: Fitness, fail_open: bool) -> Mandate {
-    Mandate::of(election::without_election(fitness.into_internal(), fail_open))
+    Mandate::from_grant(election::without_election(fitness.into_internal(), fail_open))
 }

@@ -1,4 +1,6 @@
-//! The health constructors that only `c922dc6` exported.
+//! The health constructors that only release `c922dc6` exported.
+//!
+//! Preserves them in `vipcast::health` by forwarding to the later release's items.
 
 #![allow(deprecated, reason = "the tests call the deprecated methods")]
 

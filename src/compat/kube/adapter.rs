@@ -1,4 +1,7 @@
 //! Implements the deprecated exports that return a Kubernetes client for another store. The daemon does not use them.
+//!
+//! Preserves `Etcd::endpoints` and `election::members::endpoints`. It converts the daemon's `LeaseStore` to the
+//! released [`Store`], which [`leases`] presents as an API server.
 
 #![expect(deprecated, reason = "this module implements the deprecated exports")]
 
@@ -43,10 +46,12 @@ impl Etcd {
     }
 }
 
+/// Presents `store` as the API server `name`. `timeout` applies to each request.
 pub(in crate::compat) fn endpoint(name: &str, store: impl LeaseStore + 'static, timeout: Duration) -> Endpoint {
     leases::endpoint(name.to_owned(), Adapter { store: Arc::new(store), timeout })
 }
 
+/// The released [`Store`] on top of the daemon's, with Leases as JSON.
 #[derive(Clone)]
 struct Adapter {
     store: SharedStore,
@@ -54,6 +59,7 @@ struct Adapter {
 }
 
 impl Adapter {
+    /// Lists and watches the namespace that the key prefix `NAMESPACE/` names.
     fn events(&self, prefix: &str) -> BoxStream<'static, WatchUpdate<Lease>> {
         let scope = WatchScope { namespace: prefix.trim_end_matches('/').to_owned(), select: Selector::All };
         self.store.session("lease watch").watch(scope, self.timeout, publish::constant(WATCH_IDLE_TIMEOUT))
@@ -62,6 +68,7 @@ impl Adapter {
 
 impl Store for Adapter {
     async fn ready(&self) -> Result<(), BoxError> {
+        // Any read shows that the store answers, even one that finds nothing.
         self.get(String::new()).await.map(drop)
     }
 
@@ -76,7 +83,9 @@ impl Store for Adapter {
             Some(WatchUpdate::All { version, items }) => {
                 Ok((version, items.iter().map(|lease| json!(lease)).collect()))
             }
-            _ => Err("the watch did not start with a list".into()),
+            Some(WatchUpdate::New(_) | WatchUpdate::Changed(_) | WatchUpdate::Gone(_)) | None => {
+                Err("the watch did not start with a list".into())
+            }
         }
     }
 
@@ -89,7 +98,7 @@ impl Store for Adapter {
     }
 
     async fn watch(&self, prefix: String, _: u64) -> Result<BoxStream<'static, Result<Change, BoxError>>, BoxError> {
-        let changes = self.events(&prefix).map(|seen| match seen {
+        let changes = self.events(&prefix).map(|update| match update {
             WatchUpdate::All { items, .. } => items.iter().map(|lease| Change::Is(json!(lease))).collect(),
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => vec![Change::Is(json!(lease))],
             WatchUpdate::Gone(lease) => vec![Change::Gone(json!(lease))],

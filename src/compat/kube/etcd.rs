@@ -1,4 +1,5 @@
-//! Connection settings for the deprecated `Etcd::endpoints`. The etcd client is in `election::store::etcd`.
+//! Preserves the released `vipcast::kube::Etcd`, which its deprecated `endpoints` converts to the daemon's
+//! `EtcdConfig`.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,8 @@
 //! Deprecated: presents a caller's [`Store`] as a Kubernetes client.
 //!
-//! The daemon does not use this module; elections call `election::store` directly. It remains because the exported
-//! [`endpoint`] returns a [`Client`], which can only speak HTTP.
+//! Preserves the released `vipcast::kube::leases`. The daemon does not use it, because elections call their store
+//! directly. [`endpoint`] returns a [`Client`], which can only speak HTTP, so this module converts each request for a
+//! Lease to a call of the store.
 
 #![doc(hidden)]
 #![deprecated(note = "set `Config::register` instead; elections use the lease store directly")]
@@ -24,7 +25,7 @@ use tower::{BoxError, Service};
 use crate::integrations::kube::Endpoint;
 
 /// The API path of Leases.
-const PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/";
+const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/";
 
 /// Stores Leases as Kubernetes JSON documents, keyed by `NAMESPACE/NAME`.
 pub trait Store: Clone + Send + Sync + 'static {
@@ -62,7 +63,7 @@ pub enum Change {
 
 /// Presents the store as a named API server for Leases. It does not count as another node's API server.
 pub fn endpoint(name: String, store: impl Store) -> Endpoint {
-    Endpoint { name, client: Client::new(Leases(store), "default"), another: false }
+    Endpoint { name, client: Client::new(LeaseApi(store), "default"), another: false }
 }
 
 /// Sets a metadata field.
@@ -79,10 +80,11 @@ pub fn text(value: &Value, pointer: &str) -> String {
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
+/// The in-process API server behind the client. It serves `/readyz` and Leases.
 #[derive(Clone)]
-struct Leases<S>(S);
+struct LeaseApi<S>(S);
 
-impl<S: Store> Service<Request<Body>> for Leases<S> {
+impl<S: Store> Service<Request<Body>> for LeaseApi<S> {
     type Response = HttpResponse;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<HttpResponse, BoxError>>;
@@ -97,7 +99,7 @@ impl<S: Store> Service<Request<Body>> for Leases<S> {
     }
 }
 
-impl<S: Store> Leases<S> {
+impl<S: Store> LeaseApi<S> {
     async fn respond(&self, request: Request<Body>) -> Result<HttpResponse, BoxError> {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path();
@@ -110,7 +112,7 @@ impl<S: Store> Leases<S> {
             };
         }
 
-        let target = path.strip_prefix(PATH).and_then(|rest| rest.split_once("/leases"));
+        let target = path.strip_prefix(LEASES_PATH).and_then(|rest| rest.split_once("/leases"));
         let Some((namespace, name)) = target else {
             return error_response(StatusCode::NOT_FOUND, "NotFound", "only Leases are supported");
         };
@@ -122,7 +124,7 @@ impl<S: Store> Leases<S> {
             (&Method::GET, "") if query.is_watch => self.watch(prefix, query).await,
             (&Method::GET, "") => self.list(prefix, &query).await,
             (&Method::GET, name) => match self.0.get(prefix + name).await? {
-                Some(lease) => document(StatusCode::OK, &lease),
+                Some(lease) => json_response(StatusCode::OK, &lease),
                 None => error_response(StatusCode::NOT_FOUND, "NotFound", name),
             },
             (&Method::POST | &Method::PUT, _) => {
@@ -140,15 +142,15 @@ impl<S: Store> Leases<S> {
             "apiVersion": "coordination.k8s.io/v1", "kind": "LeaseList", "metadata": {"resourceVersion": version},
             "items": items,
         });
-        document(StatusCode::OK, &list)
+        json_response(StatusCode::OK, &list)
     }
 
     async fn write(&self, prefix: &str, lease: Value) -> Result<HttpResponse, BoxError> {
         let name = text(&lease, "/metadata/name");
         let is_new = text(&lease, "/metadata/resourceVersion").is_empty();
         match (self.0.write(format!("{prefix}{name}"), lease).await?, is_new) {
-            (Some(lease), true) => document(StatusCode::CREATED, &lease),
-            (Some(lease), false) => document(StatusCode::OK, &lease),
+            (Some(lease), true) => json_response(StatusCode::CREATED, &lease),
+            (Some(lease), false) => json_response(StatusCode::OK, &lease),
             (None, true) => error_response(StatusCode::CONFLICT, "AlreadyExists", &name),
             (None, false) => error_response(StatusCode::CONFLICT, "Conflict", &name),
         }
@@ -157,7 +159,7 @@ impl<S: Store> Leases<S> {
     async fn watch(&self, prefix: String, query: Query) -> Result<HttpResponse, BoxError> {
         let changes = self.0.watch(prefix, query.from).await?;
         let lines = changes.filter_map(move |change| {
-            let line = change.map(|change| query.line(change));
+            let line = change.map(|change| query.watch_event(change));
             std::future::ready(line.transpose())
         });
         let frames = lines.map(|line| line.map(|line| Frame::data(Bytes::from(line))));
@@ -186,6 +188,7 @@ impl Query {
                 "labelSelector" => {
                     parsed.label = value.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
                 }
+                // Timeouts, limits and bookmarks are not supported.
                 _ => {}
             }
         }
@@ -203,32 +206,30 @@ impl Query {
     }
 
     /// Formats a change as a Kubernetes watch event, if it matches the selectors.
-    fn line(&self, change: Change) -> Option<String> {
+    fn watch_event(&self, change: Change) -> Option<String> {
         let (kind, object) = match change {
+            Change::Is(lease) | Change::Gone(lease) if !self.selects(&lease) => return None,
             Change::Is(lease) => ("MODIFIED", lease),
             Change::Gone(lease) => ("DELETED", lease),
             // The client recovers by listing again.
-            Change::Forgotten(reason) => ("ERROR", status(StatusCode::GONE, "Expired", &reason)),
+            Change::Forgotten(reason) => ("ERROR", failure_status(StatusCode::GONE, "Expired", &reason)),
         };
-        if kind != "ERROR" && !self.selects(&object) {
-            return None;
-        }
         let event = json!({"type": kind, "object": object});
         Some(format!("{event}\n"))
     }
 }
 
-fn document(code: StatusCode, body: &Value) -> Result<HttpResponse, BoxError> {
+fn json_response(code: StatusCode, body: &Value) -> Result<HttpResponse, BoxError> {
     let body = Full::from(body.to_string()).map_err(BoxError::from).boxed_unsync();
     Ok(Response::builder().status(code).body(body)?)
 }
 
 fn error_response(code: StatusCode, reason: &str, message: &str) -> Result<HttpResponse, BoxError> {
-    document(code, &status(code, reason, message))
+    json_response(code, &failure_status(code, reason, message))
 }
 
 /// A Kubernetes error response.
-fn status(code: StatusCode, reason: &str, message: &str) -> Value {
+fn failure_status(code: StatusCode, reason: &str, message: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Status", "status": "Failure", "code": code.as_u16(), "reason": reason,
         "message": message, "metadata": {},

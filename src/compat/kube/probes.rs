@@ -1,4 +1,7 @@
 //! HTTP health checks.
+//!
+//! Preserves these parts of the released `vipcast::kube`. [`Asker`] wraps the daemon's `HttpProber`, [`Pulse`] wraps
+//! `BackendProber`, and [`Question`] converts to `ProbeTarget`.
 
 use std::path::PathBuf;
 

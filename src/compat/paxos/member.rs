@@ -1,4 +1,7 @@
 //! The local member of the election.
+//!
+//! Preserves these parts of the released `vipcast::paxos`. Each method forwards to the daemon's `Member`, and
+//! [`Trouble`] converts from `ProposalError`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,7 +34,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    const fn of(internal: ProposalError) -> Self {
+    const fn from_internal(internal: ProposalError) -> Self {
         match internal {
             ProposalError::Mismatch => Self::Differs,
             ProposalError::Contended => Self::Contended,
@@ -102,7 +105,7 @@ impl Member {
         wish: Wish<Value>,
         limit: Duration,
     ) -> Result<Option<Numbered<Value>>, Trouble> {
-        self.0.propose(name, wish, limit).await.map_err(Trouble::of)
+        self.0.propose(name, wish, limit).await.map_err(Trouble::from_internal)
     }
 
     /// The names of the registers that a majority knows.
@@ -110,7 +113,7 @@ impl Member {
     /// # Errors
     /// If no majority responds within `limit`.
     pub async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, Trouble> {
-        self.0.names(limit).await.map_err(Trouble::of)
+        self.0.names(limit).await.map_err(Trouble::from_internal)
     }
 
     /// Probes the other members and returns those that fail, with the error.

@@ -1,4 +1,7 @@
 //! The input and the result of reconciliation.
+//!
+//! Preserves these parts of the released `vipcast::services`. [`Host`] converts to the daemon's `HostState`,
+//! [`Verdict`] to `ServiceVerdict`, and [`Asked`] to `DesiredServices`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

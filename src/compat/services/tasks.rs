@@ -1,4 +1,7 @@
 //! The tasks that watch and write Services.
+//!
+//! Preserves these parts of the released `vipcast::services`. [`Writer`] converts to the daemon's `ServiceWriter`,
+//! [`Assigner`] to `Allocator`, and [`Leaser`] to `DhcpLeaser`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,7 @@
 //! The JSON document of `vipcast status`.
+//!
+//! Preserves the released `vipcast::status::document`. [`Status`] converts to the daemon's `NodeStatus`, which has more
+//! fields, and its parts are re-exported.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Requests to serve an address.
+//!
+//! Preserves `Claim` and `Nodes` in the released `vipcast::vip`. They convert to the daemon's types of the same names,
+//! which also cover placed addresses.
 
 use crate::base::vip::{self, Attributes, Interface, ObjectName, Owner, Vip};
 use crate::compat::convert::Released;

@@ -1,4 +1,7 @@
 //! The health of a node.
+//!
+//! Preserves these parts of the released `vipcast::vip`. [`Fitness`] converts to the daemon's `NodeHealth`, and
+//! [`Condition`] to its type of that name.
 
 use crate::base::vip::{self, NodeHealth};
 use crate::compat::convert::Released;

@@ -1,4 +1,6 @@
-//! The election results of `c922dc6`, which [`super::Mandate`] has replaced.
+//! The election results of release `c922dc6`, which [`super::Mandate`] has replaced.
+//!
+//! Preserves them in `vipcast::vip` as plain data. The daemon has no equivalent.
 
 #![allow(deprecated, reason = "the items of this module refer to each other")]
 

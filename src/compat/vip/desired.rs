@@ -1,4 +1,7 @@
 //! The VIPs to bind and advertise.
+//!
+//! Preserves these parts of the released `vipcast::vip`. [`Wish`] converts to the daemon's `DesiredVip`, and the other
+//! types to those of the same name in `base::vip`, which makes the decisions.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +34,13 @@ impl Facts {
 
     /// Replaces all claims of these owners, keeping the control plane's first. Returns whether anything changed.
     pub fn replace(&mut self, owners: fn(&Owner) -> bool, claims: Vec<Claim>) -> bool {
-        if self.claims.iter().filter(|claim| owners(&claim.owner)).eq(&claims) {
+        let current = self.claims.iter().filter(|claim| owners(&claim.owner));
+        if current.eq(&claims) {
             return false;
         }
         self.claims.retain(|claim| !owners(&claim.owner));
-        let at = if owners(&Owner::ControlPlane) { 0 } else { self.claims.len() };
-        self.claims.splice(at..at, claims);
+        let position = if owners(&Owner::ControlPlane) { 0 } else { self.claims.len() };
+        self.claims.splice(position..position, claims);
         true
     }
 
@@ -46,6 +50,7 @@ impl Facts {
         self.without_claims().leftovers(&claim.to_internal())
     }
 
+    /// Converts everything but the claims, for the queries that do not need them.
     fn without_claims(&self) -> vip::Facts {
         let grants = self.mandates.iter().map(|(nodes, mandate)| (nodes.to_internal(), mandate.to_internal()));
         vip::Facts {

@@ -1,4 +1,7 @@
 //! Tracks kernel address lifetimes and schedules their renewal.
+//!
+//! Preserves the released `vipcast::vip::Lifetimes`. It wraps the daemon's type of that name, and reduces a [`VipSet`]
+//! to its deadlines.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! What a node may do with the addresses of one lease.
+//!
+//! Preserves these parts of the released `vipcast::vip`. [`Mandate`] converts to the daemon's `Grant`, and [`Tenure`]
+//! to its type of that name.
 
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{self, Grant, Leftovers, Preference};
@@ -28,7 +31,7 @@ pub enum Mandate {
 }
 
 impl Mandate {
-    pub(in crate::compat) const fn of(grant: Grant) -> Self {
+    pub(in crate::compat) const fn from_grant(grant: Grant) -> Self {
         match grant {
             Grant::Advertise { until, term, tenure, preference } => {
                 Self::Speak { until, term, tenure: Tenure::from_internal(tenure), preference }
@@ -75,7 +78,7 @@ pub enum Tenure {
 }
 
 impl Tenure {
-    /// Released code marks holdover as a handover with the worst preference.
+    /// The released type has no variant for holdover, and expresses it as `Ending` with the worst preference.
     pub(super) fn to_internal(self, preference: Preference) -> vip::Tenure {
         match self {
             Self::First => vip::Tenure::First,
@@ -98,7 +101,7 @@ impl Released for Mandate {
     type Internal = Grant;
 
     fn from_internal(internal: &Grant) -> Self {
-        Self::of(*internal)
+        Self::from_grant(*internal)
     }
 
     fn to_internal(&self) -> Grant {

@@ -1,4 +1,7 @@
 //! The elector's inputs and outputs.
+//!
+//! Preserves their released variant names in `vipcast::election::elector`. Each enum converts, variant by variant, to
+//! or from the daemon's enum of the same name.
 
 use std::fmt;
 
@@ -194,26 +197,26 @@ impl WriteError {
 }
 
 impl Action {
-    pub(super) fn of(internal: elector::Action) -> Self {
+    pub(super) fn from_internal(internal: elector::Action) -> Self {
         match internal {
             elector::Action::Get { attempt } => Self::Get { attempt },
             elector::Action::Create { attempt, record } => Self::Create { attempt, record },
             elector::Action::Update { attempt, record } => Self::Update { attempt, record },
-            elector::Action::Report(event) => Self::Report(Event::of(event)),
+            elector::Action::Report(event) => Self::Report(Event::from_internal(event)),
         }
     }
 }
 
 impl Event {
-    fn of(internal: elector::Event) -> Self {
+    fn from_internal(internal: elector::Event) -> Self {
         match internal {
             elector::Event::BecameHolder { term } => Self::BecameHolder { term },
             elector::Event::TookOver { from } => Self::TookOver { from },
             elector::Event::Offered { to } => Self::Offered { to },
             elector::Event::HandingOver { to } => Self::HandingOver { to },
             elector::Event::HandedOver { to } => Self::HandedOver { to },
-            elector::Event::Fence(notice) => Self::Fence(Notice::of(notice)),
-            elector::Event::Lost(loss) => Self::Lost(Loss::of(loss)),
+            elector::Event::Fence(notice) => Self::Fence(Notice::from_internal(notice)),
+            elector::Event::Lost(loss) => Self::Lost(Loss::from_internal(loss)),
             elector::Event::DuplicateIdentity { instance } => Self::Twin { instance },
             elector::Event::DurationMismatch { theirs, ours } => Self::ConfigDiffers { record: theirs, ours },
             elector::Event::NewHolder { holder } => Self::NewHolder { holder },
@@ -241,7 +244,7 @@ impl Event {
 }
 
 impl Loss {
-    fn of(internal: elector::Loss) -> Self {
+    fn from_internal(internal: elector::Loss) -> Self {
         match internal {
             elector::Loss::Expired => Self::Expired,
             elector::Loss::Taken { by } => Self::Taken { by },
