@@ -124,12 +124,8 @@ pub(super) const FAST: &[Scenario] = &[
     },
     Scenario {
         name: "76-steady-blackout",
-        description: "lease 15/10/2: the fabric drops everything for 5 s, and a connection to the VIP survives",
-        run: Run::Cluster(no_failover::blackout),
-    },
-    Scenario {
-        name: "76-steady-pause",
-        description: "lease 15/10/2: the leader's VM pauses for 0.8 s, and nothing moves",
-        run: Run::Cluster(no_failover::pause),
+        description: "lease 15/10/2: nothing moves and a connection to the VIP survives when the leader's VM pauses \
+             for 0.8 s, or the fabric drops everything for 5 s",
+        run: Run::Cluster(no_failover::short_disruptions),
     },
 ];

@@ -21,21 +21,15 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         run: Run::Site(baseline::replaced_routes),
     },
     Scenario {
-        name: "42-sigterm-bird",
-        description: "three graceful leader shutdowns lose no ping or new connection; established connections are \
-             reset (BIRD)",
-        run: Run::Cluster(|cluster| causes::sigterm(cluster, Kind::Bird)),
+        name: "42-planned-bird",
+        description: "three graceful leader shutdowns and a drain lose no ping or new connection; established \
+             connections are reset, and the drain is recorded in the node's Lease (BIRD)",
+        run: Run::Cluster(|cluster| causes::planned(cluster, Kind::Bird)),
     },
     Scenario {
-        name: "42-sigterm-frr",
+        name: "42-planned-frr",
         description: "as above, with FRR",
-        run: Run::Cluster(|cluster| causes::sigterm(cluster, Kind::Frr)),
-    },
-    Scenario {
-        name: "42-drain",
-        description: "`vipcast drain` on the leader hands over without loss and is recorded in the node's Lease (BIRD \
-             and FRR)",
-        run: Run::Cluster(causes::drained),
+        run: Run::Cluster(|cluster| causes::planned(cluster, Kind::Frr)),
     },
     Scenario {
         name: "42-unfit",

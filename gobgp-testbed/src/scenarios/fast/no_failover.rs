@@ -119,23 +119,24 @@ impl Disruption {
     }
 }
 
-pub(super) fn blackout(cluster: &mut Cluster) -> Result<()> {
-    expect_no_move(cluster, &[Disruption::NodeLinks, Disruption::SpineLinks, Disruption::BothNetworks])
-}
-
-pub(super) fn pause(cluster: &mut Cluster) -> Result<()> {
-    expect_no_move(cluster, &[Disruption::LeaderPause; 3])
-}
+const DISRUPTIONS: [Disruption; 6] = [
+    Disruption::LeaderPause,
+    Disruption::LeaderPause,
+    Disruption::LeaderPause,
+    Disruption::NodeLinks,
+    Disruption::SpineLinks,
+    Disruption::BothNetworks,
+];
 
 /// With a lease of 15 s, the leader keeps the VIP and a connection survives each disruption.
-fn expect_no_move(cluster: &mut Cluster, disruptions: &[Disruption]) -> Result<()> {
+pub(super) fn short_disruptions(cluster: &mut Cluster) -> Result<()> {
     let racks = Racks::start(cluster, Layout { hold: HOLD, ..Layout::THREE_RACKS }, |spec| {
         setups::with_long_lease(spec).flag("bgpHoldTimer", HOLD).without("bgpKeepAliveInterval")
     })?;
     let leader = racks.wait_ready(cluster)?;
     let transitions = transitions(cluster)?;
 
-    for disruption in disruptions {
+    for disruption in DISRUPTIONS {
         let label = disruption.description();
         let mut connection = Echo::connect(&cluster.site.lab.client)?;
         let from = clock::now();

@@ -138,34 +138,26 @@ fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result
     })
 }
 
-/// Runs one handover with each router. Clients must not notice it.
-fn run_on_both_routers(cluster: &mut Cluster, cause: Cause) -> Result<()> {
-    for kind in [Kind::Bird, Kind::Frr] {
-        cluster.reset()?;
-        let impacts = cause.run(&mut HandoverFixture::build(cluster, kind)?)?;
-        for impact in &impacts {
-            impact.expect_none(kind)?;
-        }
-    }
-    Ok(())
-}
-
-/// `vipcast drain` on the leader: the node keeps running without VIPs, and is a candidate again after `undrain`.
-pub(super) fn drained(cluster: &mut Cluster) -> Result<()> {
-    run_on_both_routers(cluster, Cause::Drain)
+/// Hands over three times by SIGTERM and then by `vipcast drain`. A drained node keeps running without VIPs, and is a
+/// candidate again after `undrain`.
+pub(super) fn planned(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+    expect_unnoticed(cluster, kind, &[Cause::Sigterm, Cause::Sigterm, Cause::Sigterm, Cause::Drain])
 }
 
 /// The leader's API server is killed. The leader renews through another one until a healthy node has the VIPs.
 pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
-    run_on_both_routers(cluster, Cause::Unhealthy)
+    for kind in [Kind::Bird, Kind::Frr] {
+        cluster.reset()?;
+        expect_unnoticed(cluster, kind, &[Cause::Unhealthy])?;
+    }
+    Ok(())
 }
 
-/// Sends SIGTERM to the current leader, three times in a row.
-pub(super) fn sigterm(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+/// Runs one handover for each cause, behind a router of this kind. Clients must not notice any of them.
+fn expect_unnoticed(cluster: &mut Cluster, kind: Kind, causes: &[Cause]) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, kind)?;
-    for _ in 0..3 {
-        let impacts = Cause::Sigterm.run(&mut fixture)?;
-        for impact in &impacts {
+    for cause in causes {
+        for impact in cause.run(&mut fixture)? {
             impact.expect_none(kind)?;
         }
     }

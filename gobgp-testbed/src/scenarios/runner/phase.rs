@@ -53,8 +53,7 @@ const EXCLUSIVE: &[&str] = &[
     // BFD treats any 150 ms stall as a path failure.
     "30-bfd-pace",
     "31-bfd",
-    "42-drain",
-    "42-sigterm",
+    "42-planned",
     "46-standby-handover",
     "52-reload-lan",
     "70-lan-stopped",
