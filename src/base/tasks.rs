@@ -22,23 +22,23 @@ pub(crate) enum Error {
 
 /// Converts a task's return value into a result.
 pub(crate) trait TaskOutput {
-    fn outcome(self) -> Result<(), Error>;
+    fn into_result(self) -> Result<(), Error>;
 }
 
 impl TaskOutput for () {
-    fn outcome(self) -> Result<(), Error> {
+    fn into_result(self) -> Result<(), Error> {
         Ok(())
     }
 }
 
 impl TaskOutput for Infallible {
-    fn outcome(self) -> Result<(), Error> {
+    fn into_result(self) -> Result<(), Error> {
         match self {}
     }
 }
 
 impl<E: Into<Error>> TaskOutput for Result<(), E> {
-    fn outcome(self) -> Result<(), Error> {
+    fn into_result(self) -> Result<(), Error> {
         self.map_err(Into::into)
     }
 }
@@ -53,29 +53,30 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output: TaskOutput> + Send + 'static,
     ) -> AbortHandle {
-        self.0.spawn(async move { (name, task.await.outcome()) })
+        self.0.spawn(async move { (name, task.await.into_result()) })
     }
 
     /// Waits for a task to exit unexpectedly.
-    pub(crate) async fn ended(&mut self) -> Error {
+    pub(crate) async fn next_failure(&mut self) -> Error {
         match self.0.join_next().await {
             Some(Ok((name, Ok(())))) => Error::TaskEnded(name),
             Some(Ok((name, Err(Error::Io(error))))) => Error::TaskFailed(name, error),
             Some(Ok((_, Err(error)))) => error,
+            // A task that was aborted or has panicked does not return its name.
             Some(Err(_)) | None => Error::TaskEnded("unknown"),
         }
     }
 
     /// Aborts all tasks, which releases their resources, including the control socket file.
-    pub(crate) async fn end(mut self) {
+    pub(crate) async fn abort_all(mut self) {
         // A hung task must not block process exit.
         let _ = tokio::time::timeout(ABORT_TIMEOUT, self.0.shutdown()).await;
     }
 
-    /// Waits until `name` has ended, or none is left.
-    pub(crate) async fn end_of(&mut self, name: &'static str) {
-        while let Some(ended) = self.0.join_next().await {
-            if ended.is_ok_and(|(ended, _)| ended == name) {
+    /// Waits until the task `name` has exited, or none is left. The results of other tasks are discarded.
+    pub(crate) async fn wait_for_exit(&mut self, name: &'static str) {
+        while let Some(exit) = self.0.join_next().await {
+            if exit.is_ok_and(|(task_name, _)| task_name == name) {
                 return;
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::AnnouncerHandles;
+use super::announcing::AnnouncerHandles;
 use crate::announcer::{ElasticIpStatuses, return_path, speaker};
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
@@ -33,16 +33,20 @@ pub(super) struct Channels {
     pub(super) announcer: publish::Receiver<AnnouncerState>,
     pub(super) links: publish::Receiver<Links>,
     pub(super) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// The peers that MetalLB's BGPPeer objects declare, on their way from the controller to the speaker.
     declared_peers: publish::Sender<Vec<DeclaredPeer>>,
+    /// What the speaker reports back about those peers.
     peer_problems: publish::Receiver<PeerProblems>,
     /// The VIPs of the control plane.
     pub(super) vips: Vips,
     pub(super) drained: publish::Receiver<bool>,
+    /// The heartbeat failure detector.
     pub(super) liveness: Liveness,
 }
 
 /// The sources of the status apart from the controller, the elections and the health monitor.
 pub(super) struct OtherSources {
+    /// The local member, if the nodes elect a leader without Kubernetes or etcd.
     pub(super) member: Option<Member>,
     pub(super) balancers: Arc<[Balancer]>,
     pub(super) hooks: Option<publish::Receiver<Progress>>,

@@ -1,4 +1,13 @@
-//! Graceful shutdown: hand over, withdraw, unbind, release the leases.
+//! Graceful shutdown, in an order that never attracts traffic to a VIP that is no longer bound:
+//!
+//! 1. Hand the leases and Service addresses over to healthy nodes. This node serves until they do.
+//! 2. Withdraw the remaining routes and close the BGP sessions.
+//! 3. Unbind the VIPs, which no longer attract traffic.
+//! 4. Release the remaining leases, so that the next owner need not wait for them to expire.
+//! 5. Wait for the [`Cleanup`] that no other node depends on.
+//!
+//! Every step has a timeout, so that one that hangs does not prevent the others. With BGP Graceful Restart the routes
+//! and VIPs stay for the next process, and steps 3 and 5 are skipped.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,17 +15,18 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::task::AbortHandle;
 
-use crate::announcer::{ElasticIpStatuses, return_path};
+use super::cleanup::Cleanup;
+use crate::announcer::{restart, return_path};
 use crate::base::clock::{now, timeout_at};
 use crate::base::observed::AnnouncerState;
 use crate::base::publish;
 use crate::base::tasks::Tasks;
 use crate::base::vip::{Facts, Leftovers, Vip};
-use crate::daemon::hooks;
 use crate::ownership::election::groups::ElectionsHandle;
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement;
 use crate::protocols::bgp::SpeakerHandle;
+use crate::settings::Config;
 
 /// The Shutdown Communication sent to peers (RFC 9003).
 const SHUTDOWN_MESSAGE: &str = "vipcast is shutting down on this node";
@@ -25,24 +35,44 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for sending withdrawals and closing the sessions. It is short because a router that does not close its
 /// side uses all of it, while the next leader waits for the lease.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long the speaker task may take to exit after its own deadline.
+const SPEAKER_EXIT_MARGIN: Duration = Duration::from_millis(500);
 /// The base timeout for unbinding the VIPs.
 const UNBIND_TIMEOUT: Duration = Duration::from_millis(500);
 /// The additional time per VIP, because the kernel scans all addresses on each removal.
 const UNBIND_TIMEOUT_PER_VIP: Duration = Duration::from_millis(2);
-/// The timeout for unassigning the Elastic IPs that no successor has taken, after the lease is released.
-const DETACH_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout for releasing the leases. An unreleased lease expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for removing the Node labels.
-const UNLABEL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout for the loss hooks, after the leases are released.
-const HOOKS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a leader to stop naming this node as its only successor.
+/// The timeout for a leader to stop naming this node as its only successor, that is, as the only node that answers
+/// its heartbeats.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of the speaker task, which exits on request.
 pub(super) const SPEAKER_TASK: &str = "BGP speaker";
 
-/// The handles needed for shutdown.
+/// What BGP Graceful Restart (RFC 4724) preserves while vipcast restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GracefulRestart {
+    /// Nothing: all routes are withdrawn.
+    Off,
+    /// The routes at those of MetalLB's BGPPeers that enable it. The VIPs are unbound as usual.
+    Routes,
+    /// The routes and the bound VIPs, because vipcast's own configuration enables it.
+    RoutesAndVips,
+}
+
+impl GracefulRestart {
+    pub(super) fn of(config: &Config) -> Self {
+        if config.graceful_restart.is_some() {
+            Self::RoutesAndVips
+        } else if restart::is_allowed_for_declared_peers(config) {
+            Self::Routes
+        } else {
+            Self::Off
+        }
+    }
+}
+
+/// The handles on the running components that shutdown needs.
 pub(super) struct Daemon {
     pub(super) facts: publish::Sender<Facts>,
     pub(super) announcer: publish::Receiver<AnnouncerState>,
@@ -50,43 +80,32 @@ pub(super) struct Daemon {
     /// Stops configuration reloads.
     pub(super) reloader: AbortHandle,
     pub(super) elections: ElectionsHandle,
+    /// The heartbeat failure detector, which knows whether a leader relies on this node as its successor.
     pub(super) liveness: Liveness,
+    /// Placement spreads the Service addresses over the nodes. `None` if it is off.
     pub(super) placement: Option<placement::ShutdownHandle>,
-    /// Whether BGP Graceful Restart is enabled.
-    pub(super) may_restart: bool,
-    /// Whether any peer may have Graceful Restart, even if the addresses are unbound as usual.
-    pub(super) may_retain_routes: bool,
+    pub(super) graceful_restart: GracefulRestart,
     /// Removed last, once nothing attracts traffic.
     pub(super) return_path: Option<return_path::Handle>,
     pub(super) cleanup: Cleanup,
 }
 
-/// What is awaited after the leases are released, because the next leader does not depend on it.
-pub(super) struct Cleanup {
-    /// The state of the Elastic IPs, if they replace BGP.
-    pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
-    /// Whether all Node labels have been removed, if labelling is enabled.
-    pub(super) labels_removed: Option<publish::Receiver<bool>>,
-    pub(super) hooks: Option<hooks::Handle>,
-}
-
 impl Daemon {
-    /// Shuts down in order: hands leases over to healthy nodes, signals BGP graceful shutdown if configured, delivers
-    /// the withdrawals, sends Cease, unbinds, and releases the remaining leases. Leases are renewed until the sessions
-    /// close, and losing one withdraws its routes immediately.
-    pub(super) async fn drain(mut self, tasks: &mut Tasks) {
+    /// Runs the steps of the shutdown. Leases are renewed until the sessions close, and losing one withdraws its routes
+    /// immediately.
+    pub(super) async fn shut_down(mut self, tasks: &mut Tasks) {
         // A reload must not add VIPs or peers from here on.
         self.reloader.abort();
         self.hand_over().await;
 
         // A drained node must stop attracting traffic, so it does not use Graceful Restart.
-        let is_restarting = self.may_restart && !self.speaker.is_draining();
-        let retains_routes = self.may_retain_routes && !self.speaker.is_draining();
-        if is_restarting {
+        let graceful_restart = if self.speaker.is_draining() { GracefulRestart::Off } else { self.graceful_restart };
+        let keeps_vips = graceful_restart == GracefulRestart::RoutesAndVips;
+        if keeps_vips {
             tracing::info!(event = "graceful_restart", "leaving routes and addresses in place for the next process");
         }
-        self.close_sessions(tasks, retains_routes).await;
-        if is_restarting {
+        self.close_sessions(tasks, graceful_restart).await;
+        if keeps_vips {
             // The routers still send traffic here, so the addresses and Node labels stay.
             self.elections.release(now() + RELEASE_TIMEOUT).await;
             return;
@@ -118,18 +137,18 @@ impl Daemon {
         timeout_at(now() + SUCCESSOR_TIMEOUT, self.liveness.released()).await;
     }
 
-    /// Stops the speaker. With `retains_routes`, the routers that have Graceful Restart keep the routes.
-    async fn close_sessions(&mut self, tasks: &mut Tasks, retains_routes: bool) {
+    /// Stops the speaker, and waits until its task has exited.
+    async fn close_sessions(&mut self, tasks: &mut Tasks, graceful_restart: GracefulRestart) {
         let deadline = now() + CLOSE_TIMEOUT;
-        if retains_routes {
-            self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
-        } else {
+        if graceful_restart == GracefulRestart::Off {
             self.speaker.stop(SHUTDOWN_MESSAGE, deadline);
+        } else {
+            self.speaker.stop_for_restart(SHUTDOWN_MESSAGE, deadline);
         }
 
         // The speaker aborts the remaining sessions at its deadline. Failing that, process exit closes them.
-        let exit_deadline = deadline + self.speaker.graceful_shutdown() + UNBIND_TIMEOUT;
-        if timeout_at(exit_deadline, tasks.end_of(SPEAKER_TASK)).await.is_none() {
+        let exit_deadline = deadline + self.speaker.graceful_shutdown() + SPEAKER_EXIT_MARGIN;
+        if timeout_at(exit_deadline, tasks.wait_for_exit(SPEAKER_TASK)).await.is_none() {
             tracing::warn!(event = "shutdown_sessions_timeout", "timed out closing BGP sessions");
         }
     }
@@ -167,35 +186,5 @@ impl Daemon {
             event = "shutdown_unbind_timeout",
             "timed out removing VIPs; remove them with `ip address del`"
         );
-    }
-}
-
-impl Cleanup {
-    /// Each step has its own timeout, so that one that hangs does not skip the others.
-    async fn wait(mut self) {
-        // The next leader reassigns the address from any device.
-        if let Some(elastic_ips) = &mut self.elastic_ips {
-            let detached = elastic_ips.wait_for(|statuses| statuses.values().all(|status| status.here == Some(false)));
-            if timeout_at(now() + DETACH_TIMEOUT, detached).await.is_none() {
-                tracing::warn!(
-                    event = "shutdown_elastic_ip_timeout",
-                    "timed out releasing an Elastic IP; it stays assigned to this device"
-                );
-            }
-        }
-
-        if let Some(labels_removed) = &mut self.labels_removed {
-            let removed = labels_removed.wait_for(|is_removed| *is_removed);
-            if timeout_at(now() + UNLABEL_TIMEOUT, removed).await.is_none() {
-                tracing::warn!(event = "shutdown_labels_timeout", "timed out removing Node labels");
-            }
-        }
-
-        if let Some(hooks) = self.hooks {
-            let finished = hooks.finish();
-            if timeout_at(now() + HOOKS_TIMEOUT, finished).await.is_none() {
-                tracing::warn!(event = "shutdown_hooks_timeout", "timed out waiting for the loss hooks");
-            }
-        }
     }
 }

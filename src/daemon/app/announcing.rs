@@ -1,0 +1,90 @@
+//! Starts the announcer and the BGP speaker, which together bind and advertise the VIPs.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use futures::TryFutureExt as _;
+
+use super::Error;
+use super::identifier::choose_router_id;
+use super::shutdown::SPEAKER_TASK;
+use super::summary::log_start;
+use crate::announcer::backends::{self, Backends};
+use crate::announcer::{Announcer, ElasticIpStatuses, restart, speaker};
+use crate::base::observed::AnnouncerState;
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::time::Until;
+use crate::base::vip::{Facts, Vip};
+use crate::host::net::{FailureCount, Links, removals};
+use crate::protocols::bgp::{Speaker, SpeakerHandle};
+use crate::settings::Config;
+
+/// Handles to the announcer and its backends.
+pub(super) struct AnnouncerHandles {
+    /// Our BGP Identifier.
+    pub(super) router_id: Ipv4Addr,
+    /// Where virtual IPs are bound.
+    pub(super) interface: String,
+    pub(super) speaker: SpeakerHandle,
+    pub(super) links: publish::Receiver<Links>,
+    pub(super) state: publish::Receiver<AnnouncerState>,
+    pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
+    /// Whether no earlier process left a virtual IP bound.
+    pub(super) is_clean: bool,
+    /// Until when this node has stopped serving because it lost its heartbeats. It may resume, so unbinding does not
+    /// reset connections at once.
+    pub(super) fenced: publish::Sender<Option<Until>>,
+    pub(super) netlink_failures: FailureCount,
+}
+
+/// Starts the tasks that bind and announce VIPs according to `facts`.
+pub(super) async fn start_announcer(
+    tasks: &mut Tasks,
+    config: &Config,
+    vips: &[IpAddr],
+    facts: publish::Receiver<Facts>,
+) -> Result<AnnouncerHandles, Error> {
+    let addresses = backends::addresses(config).await?;
+    // Without a default route, interface detection falls back to loopback, where ARP reaches no other host.
+    if config.arp.is_some() && config.interface.is_none() && addresses.interface() == "lo" {
+        return Err(Error::NoLanInterface);
+    }
+
+    // These VIPs are still bound by an earlier process. The announcer adopts or removes them.
+    let leftover = addresses.leftovers(&vips.iter().copied().collect()).await?;
+    let leftover: BTreeSet<Vip> = leftover.into_iter().map(Vip::new).collect();
+    let is_clean = leftover.is_empty();
+
+    let fenced = addresses.fenced();
+    let netlink_failures = addresses.failures();
+    let router_id = choose_router_id(config, &addresses, vips).await?;
+    let interface = addresses.interface().to_owned();
+    log_start(config, &interface, router_id);
+
+    let (speaker, handle) = Speaker::new(speaker::settings(config, router_id))?;
+    let (links, host_addresses) = speaker::watch_links(tasks).await;
+    let Backends { backend, routes, moves: elastic_ips } =
+        backends::all(tasks, config, &addresses, &handle, links.clone(), facts.clone())?;
+    let policy = backends::bind_policy(config);
+    let (announcer, state) = Announcer::with_policy(addresses, leftover, policy, facts.clone(), backend, removals()?);
+    let speaker = restart::enable(tasks, speaker, config, &facts, &state, &routes);
+
+    tasks.spawn("announcer", announcer.run());
+    tasks.spawn(SPEAKER_TASK, speaker.run(routes, host_addresses).map_err(std::io::Error::other));
+    if let Some(lease) = config.election.clone() {
+        tasks.spawn("hold time check", speaker::warn_of_long_holds(handle.status(), lease, config));
+    }
+
+    Ok(AnnouncerHandles {
+        router_id,
+        interface,
+        speaker: handle,
+        links,
+        state,
+        elastic_ips,
+        is_clean,
+        fenced,
+        netlink_failures,
+    })
+}

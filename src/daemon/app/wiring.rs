@@ -1,0 +1,157 @@
+//! The composition root: starts each component and connects its channels. docs/architecture.md shows the data flow.
+//!
+//! The components share one [`Facts`] value. The configuration and the controller write the requested addresses to
+//! it, the elections and placement write what this node may do with them, and the announcer acts on both.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::Error;
+use super::announcing::{AnnouncerHandles, start_announcer};
+use super::channels::{Channels, OtherSources};
+use super::cleanup::Cleanup;
+use super::shutdown::{Daemon, GracefulRestart};
+use crate::announcer::return_path;
+use crate::base::clock::now;
+use crate::base::publish;
+use crate::base::tasks::Tasks;
+use crate::base::vip::Facts;
+use crate::controller;
+use crate::daemon::control::endpoints::serve_endpoints;
+use crate::daemon::control::running::RunningNode;
+use crate::daemon::reload::{ReloadInputs, ReloadTargets, Reloader, passwords};
+use crate::daemon::status::kube_events::EventRecorder;
+use crate::daemon::status::snapshot::Sources;
+use crate::daemon::status::{history, node_labels};
+use crate::daemon::{balance, hooks};
+use crate::host::net::FailureCount;
+use crate::integrations::kube::context::Kubernetes;
+use crate::integrations::kube::nodes::NodeWatch;
+use crate::ownership::claims;
+use crate::ownership::drain::{self, DrainControl, cordon};
+use crate::ownership::election::groups::ElectionsHandle;
+use crate::ownership::election::store;
+use crate::ownership::health::monitor;
+use crate::protocols::bgp::SpeakerHandle;
+use crate::settings::Config;
+
+/// Starts all components, each after those whose output it reads. Returns the handles that shutdown needs.
+pub(super) async fn start_components(
+    config: Config,
+    reload_inputs: ReloadInputs,
+    vips: publish::Sender<Vec<IpAddr>>,
+    nodes: &NodeWatch,
+    tasks: &mut Tasks,
+) -> Result<Daemon, Error> {
+    // The announcer binds and advertises whatever the other components write to `facts`.
+    vips.send(config.vip_addresses());
+    let facts = publish::Sender::new(initial_facts(&config));
+    let handles = start_announcer(tasks, &config, &config.vip_addresses(), facts.subscribe()).await?;
+
+    // Handles and channels that several components share.
+    let drain_control = DrainControl::new(config.control_socket.as_deref());
+    let drained = publish::Sender::new(drain_control.drains().get().is_effective);
+    let kubernetes = Kubernetes::connect(tasks, &config, vips.subscribe());
+    let api = kubernetes.as_ref();
+    let channels = Channels::new(tasks, &config, &handles, &facts, vips.subscribe(), drained.subscribe());
+    let router_id = handles.router_id;
+    let AnnouncerHandles { interface, speaker, state: announcer, elastic_ips, is_clean, netlink_failures, .. } =
+        handles;
+
+    // The targets of a reload. The reloader itself starts last.
+    let targets = ReloadTargets::new(&config, speaker.clone(), facts.clone(), vips, announcer.clone());
+    tasks.spawn("password file watcher", passwords::follow(targets.current.subscribe(), speaker.clone()));
+
+    // The inputs of ownership: the addresses of Services, this node's health and drain state, and the lease store.
+    let mut services = controller::task::start(tasks, &config, api, nodes, channels.for_controller(&facts), &interface);
+    let return_path = start_return_path(tasks, &config, &channels, &interface);
+    let conditions = monitor::watch(tasks, &config, services.listed(), channels.for_health(), &interface);
+    tasks.spawn("draining", drain::run(drain_control.drains(), speaker.clone(), drained));
+    let (store, member) = store::open(tasks, &config, api, &channels.vips, is_clean)?;
+    cordon::watch(tasks, &config, api, nodes, drain_control.drains());
+    let labels_removed = node_labels::watch(tasks, &config, api, channels.for_labels(services.desired.clone()));
+
+    // Ownership decides which addresses this node serves.
+    let store = store.map(|store| services.with_owners(&config, store));
+    let leases = services.leases.clone();
+    let elections =
+        ElectionsHandle::start(tasks, &config, &facts, store, leases, &conditions, channels.for_elections());
+    let placement =
+        services.placement.take().map(|setup| setup.start(tasks, conditions.for_services.clone(), &elections));
+
+    // Hooks, load balancers and the status only observe the components above.
+    let hooks = hooks::start(tasks, &config, facts.subscribe(), announcer.clone());
+    let others = OtherSources {
+        member,
+        balancers: balance::setup::start(tasks, &config, api, &channels.vips, &announcer),
+        hooks: hooks.as_ref().map(|hooks| hooks.progress.clone()),
+        elastic_ips: elastic_ips.clone(),
+        drains: drain_control.drains().subscribe(),
+        reload: targets.status.subscribe(),
+    };
+    let sources = channels.for_status(services, &elections, conditions, others);
+    serve_status(tasks, &config, sources, kubernetes, speaker.clone(), drain_control, netlink_failures);
+
+    let graceful_restart = GracefulRestart::of(&config);
+    let reloader =
+        tasks.spawn("configuration reloader", Reloader::new(reload_inputs, config, router_id, targets).run());
+    let cleanup = Cleanup { elastic_ips, labels_removed, hooks };
+    Ok(Daemon {
+        facts,
+        announcer,
+        speaker,
+        reloader,
+        elections,
+        liveness: channels.liveness,
+        placement,
+        graceful_restart,
+        return_path,
+        cleanup,
+    })
+}
+
+/// The initial facts, before any Service has been listed.
+fn initial_facts(config: &Config) -> Facts {
+    // Until the Services are listed, an address that an earlier process left may still be needed.
+    let is_incomplete = config.services.is_some();
+    Facts { control_plane: claims::of_control_plane(config).into(), is_incomplete, ..Facts::default() }
+}
+
+fn start_return_path(
+    tasks: &mut Tasks,
+    config: &Config,
+    channels: &Channels,
+    interface: &str,
+) -> Option<return_path::Handle> {
+    if !config.symmetric_return_path {
+        return None;
+    }
+    Some(return_path::start(tasks, channels.for_return_path(), interface, config.egress.fwmark_mask))
+}
+
+/// Starts the event history and the status endpoints.
+fn serve_status(
+    tasks: &mut Tasks,
+    config: &Config,
+    sources: Sources,
+    kubernetes: Option<Kubernetes>,
+    speaker: SpeakerHandle,
+    drain_control: DrainControl,
+    netlink_failures: FailureCount,
+) {
+    let recorder = kubernetes.map(|kubernetes| EventRecorder::new(config.node_name.clone(), kubernetes.notices));
+    let (log_tx, log) = history::channel();
+    tasks.spawn("event history", history::record_events(sources.clone(), log_tx, recorder));
+
+    let source = Arc::new(RunningNode {
+        started: now(),
+        sources,
+        log,
+        speaker,
+        drain_control,
+        netlink_failures,
+        config: config.clone(),
+    });
+    let endpoints = serve_endpoints(config, source);
+    tasks.spawn("status endpoints", endpoints);
+}
