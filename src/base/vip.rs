@@ -1,6 +1,11 @@
 //! The desired state: which VIPs this node should bind and advertise, and until when. Performs no I/O.
+//!
+//! The configuration and each Service state a [`Claim`] for every address that they need. The election, placement or
+//! the health check gives this node a [`Grant`], which says what it may do with a group of claims. [`Facts`] holds all
+//! claims and grants, and yields a [`DesiredVip`] for each address, which the announcer makes true.
 
 mod attributes;
+mod claim;
 mod condition;
 mod deadline;
 mod desired;
@@ -12,6 +17,8 @@ mod role;
 mod via;
 
 pub use attributes::{Attributes, PeerHost, Preference};
+pub(crate) use claim::{Claim, Nodes};
+pub use claim::{Interface, Owner};
 pub(crate) use condition::{Condition, NodeHealth};
 pub(crate) use deadline::{Deadline, Deadlines, GrantKey};
 pub(crate) use desired::{Announcement, DesiredVip, VipSet, desired_of};
@@ -26,7 +33,6 @@ pub(crate) use via::{Route, Via};
 
 use std::fmt;
 use std::net::IpAddr;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
@@ -95,108 +101,4 @@ impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
-}
-
-/// A request to serve an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Claim {
-    /// The address.
-    pub(crate) vip: Vip,
-    /// The source of the request.
-    pub(crate) owner: Owner,
-    /// Which nodes serve it.
-    pub(crate) nodes: Nodes,
-    /// The interface to bind on.
-    pub(crate) interface: Interface,
-    /// The configured route attributes.
-    pub(crate) attributes: Attributes,
-    /// Whether no node is known to have served the address before.
-    pub(crate) is_new: bool,
-    /// How it attracts traffic.
-    pub(crate) via: Via,
-    /// This node's share of the traffic in a weighted ECMP group: its number of ready endpoints.
-    pub(crate) weight: Option<NonZeroU32>,
-}
-
-impl Claim {
-    /// A control-plane claim with default settings.
-    pub(crate) fn new(vip: Vip, nodes: Nodes) -> Self {
-        let owner = Owner::ControlPlane;
-        let interface = Interface::Usual;
-        let attributes = Attributes::default();
-        Self { vip, owner, nodes, interface, attributes, is_new: false, via: Via::Flags, weight: None }
-    }
-}
-
-/// The source of a claim.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Owner {
-    /// The configuration, for the control plane.
-    ControlPlane,
-    /// This Service of type LoadBalancer.
-    Service(ObjectName),
-}
-
-impl Owner {
-    /// Whether it is the control plane.
-    #[must_use]
-    pub fn is_control_plane(&self) -> bool {
-        *self == Self::ControlPlane
-    }
-
-    /// Whether it is a Service.
-    #[must_use]
-    pub fn is_service(&self) -> bool {
-        !self.is_control_plane()
-    }
-}
-
-/// Which nodes serve a claim.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Nodes {
-    /// The holder of this lease.
-    Holder(ObjectName),
-    /// Every node with a healthy API server.
-    Healthy,
-    /// Every node that is not drained.
-    All,
-    /// The node that the plan names. This node's part is in the assignment.
-    Placed(Assignment),
-}
-
-impl Nodes {
-    /// Whether the plan decides.
-    pub(crate) const fn is_placed(&self) -> bool {
-        matches!(self, Self::Placed(_))
-    }
-
-    /// The lease, if there is one.
-    pub(crate) const fn lease(&self) -> Option<&ObjectName> {
-        match self {
-            Self::Holder(lease) => Some(lease),
-            Self::Healthy | Self::All | Self::Placed(_) => None,
-        }
-    }
-
-    /// The grant that governs these claims. All placed addresses with one role share a grant.
-    pub(crate) fn grant_key(&self) -> GrantKey {
-        match self {
-            Self::Holder(lease) => GrantKey::Lease(lease.clone()),
-            Self::Healthy => GrantKey::Healthy,
-            Self::All => GrantKey::All,
-            Self::Placed(assignment) => GrantKey::Role(assignment.role),
-        }
-    }
-}
-
-/// The interface on which a VIP is bound.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Interface {
-    /// The VIP is not bound; kube-proxy handles its traffic.
-    None,
-    /// The default interface, configured or detected.
-    #[default]
-    Usual,
-    /// The named interface.
-    Named(Arc<str>),
 }

@@ -33,11 +33,11 @@ impl LogThrottle {
     }
 }
 
-fn eq_ignoring_digits(one: &str, other: &str) -> bool {
+fn eq_ignoring_digits(left: &str, right: &str) -> bool {
     fn without_digits(text: &str) -> impl Iterator<Item = char> + '_ {
         text.chars().filter(|c| !c.is_ascii_digit())
     }
-    without_digits(one).eq(without_digits(other))
+    without_digits(left).eq(without_digits(right))
 }
 
 #[cfg(test)]

@@ -6,12 +6,16 @@ use super::{ObjectName, Role};
 use crate::base::keyed::Map;
 use crate::base::time::{Instant, Until};
 
-/// Identifies a grant.
+/// Identifies a grant by the group of claims that it covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum GrantKey {
+    /// The claims that the holder of this lease serves.
     Lease(ObjectName),
+    /// The claims that every node with a healthy API server serves.
     Healthy,
+    /// The claims that every node serves unless it is drained.
     All,
+    /// The placed addresses in which this node has this role.
     Role(Role),
 }
 

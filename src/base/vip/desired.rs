@@ -1,4 +1,6 @@
 //! Computes the VIPs to bind and advertise from claims and grants.
+//!
+//! An address can have several claims, for example if Services share it. The one with the strongest grant decides.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -105,12 +107,12 @@ impl DesiredVip {
     }
 }
 
-/// The VIPs of these owners to bind and advertise at `now`, and when that next changes. Visits every claim.
-pub(crate) fn desired_of(facts: &Facts, owners: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
+/// The VIPs of the selected owners to bind and advertise at `now`, and when that next changes. Visits every claim.
+pub(crate) fn desired_of(facts: &Facts, is_selected: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
     let mut vips = VipSet::new();
-    for claim in facts.claims().filter(|claim| owners(&claim.owner)) {
-        let rivals = facts.claims_of(claim.vip).filter(|rival| owners(&rival.owner));
-        vips.put(claim.vip, strongest(facts, rivals, now));
+    for claim in facts.claims().filter(|claim| is_selected(&claim.owner)) {
+        let competing = facts.claims_of(claim.vip).filter(|other| is_selected(&other.owner));
+        vips.put(claim.vip, strongest(facts, competing, now));
     }
     (vips, facts.next_end(now))
 }
@@ -131,12 +133,11 @@ impl Facts {
 
 /// Of several claims for one address, an advertisement beats a binding, and then the one that expires later wins.
 fn strongest<'a>(facts: &Facts, claims: impl Iterator<Item = &'a Claim>, now: Instant) -> Option<DesiredVip> {
-    let strength = |grant: Grant| (matches!(grant, Grant::Advertise { .. }), grant.until());
-
     let mut best: Option<(&Claim, Grant)> = None;
     for claim in claims.filter(|claim| !claim.via.is_routes()) {
         let grant = facts.grant(&claim.nodes);
-        if grant.is_active(now) && best.is_none_or(|(_, best_grant)| strength(best_grant) < strength(grant)) {
+        let is_stronger = best.is_none_or(|(_, best_grant)| strength(best_grant) < strength(grant));
+        if grant.is_active(now) && is_stronger {
             best = Some((claim, grant));
         }
     }
@@ -145,10 +146,22 @@ fn strongest<'a>(facts: &Facts, claims: impl Iterator<Item = &'a Claim>, now: In
     apply_grant(claim, grant)
 }
 
+/// Orders the grants that compete for one address. The fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Strength {
+    may_advertise: bool,
+    until: Option<Until>,
+}
+
+fn strength(grant: Grant) -> Strength {
+    Strength { may_advertise: matches!(grant, Grant::Advertise { .. }), until: grant.until() }
+}
+
 /// What `grant` allows for `claim`.
 fn apply_grant(claim: &Claim, grant: Grant) -> Option<DesiredVip> {
     match grant {
         Grant::Advertise { until, term, tenure, preference } => {
+            // The announcement refers to the grant's expiry, so that a renewal does not change it.
             let deadline = match until {
                 Until::At(_) => Deadline::Shared(claim.nodes.grant_key()),
                 Until::Forever => Deadline::Fixed(until),

@@ -1,4 +1,8 @@
 //! The claims and grants that determine which VIPs are bound and advertised.
+//!
+//! A [`Claim`] requests an address, and names the [`Nodes`] that may serve it. A [`Grant`] says what this node may do
+//! with all claims that name the same nodes. Each component writes its own fields of [`Facts`], and the announcer reads
+//! all of them.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -11,7 +15,8 @@ use crate::base::time::Instant;
 /// The claims of Services by address. Services that share an address have one claim each, the oldest first.
 pub(crate) type ServiceClaims = Map<Vip, Arc<[Claim]>>;
 
-/// The claims of the control plane, in the configured order. A configuration can list thousands.
+/// The claims of the control plane, in the configured order. A configuration can list thousands, so they are also
+/// indexed by address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ControlPlaneClaims {
     ordered: Arc<Vec<Claim>>,

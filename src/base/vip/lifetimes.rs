@@ -1,4 +1,8 @@
 //! Tracks kernel address lifetimes and schedules their renewal.
+//!
+//! ARP has no withdrawal, so a VIP is bound with a lifetime that ends before its lease does, even if vipcast has died.
+//! Lifetimes are whole seconds. They are extended as the lease is renewed, and once more shortly before it expires to
+//! use the last fraction of a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,8 @@
-//! Grants for placed addresses. One grant covers all addresses with the same role, so that a renewal of the member
-//! Lease changes a few values, however many addresses the node serves.
+//! Grants for the Service addresses that placement spreads over the nodes. See docs/design/placement.md.
+//!
+//! Placement stores the owner of each address in a *plan*. A node may serve its addresses while it renews one Lease of
+//! its own, the *member Lease*. Addresses are grouped by this node's [`Role`], and each role has one [`RoleGrant`].
+//! So a renewal changes a few values, however many addresses the node serves.
 
 use super::{Grant, Preference, Tenure};
 use crate::base::time::{Instant, Until};
@@ -9,12 +12,16 @@ use crate::base::time::{Instant, Until};
 pub(crate) enum Role {
     /// The plan gives the address to this node.
     Serve {
+        /// How an address conflict on the LAN is handled.
         tenure: Tenure,
         /// When the role ends even if the node keeps renewing its Lease.
         limit: Option<Instant>,
     },
     /// The owner has failed during an API outage, and this node serves the address in the owner's term.
-    Interim { is_defended: bool },
+    Interim {
+        /// Whether this node keeps the address if another host announces it while the outage lasts.
+        is_defended: bool,
+    },
     /// The address may be assigned to this node, so a binding from a previous process stays.
     Await,
     /// Another node owns the address; this node could serve it.
@@ -29,7 +36,7 @@ pub(crate) struct Assignment {
     pub(crate) role: Role,
     /// The term in which this node serves the address, or 0.
     pub(crate) term: u64,
-    /// The prepend count that the AS-path fence gives this term.
+    /// The number of AS path prepends that makes this term's route beat earlier ones, where MED is not compared.
     pub(crate) prepend: u8,
     /// Until when routers may have the route of a failed predecessor.
     pub(crate) stale_until: Option<Instant>,
@@ -79,6 +86,7 @@ impl RoleGrant {
 }
 
 impl Rank {
+    /// The path attributes for one address.
     fn preference(self, assignment: &Assignment) -> Preference {
         let own = Preference::of_term(assignment.term, assignment.prepend);
         match self {

@@ -1,0 +1,152 @@
+//! Merges the reports of several announcement backends, such as BGP and ARP, into one.
+
+use std::collections::BTreeSet;
+
+use super::BackendStatus;
+use crate::base::vip::Vip;
+
+/// How many of several backends must report a VIP as advertised, or as contested, for it to count.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Agreement {
+    /// Each backend handles every VIP.
+    All,
+    /// Each VIP is handled by one backend.
+    Any,
+}
+
+/// The state of several backends together. An update visits only the VIPs whose state has changed.
+#[derive(Debug)]
+pub(crate) struct CombinedStatus {
+    agreement: Agreement,
+    /// The state of each backend at the last update.
+    parts: Vec<BackendStatus>,
+    combined: BackendStatus,
+}
+
+impl CombinedStatus {
+    pub(crate) fn new(agreement: Agreement) -> Self {
+        Self { agreement, parts: Vec::new(), combined: BackendStatus::default() }
+    }
+
+    /// Combines the current states of the enabled backends. Returns `None` if there are none.
+    pub(crate) fn update(&mut self, parts: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
+        let mut parts: Vec<BackendStatus> = parts.into_iter().collect();
+        // Earlier states are matched by position, which is lost when a backend is enabled or disabled.
+        if parts.len() != self.parts.len() {
+            self.parts = vec![BackendStatus::default(); parts.len()];
+            self.combined = BackendStatus::default();
+        }
+        // A single backend needs no combining.
+        if parts.len() < 2 {
+            return parts.pop();
+        }
+
+        let pairs = parts.iter().zip(&self.parts);
+        let changed: BTreeSet<Vip> = pairs.flat_map(|(part, earlier)| part.changed_vips(earlier)).copied().collect();
+        self.parts = parts;
+        for vip in changed {
+            self.combine(vip);
+        }
+        Some(self.combined.clone())
+    }
+
+    /// Computes the combined state of one VIP.
+    fn combine(&mut self, vip: Vip) {
+        let parts = &self.parts;
+        let combined = &mut self.combined;
+
+        // Under `All`, a VIP is advertised only if every backend reports it in the same term.
+        let first_term = parts.iter().find_map(|part| part.advertised.get(&vip));
+        let term = match self.agreement {
+            Agreement::All if parts.iter().any(|part| part.advertised.get(&vip) != first_term) => None,
+            Agreement::All | Agreement::Any => first_term,
+        };
+        let is_contested = match self.agreement {
+            Agreement::All => parts.iter().all(|part| part.contested.contains(&vip)),
+            Agreement::Any => parts.iter().any(|part| part.contested.contains(&vip)),
+        };
+        combined.advertised.put(vip, term.copied());
+        combined.contested.put(vip, is_contested);
+
+        // One backend that may still attract traffic is enough to keep the VIP bound.
+        let is_outstanding = parts.iter().any(|part| part.outstanding.contains(&vip));
+        combined.outstanding.put(vip, is_outstanding);
+
+        let recipients = parts.iter().filter_map(|part| part.recipients.get(&vip));
+        let recipients: Vec<_> = recipients.map(Vec::as_slice).collect();
+        combined.recipients.put(vip, (!recipients.is_empty()).then(|| recipients.concat()));
+
+        let last_error = parts.iter().rev().find_map(|part| part.lan_errors.get(&vip));
+        combined.lan_errors.put(vip, last_error.cloned());
+
+        let warnings = parts.iter().filter_map(|part| part.warnings.get(&vip));
+        let warnings: Vec<_> = warnings.map(String::as_str).collect();
+        combined.warnings.put(vip, (!warnings.is_empty()).then(|| warnings.join("; ")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::base::observed::Recipient;
+    use crate::base::time::Instant;
+
+    fn vip(last: u8) -> Vip {
+        Vip::new([192, 0, 2, last].into())
+    }
+
+    #[test]
+    fn backends_of_the_same_vips_must_agree_but_interfaces_need_not() {
+        let first = BackendStatus {
+            outstanding: [vip(1)].into(),
+            advertised: [(vip(1), 7), (vip(2), 7), (vip(3), 7)].into(),
+            contested: [vip(1), vip(2)].into(),
+            warnings: [(vip(1), "a".to_owned())].into(),
+            ..BackendStatus::default()
+        };
+        let second = BackendStatus {
+            advertised: [(vip(1), 7), (vip(2), 8)].into(),
+            contested: [vip(1)].into(),
+            warnings: [(vip(1), "b".to_owned())].into(),
+            ..BackendStatus::default()
+        };
+        let combine = |agreement| CombinedStatus::new(agreement).update([first.clone(), second.clone()]);
+        let any = BackendStatus { warnings: [(vip(1), "a; b".to_owned())].into(), ..first.clone() };
+        let all = BackendStatus { advertised: [(vip(1), 7)].into(), contested: [vip(1)].into(), ..any.clone() };
+        assert_eq!([Agreement::Any, Agreement::All].map(combine), [Some(any), Some(all)]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 32, ..ProptestConfig::default() })]
+
+        #[test]
+        fn updates_agree_with_a_fresh_combination(
+            edits in prop::collection::vec((0..3_usize, 0..7, 0..3_u8, prop::option::of(0..2_u64)), 1..100),
+        ) {
+            let mut parts = vec![BackendStatus::default(); 3];
+            let mut count = 2;
+            let mut combined = [Agreement::All, Agreement::Any].map(CombinedStatus::new);
+            for (position, field, last, value) in edits {
+                let part = &mut parts[position];
+                let text = value.map(|value| value.to_string());
+                let since = Instant::from_boot(std::time::Duration::ZERO);
+                match field {
+                    0 => _ = part.outstanding.put(vip(last), value.is_some()),
+                    1 => _ = part.advertised.put(vip(last), value),
+                    2 => _ = part.contested.put(vip(last), value.is_some()),
+                    3 => _ = part.recipients.put(vip(last), text.map(|name| vec![Recipient { name, since }])),
+                    4 => _ = part.lan_errors.put(vip(last), text),
+                    5 => _ = part.warnings.put(vip(last), text),
+                    _ => count = position + 1,
+                }
+                for combined in &mut combined {
+                    let fresh = CombinedStatus::new(combined.agreement).update(parts[..count].to_vec());
+                    prop_assert_eq!(combined.update(parts[..count].to_vec()), fresh);
+                }
+            }
+        }
+    }
+}
