@@ -1,4 +1,7 @@
 //! The JSON document of `vipcast status`. Field names and values are a versioned interface. Pure.
+//!
+//! The `pub` types are also part of the released Rust API, so their field names cannot change. In those names, *fit*
+//! means healthy, *refused* means rejected, and a *mistake* is a configuration error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -100,7 +103,8 @@ pub(crate) struct NodeStatus {
 impl NodeStatus {
     /// Whether the node is ready. A drained node counts as ready, because waiting for it would never end.
     pub(crate) fn is_ready(&self) -> bool {
-        matches!(self.health.state.as_str(), "fit" | "unchecked" | "services-only" | "drained")
+        use health_state::{DRAINED, HEALTHY, SERVICES_ONLY, UNCHECKED};
+        matches!(self.health.state.as_str(), HEALTHY | UNCHECKED | SERVICES_ONLY | DRAINED)
     }
 
     /// Why the node is not ready, or `None` if it is.
@@ -116,12 +120,24 @@ impl NodeStatus {
     }
 }
 
+/// The values of [`HealthReport::state`] that the status sets or tests.
+pub(crate) mod health_state {
+    #[cfg(feature = "daemon")]
+    pub(crate) const WAITING: &str = "waiting";
+    pub(crate) const UNCHECKED: &str = "unchecked";
+    pub(crate) const HEALTHY: &str = "fit";
+    pub(crate) const DEGRADED: &str = "unheard";
+    pub(crate) const UNHEALTHY: &str = "unfit";
+    pub(crate) const SERVICES_ONLY: &str = "services-only";
+    pub(crate) const DRAINED: &str = "drained";
+}
+
 /// The term that text output uses for a value of [`HealthReport::state`].
 pub(crate) fn state_label(state: &str) -> &str {
     match state {
-        "fit" => "healthy",
-        "unfit" => "unhealthy",
-        "unheard" => "degraded",
+        health_state::HEALTHY => "healthy",
+        health_state::UNHEALTHY => "unhealthy",
+        health_state::DEGRADED => "degraded",
         other => other,
     }
 }
@@ -413,6 +429,13 @@ pub struct Peer {
     /// NOTIFICATION counts, by code and subcode.
     #[serde(default)]
     pub notifications: Counts,
+}
+
+impl Peer {
+    /// Whether the BGP session is up.
+    pub(crate) fn is_established(&self) -> bool {
+        self.state == "Established"
+    }
 }
 
 /// Message counters.

@@ -1,4 +1,8 @@
 //! The `failover` object of the status: how the leases that this node holds fail over. Pure.
+//!
+//! A leader exchanges heartbeats with its *successors*, which may take over as soon as those stop. A leader that loses
+//! its successors is *fenced*: it stops serving first. Without successors, other nodes wait for the lease to expire.
+//! See docs/design/failover.md.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +65,7 @@ impl Failover {
     }
 }
 
+/// Builds the object from the daemon's state.
 #[cfg(feature = "daemon")]
 mod summary {
     use std::collections::BTreeSet;

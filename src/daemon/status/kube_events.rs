@@ -1,29 +1,26 @@
 //! Records Kubernetes Events on this node's Node object and on the Leases that it holds.
+//!
+//! Each change between two observations of the node becomes a [`Notice`], which is an Event that has yet to be
+//! written. Notices are rate-limited by [`Topic`], and then queued for the Event writer.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+mod limiter;
 
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 
+use super::history::messages::{SessionMessages, address_problems, health_message, leadership_message};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 use crate::base::vip::{NodeHealth, ObjectName, Vip};
-use crate::daemon::status::history::{SessionMessages, address_problems, health_message, leadership_message};
 use crate::daemon::status::snapshot::Observation;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::ownership::election::Leadership;
 use crate::ownership::election::groups::ElectionState;
 use crate::ownership::liveness::Incident;
 use crate::protocols::bgp::PeerKey;
+use limiter::RateLimiter;
 
-/// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
-/// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
-const BURST: u32 = 5;
-const WINDOW: Duration = Duration::from_secs(600);
-const QUIET_PERIOD: Duration = Duration::from_secs(30);
-
-/// The key for rate limiting.
+/// What a notice is about. Each topic has its own rate limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Topic {
     Lease(ObjectName),
@@ -37,13 +34,13 @@ enum Topic {
 #[derive(Debug)]
 pub(crate) struct EventRecorder {
     node: String,
-    out: mpsc::Sender<Notice>,
+    queue: mpsc::Sender<Notice>,
     limiter: RateLimiter,
 }
 
 impl EventRecorder {
-    pub(crate) fn new(node: String, out: mpsc::Sender<Notice>) -> Self {
-        Self { node, out, limiter: RateLimiter::default() }
+    pub(crate) fn new(node: String, queue: mpsc::Sender<Notice>) -> Self {
+        Self { node, queue, limiter: RateLimiter::default() }
     }
 
     /// Sends new Events, and deferred ones that are due.
@@ -58,13 +55,13 @@ impl EventRecorder {
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
         for notice in due {
             // Drop the Event if the queue is full. The change is also logged.
-            let _ = self.out.try_send(Notice { occasion, ..notice });
+            let _ = self.queue.try_send(Notice { occasion, ..notice });
         }
     }
 
     /// When the next deferred Event is due.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.limiter.deferred.first().map(|(due, _)| *due)
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.limiter.next_due()
     }
 }
 
@@ -137,75 +134,10 @@ fn lease_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(
     notices
 }
 
-/// The rate limit state of each topic.
-#[derive(Debug, Default)]
-struct RateLimiter {
-    windows: BTreeMap<Topic, Window>,
-    /// When each window ends. All have the same length, so they end in the order in which they began.
-    ends: VecDeque<(Instant, Topic)>,
-    /// When each deferred notice is due.
-    deferred: BTreeSet<(Instant, Topic)>,
-}
-
-#[derive(Debug)]
-struct Window {
-    end: Instant,
-    /// The number of notices in this window, whether or not they were sent.
-    count: u32,
-    /// The latest deferred notice and its due time.
-    deferred: Option<(Instant, Notice)>,
-}
-
-impl RateLimiter {
-    /// Returns the notice if the rate limit allows it, and defers it otherwise.
-    fn admit(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
-        let window = self.windows.entry(topic.clone()).or_insert_with(|| {
-            self.ends.push_back((at + WINDOW, topic.clone()));
-            Window { end: at + WINDOW, count: 0, deferred: None }
-        });
-        window.count += 1;
-        if window.count <= BURST {
-            return Some(notice);
-        }
-
-        // Only the latest notice is kept, and each one restarts the quiet period.
-        let due = window.end.min(at + QUIET_PERIOD);
-        let superseded = window.deferred.replace((due, notice));
-        if let Some((previous_due, _)) = superseded {
-            self.deferred.remove(&(previous_due, topic.clone()));
-        }
-        self.deferred.insert((due, topic));
-        None
-    }
-
-    /// Returns the deferred notices that are due, and removes expired windows.
-    fn take_due(&mut self, at: Instant) -> Vec<Notice> {
-        let mut notices = Vec::new();
-        while self.deferred.first().is_some_and(|(due, _)| *due <= at)
-            && let Some((_, topic)) = self.deferred.pop_first()
-        {
-            if let Some(window) = self.windows.get_mut(&topic) {
-                notices.extend(window.take_deferred());
-            }
-        }
-        // No notice is due after the end of its window, so these have none left.
-        while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= at) {
-            self.windows.remove(&topic);
-        }
-        notices
-    }
-}
-
-impl Window {
-    fn take_deferred(&mut self) -> Option<Notice> {
-        let (_, notice) = self.deferred.take()?;
-        let text = format!("{} ({} similar events in ten minutes)", notice.text, self.count);
-        Some(Notice { text, ..notice })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::base::vip::Condition;
     use crate::ownership::election::groups::Elections;
@@ -247,22 +179,5 @@ mod tests {
         let healthy = observation(NodeHealth::Healthy, "");
         let unhealthy = observation(NodeHealth::Unhealthy, "503");
         assert_eq!(notices(&healthy, &unhealthy, "n1"), [(Topic::Health, notice)]);
-    }
-
-    #[test]
-    fn flapping_is_rate_limited() {
-        let notice = |n: u64| Notice::normal(Subject::node("n1"), "Fit", n.to_string());
-        let mut limiter = RateLimiter::default();
-        let sent = (0..9).filter_map(|n| limiter.admit(at(n), Topic::Health, notice(n))).collect::<Vec<_>>();
-        assert_eq!(sent, (0..5).map(notice).collect::<Vec<_>>());
-        assert_eq!(limiter.take_due(at(37)), []);
-        let deferred = |n, count| Notice { text: format!("{n} ({count} similar events in ten minutes)"), ..notice(n) };
-        assert_eq!(limiter.take_due(at(38)), [deferred(8, 9)]);
-        assert_eq!(limiter.admit(at(590), Topic::Health, notice(9)), None);
-        assert_eq!(limiter.take_due(at(599)), []);
-        assert_eq!(limiter.take_due(at(600)), [deferred(9, 10)]);
-        assert_eq!(limiter.admit(at(601), Topic::Health, notice(10)), Some(notice(10)));
-        assert_eq!(limiter.take_due(at(1201)), []);
-        assert!(limiter.windows.is_empty() && limiter.ends.is_empty() && limiter.deferred.is_empty());
     }
 }

@@ -1,21 +1,28 @@
 //! Renders the status as Prometheus metrics. The `kube_vip` metrics keep existing dashboards working.
+//!
+//! Nothing is kept between scrapes: each one fills a new registry from the status document. docs/monitoring.md lists
+//! the metrics.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod balancers;
+mod features;
+mod leases;
+mod node;
+mod peers;
+mod vips;
 
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, Result, TextEncoder};
 
-use super::document::{BUILD, Balancer, BalancerServer, Counts, Leadership, NodeStatus, Peer, Role, Vip};
-use super::events::EventKind;
-use super::failover::{Detection, Failover};
+use super::document::NodeStatus;
 use super::process;
-use super::service_features::ServiceFeatures;
-use crate::daemon::telemetry;
+use balancers::add_balancers;
+use features::{add_failover, add_features};
+use leases::{add_leases, reported_leases};
+use node::{add_dropped_lines, add_node};
+use peers::add_peers;
+use vips::{add_active_services, add_served, add_vips};
 
 /// The maximum number of VIPs, and of leases, with their own series. Control-plane VIPs come first; totals include all.
 const MAX_SERIES: usize = 1000;
-/// The prefixes of kube-vip's session state labels. Older releases use none.
-const SESSION_STATE_PREFIXES: [&str; 2] = ["", "SESSION_STATE_"];
-const SESSION_STATES: [&str; 6] = ["IDLE", "CONNECT", "ACTIVE", "OPENSENT", "OPENCONFIRM", "ESTABLISHED"];
 
 /// Renders the Prometheus text format.
 pub(crate) fn render(status: &NodeStatus) -> String {
@@ -39,13 +46,14 @@ pub(crate) fn render(status: &NodeStatus) -> String {
     TextEncoder::new().encode_to_string(&all).unwrap_or_default()
 }
 
-/// A value with its labels.
+/// The label values of one series, in the order of the label names, and its value.
 type Sample = (Vec<String>, f64);
 
 /// The metrics of one scrape.
 pub(super) struct Scrape(Registry);
 
 impl Scrape {
+    /// Adds a gauge with these label names.
     pub(super) fn gauge(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let gauge = GaugeVec::new(Opts::new(name, help), labels).and_then(|gauge| {
             for (labels, value) in samples {
@@ -58,6 +66,7 @@ impl Scrape {
         log_failure(name, gauge);
     }
 
+    /// Adds a counter with these label names. Samples with the same label values are added up.
     pub(super) fn counter(&self, name: &str, help: &str, labels: &[&str], samples: impl IntoIterator<Item = Sample>) {
         let counter = CounterVec::new(Opts::new(name, help), labels).and_then(|counter| {
             for (labels, value) in samples {
@@ -86,346 +95,6 @@ fn log_failure(name: &str, result: Result<()>) {
     }
 }
 
-fn add_dropped_lines(scrape: &Scrape) {
-    let dropped = [(vec![], total(telemetry::dropped_lines()))];
-    scrape.counter(
-        "vipcast_log_lines_dropped_total",
-        "Log lines dropped because stderr was not writable.",
-        &[],
-        dropped,
-    );
-}
-
-fn add_node(scrape: &Scrape, status: &NodeStatus) {
-    let NodeStatus { vipcast, node, health, drain, configuration, services, event_counts, netlink_failures, .. } =
-        status;
-    let build = [vipcast.as_str(), BUILD, node].map(str::to_owned).to_vec();
-    scrape.gauge(
-        "kube_vip_build_info",
-        "Version and build information.",
-        &["version", "build", "node"],
-        [(build, 1.0)],
-    );
-
-    let state = (vec![health.state.clone()], 1.0);
-    scrape.gauge("vipcast_node_state", "1 for the node's current health state.", &["state"], [state]);
-    scrape.scalar("vipcast_node_drained", "Whether this node is drained or draining.", flag(drain.drained));
-
-    let refused = flag(configuration.refused.is_some());
-    scrape.scalar("vipcast_configuration_refused", "Whether the last configuration reload failed.", refused);
-    let refused = services.iter().filter(|service| !service.refused.is_empty()).count();
-    scrape.scalar("vipcast_services_refused", "Number of Services with a rejected address or setting.", count(refused));
-
-    let failures = [(vec![], total(*netlink_failures))];
-    scrape.counter("vipcast_netlink_failures_total", "Number of failed netlink requests.", &[], failures);
-
-    // Export zeros from the start, so that the first event of each kind shows as an increase.
-    let events = EventKind::ALL.map(|kind| {
-        let number = event_counts.get(&kind).copied().unwrap_or_default();
-        (vec![kind.name().to_owned()], total(number))
-    });
-    scrape.counter("vipcast_events_total", "Number of status events, by kind.", &["kind"], events);
-}
-
-fn add_failover(scrape: &Scrape, failover: &Failover) {
-    let is_slow = failover.leases > 0 && failover.mode == Detection::LeaseTimer && failover.heartbeats;
-    let help = "Whether this node holds a lease that no successor monitors, although heartbeats are on.";
-    scrape.scalar("vipcast_failover_degraded", help, flag(is_slow));
-    let help = "Number of nodes that monitor this node by heartbeats.";
-    scrape.scalar("vipcast_failover_successors", help, count(failover.successors.len()));
-    scrape.scalar(
-        "vipcast_holdover",
-        "Whether this node serves addresses without a valid lease.",
-        flag(failover.holdover),
-    );
-
-    let counts = failover.counts.iter().map(|(kind, number)| (vec![kind.clone()], total(*number)));
-    scrape.counter("vipcast_failover_events_total", "Number of failover events, by kind.", &["kind"], counts);
-}
-
-fn add_features(scrape: &Scrape, status: &NodeStatus) {
-    if let Some(features) = &status.service_features {
-        add_service_features(scrape, features);
-    }
-
-    if let Some(priority) = &status.priority {
-        scrape.scalar(
-            "vipcast_node_priority",
-            "This node's priority for the control-plane VIP.",
-            priority.value.into(),
-        );
-        let help = "Whether this leader is waiting to hand over to a node with a higher priority.";
-        scrape.scalar("vipcast_failback_pending", help, flag(priority.failback.is_some()));
-    }
-
-    if let Some(hooks) = &status.hooks {
-        let attempts = hooks.attempts.iter().flat_map(|(event, counts)| {
-            counts.iter().map(move |(result, number)| (vec![event.clone(), result.clone()], total(*number)))
-        });
-        let help = "Number of attempts to run a hook, by event and result.";
-        scrape.counter("vipcast_hook_attempts_total", help, &["event", "result"], attempts);
-        scrape.scalar("vipcast_hooks_pending", "Number of hooks that are running or waiting.", count(hooks.pending));
-        scrape.scalar(
-            "vipcast_hooks_failing",
-            "Number of VIPs whose hook failed at its last attempt.",
-            count(hooks.failing.len()),
-        );
-    }
-}
-
-fn add_service_features(scrape: &Scrape, features: &ServiceFeatures) {
-    let pods = features.egress.iter().take(MAX_SERIES).map(|egress| {
-        let labels = vec![egress.service.clone(), egress.address.clone().unwrap_or_default(), egress.state.clone()];
-        (labels, count(egress.pods))
-    });
-    let help = "Number of pods whose egress this node handles, by Service, address and state.";
-    scrape.gauge("vipcast_egress_pods", help, &["service", "address", "state"], pods);
-    scrape.scalar(
-        "vipcast_service_vlans",
-        "Number of requested VLAN interfaces that this node has.",
-        count(features.vlans.len()),
-    );
-
-    let help = "Number of problems with egress, VLANs and conntrack flushes on this node.";
-    scrape.scalar("vipcast_service_feature_problems", help, count(features.problems.len()));
-
-    let help = "Number of stale conntrack entries deleted.";
-    let deleted = total(features.conntrack_entries_deleted);
-    scrape.counter("vipcast_conntrack_entries_deleted_total", help, &[], [(vec![], deleted)]);
-}
-
-fn add_balancers(scrape: &Scrape, balancers: &[Balancer]) {
-    let labels = ["port", "server"];
-
-    let ready = backend_samples(balancers, |server| flag(server.ready));
-    scrape.gauge("vipcast_balancer_server_ready", "Whether the backend is ready for connections.", &labels, ready);
-
-    let open = backend_samples(balancers, |server| total(server.open));
-    scrape.gauge("vipcast_balancer_connections", "Open connections to the backend.", &labels, open);
-
-    let connections = backend_samples(balancers, |server| total(server.total));
-    let help = "Total connections forwarded to the backend.";
-    scrape.counter("vipcast_balancer_connections_total", help, &labels, connections);
-
-    let failures = backend_samples(balancers, |server| total(server.failures));
-    let help = "Failed connection attempts to the backend.";
-    scrape.counter("vipcast_balancer_failures_total", help, &labels, failures);
-}
-
-fn backend_samples(balancers: &[Balancer], value: fn(&BalancerServer) -> f64) -> Vec<Sample> {
-    let mut samples = Vec::new();
-    for balancer in balancers {
-        for server in &balancer.servers {
-            samples.push((vec![balancer.port.to_string(), server.address.clone()], value(server)));
-        }
-    }
-    samples
-}
-
-/// The leases that get their own series.
-fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
-    let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
-    // Held leases come first, because only the leader reports the term.
-    leases.sort_by_key(|lease| lease.role != Role::Holder);
-    leases.truncate(MAX_SERIES);
-    leases
-}
-
-fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
-    let held = leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
-    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
-
-    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], total(lease.changes)));
-    let help = "Number of leader changes observed.";
-    scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
-
-    let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], total(lease.handovers)));
-    let help = "Number of times this node acquired the lease by handover.";
-    scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
-
-    let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], 1.0)));
-    scrape.gauge(
-        "vipcast_lease_holder",
-        "The current lease holder, as seen by this node.",
-        &["lease", "holder"],
-        holders,
-    );
-
-    add_lease_gauges(scrape, leases);
-}
-
-/// The name without the namespace, as in kube-vip's metrics.
-fn lease_name(lease: &Leadership) -> String {
-    lease.lease.rsplit('/').next().unwrap_or_default().to_owned()
-}
-
-fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
-    let terms = lease_samples(leases, |lease| lease.term.map(total));
-    scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
-
-    let others = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
-    let help = "Number of other healthy candidates for the lease.";
-    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], others);
-
-    let left = lease_samples(leases, |lease| lease.seconds_left);
-    let help = "Seconds until this node must withdraw unless it renews the lease.";
-    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], left);
-
-    let renewed = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
-    let help = "Seconds since this node last renewed the lease.";
-    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewed);
-}
-
-/// One sample for each lease that has a value.
-fn lease_samples(leases: &[&Leadership], value: fn(&Leadership) -> Option<f64>) -> Vec<Sample> {
-    leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?))).collect()
-}
-
-fn add_vips(scrape: &Scrape, vips: &[Vip]) {
-    let states = [
-        vip_count(vips, "wanted", |vip| vip.wanted),
-        vip_count(vips, "bound", |vip| vip.bound),
-        vip_count(vips, "announced", |vip| !vip.announced_to.is_empty()),
-        vip_count(vips, "incomplete", Vip::is_incomplete),
-    ];
-    let help = "Number of VIPs on this node, by state.";
-    scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
-
-    let shown = vips.get(..MAX_SERIES).unwrap_or(vips);
-    let announced = shown.iter().flat_map(|vip| {
-        let recipients = vip.announced_to.iter();
-        recipients.map(move |to| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago))
-    });
-    let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
-    scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
-
-    let wanted = shown.iter().filter(|vip| vip.wanted);
-    let incomplete = wanted.map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
-    let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
-    scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
-
-    // Control-plane VIPs are few, so a frequently changing label is affordable.
-    let of_control_plane = vips.iter().filter(|vip| vip.services.is_empty());
-    let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
-    let help = "The reason why this node does not fully announce a control-plane VIP.";
-    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
-}
-
-/// The number of VIPs in one state.
-fn vip_count(vips: &[Vip], state: &str, is_in_state: fn(&Vip) -> bool) -> Sample {
-    let number = vips.iter().filter(|vip| is_in_state(vip)).count();
-    (vec![state.to_owned()], count(number))
-}
-
-/// Reports every address that this node knows, because an alert cannot see a series that has disappeared.
-fn add_served(scrape: &Scrape, status: &NodeStatus) {
-    let mut samples = Vec::new();
-    // Whether this node serves each Service address. The map has the same order on all nodes.
-    let mut service_addresses = BTreeMap::new();
-    for address in status.services.iter().flat_map(|service| &service.addresses) {
-        service_addresses.insert(address, false);
-    }
-    for vip in &status.vips {
-        if vip.services.is_empty() {
-            samples.push((vec![vip.address.clone()], flag(vip.is_served())));
-        } else {
-            service_addresses.insert(&vip.address, vip.is_served());
-        }
-    }
-
-    // All nodes must omit the same addresses. If only its owner omitted one, the others' zeros would raise an alert.
-    samples.extend(service_addresses.into_iter().map(|(address, is_served)| (vec![address.clone()], flag(is_served))));
-    samples.truncate(MAX_SERIES);
-    let help = "Whether this node announces the VIP. 0 on all nodes is an outage.";
-    scrape.gauge("vipcast_virtual_ip_served", help, &["address"], samples);
-
-    let help = "Number of Services that no node serves in full.";
-    scrape.scalar("vipcast_services_down", help, count(status.services_down.len()));
-}
-
-fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
-    let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
-    let mut served = BTreeMap::<String, f64>::new();
-    for service in services {
-        let namespace = service.split('/').next().unwrap_or_default();
-        *served.entry(namespace.to_owned()).or_default() += 1.0;
-    }
-    let served = served.into_iter().map(|(namespace, count)| (vec![namespace], count));
-    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], served);
-}
-
-fn add_peers(scrape: &Scrape, peers: &[Peer]) {
-    let states = peers.iter().flat_map(session_state_samples);
-    let help = "1 for the current state of the BGP session.";
-    scrape.gauge("kube_vip_manager_bgp_session_info", help, &["state", "peer"], states);
-
-    let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], 1.0)));
-    scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
-
-    let up = peer_samples(peers, |peer| Some(total(peer.times_up)));
-    scrape.counter("vipcast_bgp_sessions_total", "Number of times the BGP session was established.", &["peer"], up);
-
-    let routes = peer_samples(peers, |peer| Some(count(peer.announced.len())));
-    scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
-
-    let left = peer_samples(peers, hold_seconds_left);
-    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
-
-    add_bfd(scrape, peers);
-    add_messages(scrape, peers);
-}
-
-fn add_bfd(scrape: &Scrape, peers: &[Peer]) {
-    let is_up = peer_samples(peers, |peer| Some(flag(peer.bfd.as_ref()?.state == "Up")));
-    scrape.gauge("vipcast_bfd_up", "Whether the BFD session is up.", &["peer"], is_up);
-
-    let failures = peer_samples(peers, |peer| Some(total(peer.bfd.as_ref()?.failures)));
-    scrape.counter("vipcast_bfd_failures_total", "Number of path failures detected by BFD.", &["peer"], failures);
-}
-
-fn add_messages(scrape: &Scrape, peers: &[Peer]) {
-    let messages = peers.iter().flat_map(|peer| message_samples(peer, &peer.messages));
-    let labels = ["peer", "direction", "type"];
-    scrape.counter("vipcast_bgp_messages_total", "Messages sent to the peer and received from it.", &labels, messages);
-
-    let notifications = peers.iter().flat_map(|peer| message_samples(peer, &peer.notifications));
-    let labels = ["peer", "direction", "code"];
-    scrape.counter("vipcast_bgp_notifications_total", "NOTIFICATIONs by code and subcode.", &labels, notifications);
-}
-
-/// One sample for each peer that has a value.
-fn peer_samples(peers: &[Peer], value: fn(&Peer) -> Option<f64>) -> Vec<Sample> {
-    peers.iter().filter_map(|peer| Some((vec![peer.peer.clone()], value(peer)?))).collect()
-}
-
-fn session_state_samples(peer: &Peer) -> Vec<Sample> {
-    let mut samples = Vec::new();
-    for prefix in SESSION_STATE_PREFIXES {
-        for state in SESSION_STATES {
-            let is_current = peer.state.eq_ignore_ascii_case(state);
-            samples.push((vec![format!("{prefix}{state}"), peer.peer.clone()], flag(is_current)));
-        }
-    }
-    samples
-}
-
-fn hold_seconds_left(peer: &Peer) -> Option<f64> {
-    // A hold time of 0 disables the timer.
-    let hold = peer.hold_time_seconds.filter(|seconds| *seconds > 0)?;
-    let last_received = peer.heard.as_ref()?;
-    Some((total(hold) - last_received.seconds_ago).max(0.0))
-}
-
-fn message_samples(peer: &Peer, Counts { sent, received }: &Counts) -> Vec<Sample> {
-    let mut samples = Vec::new();
-    for (direction, counts) in [("sent", sent), ("received", received)] {
-        for (kind, number) in counts {
-            samples.push((vec![peer.peer.clone(), direction.to_owned(), kind.clone()], total(*number)));
-        }
-    }
-    samples
-}
-
 /// The sample value of a boolean.
 fn flag(is_set: bool) -> f64 {
     f64::from(u8::from(is_set))
@@ -445,8 +114,9 @@ pub(super) fn total(number: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::status::document::Service;
     use crate::daemon::status::document::tests::example;
+    use crate::daemon::status::document::{Leadership, Service, Vip};
+    use crate::daemon::status::failover::Failover;
 
     #[test]
     fn the_failover_and_feature_metrics_are_documented_and_show_the_state() {

@@ -1,17 +1,22 @@
 //! Renders the status as a self-contained web page that refreshes without JavaScript.
+//!
+//! The page has a coloured `headline`, followed by one list of `items` for each part of the status.
 
+mod headline;
 mod html;
+mod items;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
-use super::document::{
-    Balancer, BalancerServer, Event, Leadership, NodeStatus, OtherNode, Peer, Service, Vip, state_label,
-};
+use super::document::NodeStatus;
 use super::failover::Failover;
-use super::features::{self, LabelledLine};
-use super::table::{age, describe_drain, describe_lease};
+use super::features;
+use headline::Headline;
 use html::{Item, Tone, escape_html, section};
+use items::{
+    backend_items, event_item, feature_item, lease_item, node_item, other_node_item, peer_item, service_item, vip_item,
+};
 
 const STYLE: &str = include_str!("page.css");
 /// The browser's refresh interval.
@@ -33,12 +38,9 @@ impl Display for Page<'_> {
 }
 
 fn write_header(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
-    let (tone, headline) = match problem(status) {
-        Some(problem) => (Tone::Bad, problem),
-        None => (Tone::Good, summary(status)),
-    };
+    let Headline { tone, text } = Headline::of(status);
     let node = escape_html(&status.node);
-    let headline = escape_html(&headline);
+    let headline = escape_html(&text);
 
     writeln!(f, "<!doctype html>")?;
     writeln!(f, r#"<html lang="en">"#)?;
@@ -79,157 +81,9 @@ fn write_footer(f: &mut Formatter<'_>, status: &NodeStatus) -> fmt::Result {
     writeln!(f, "<p><small>vipcast {version} at {time}; {links}</small>")
 }
 
-/// The most urgent problem, which becomes the headline.
-fn problem(status: &NodeStatus) -> Option<String> {
-    if let Some(vip) = status.vips.iter().find(|vip| vip.is_incomplete()) {
-        let reason = vip.why_not.as_deref().unwrap_or_default();
-        return Some(format!("{}: {reason}", vip.address));
-    }
-    if let Some(reason) = status.unready_reason() {
-        return Some(reason);
-    }
-    if let Some(lease) = &status.leadership
-        && lease.holder.is_none()
-        && !status.drain.drained
-    {
-        return Some(format!("lease {} has no known holder", lease.lease));
-    }
-    match status.services_down.as_slice() {
-        [] => None,
-        [only] => Some(format!("Service {only} is down")),
-        [first, more @ ..] => Some(format!("Service {first} and {} more are down", more.len())),
-    }
-}
-
-/// The headline of a node without problems.
-fn summary(status: &NodeStatus) -> String {
-    let served = status.vips.iter().filter(|vip| vip.wanted).count();
-    if served > 0 {
-        return format!("serving {}", quantity(served, "VIP"));
-    }
-    if status.drain.drained {
-        return "drained".to_owned();
-    }
-    match status.leadership.as_ref().and_then(|lease| lease.holder.as_ref()) {
-        Some(holder) if *holder != status.node => format!("follower; {holder} holds the lease"),
-        Some(_) | None => format!("serving no VIPs (state: {})", state_label(&status.health.state)),
-    }
-}
-
-fn quantity(count: usize, noun: &str) -> String {
+/// A count with its noun in the singular or plural.
+fn pluralize(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
-}
-
-fn vip_item(vip: &Vip) -> Item {
-    let tone = if vip.is_incomplete() {
-        Tone::Bad
-    } else if vip.wanted {
-        Tone::Good
-    } else {
-        Tone::Neutral
-    };
-    let mut item = Item::new(tone, &vip.address);
-    item.add_all(&vip.services);
-    for announced in &vip.announced_to {
-        item.add(format!("announced to {} for {}", announced.peer, age(&announced.since)));
-    }
-    for peer in &vip.withdrawing_from {
-        item.add(format!("being withdrawn from {peer}"));
-    }
-    item.add_all(&vip.why_not);
-    item
-}
-
-fn lease_item(lease: &Leadership, node: &str) -> Item {
-    let mut item = Item::new(Tone::Neutral, &lease.lease);
-    item.add(describe_lease(lease, node));
-    if !lease.fit_others.is_empty() {
-        item.add(format!("healthy candidates: {}", lease.fit_others.join(", ")));
-    }
-    item.add_all(&lease.handover);
-    item
-}
-
-fn feature_item(line: LabelledLine) -> Item {
-    let (label, text) = line;
-    let mut item = Item::new(Tone::Neutral, label);
-    item.add(text);
-    item
-}
-
-fn other_node_item(other: &OtherNode) -> Item {
-    let tone = if other.state == "fit" { Tone::Good } else { Tone::Neutral };
-    let mut item = Item::new(tone, &other.node);
-    if let Some(url) = &other.page {
-        item.link_to(url);
-    }
-    item.add(state_label(&other.state));
-    item.add_all(&other.reason);
-    item
-}
-
-fn peer_item(peer: &Peer) -> Item {
-    let is_up = peer.state == "Established";
-    let name = match &peer.description {
-        Some(description) => format!("{} {description}", peer.peer),
-        None => peer.peer.clone(),
-    };
-    let mut item = Item::new(if is_up { Tone::Good } else { Tone::Bad }, name);
-    item.add(format!("{} for {}, {}", peer.state, age(&peer.since), quantity(peer.announced.len(), "route")));
-    if let Some(bfd) = &peer.bfd {
-        item.add(format!("BFD {} for {}", bfd.state, age(&bfd.since)));
-    }
-    if !is_up {
-        item.add_all(&peer.last_error);
-    }
-    if let Some(down) = &peer.last_down {
-        item.add(format!("last down {} ago: {}", age(&down.at), down.text));
-    }
-    item
-}
-
-fn backend_items(balancer: &Balancer) -> impl Iterator<Item = Item> {
-    balancer.servers.iter().map(|server| backend_item(balancer.port, server))
-}
-
-fn backend_item(port: u16, server: &BalancerServer) -> Item {
-    let BalancerServer { address, ready, reason, open, total, failures } = server;
-    let mut item = Item::new(if *ready { Tone::Good } else { Tone::Bad }, address);
-    item.add(format!("port {port}: {open} open connections, {total} total, {failures} failed"));
-    item.add_all(reason);
-    item
-}
-
-fn service_item(service: &Service, down: &BTreeSet<&String>) -> Item {
-    let tone = if down.contains(&service.name) { Tone::Bad } else { Tone::Neutral };
-    let mut item = Item::new(tone, &service.name);
-    item.add_all(&service.why_not);
-    item.add_all(&service.refused);
-    item
-}
-
-fn node_item(status: &NodeStatus) -> Item {
-    let NodeStatus { health, configuration, started, .. } = status;
-    let state = format!("{} for {}, up {}", state_label(&health.state), age(&health.since), age(started));
-    let mut item = Item::new(Tone::Neutral, state);
-    item.add_all(&health.reason);
-    if let Some(error) = &health.last_error {
-        item.add(format!("last failure {} ago: {}", age(&error.at), error.text));
-    }
-    item.add(format!("drained: {}", describe_drain(&status.drain)));
-    for error in configuration.refused.iter().flat_map(|refused| &refused.mistakes) {
-        item.add(format!("reload failed: {error}"));
-    }
-    for option in &configuration.needs_restart {
-        item.add(format!("a restart is needed for {option}"));
-    }
-    item
-}
-
-fn event_item(event: &Event) -> Item {
-    let mut item = Item::new(Tone::Neutral, format!("{} ago", age(&event.at)));
-    item.add(&event.text);
-    item
 }
 
 #[cfg(test)]

@@ -16,11 +16,15 @@ static BOOT_TIME: LazyLock<f64> = LazyLock::new(|| wall().as_secs_f64() - now().
 /// Adds the process metrics, if `/proc` is available.
 pub(super) fn add(scrape: &Scrape) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let Some(Stat { user, system, threads, started, size, pages }) = parse_stat(&stat) else { return };
+    let Some(Stat { user_ticks, system_ticks, threads, start_ticks, virtual_bytes, resident_pages }) =
+        parse_stat(&stat)
+    else {
+        return;
+    };
     let ticks_per_second = total(clock_ticks_per_second());
     let page_size = count(page_size());
 
-    let cpu_seconds = [(vec![], (user + system) / ticks_per_second)];
+    let cpu_seconds = [(vec![], (user_ticks + system_ticks) / ticks_per_second)];
     scrape.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.", &[], cpu_seconds);
 
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
@@ -28,39 +32,39 @@ pub(super) fn add(scrape: &Scrape) {
     scrape.scalar("process_open_fds", "Number of open file descriptors.", count(open));
     scrape.scalar("process_max_fds", "Maximum number of open file descriptors.", max_fds);
 
-    scrape.scalar("process_virtual_memory_bytes", "Virtual memory size in bytes.", size);
-    scrape.scalar("process_resident_memory_bytes", "Resident memory size in bytes.", pages * page_size);
+    scrape.scalar("process_virtual_memory_bytes", "Virtual memory size in bytes.", virtual_bytes);
+    scrape.scalar("process_resident_memory_bytes", "Resident memory size in bytes.", resident_pages * page_size);
     scrape.scalar("process_threads", "Number of OS threads in the process.", threads);
 
     let help = "Start time of the process since unix epoch in seconds.";
-    scrape.scalar("process_start_time_seconds", help, *BOOT_TIME + started / ticks_per_second);
+    scrape.scalar("process_start_time_seconds", help, *BOOT_TIME + start_ticks / ticks_per_second);
 }
 
 /// The fields of proc_pid_stat(5) that the metrics need. Times are in clock ticks.
 #[derive(Debug, PartialEq)]
 struct Stat {
-    user: f64,
-    system: f64,
+    user_ticks: f64,
+    system_ticks: f64,
     threads: f64,
-    started: f64,
-    /// The virtual size in bytes.
-    size: f64,
-    /// The resident size in pages.
-    pages: f64,
+    /// When the process started, counted from boot.
+    start_ticks: f64,
+    virtual_bytes: f64,
+    resident_pages: f64,
 }
 
 fn parse_stat(stat: &str) -> Option<Stat> {
-    // Field 2, the name, may contain any character, so counting starts with field 3.
+    // The fields are numbered as in the manual. Field 2, the name, may contain any character, so `rest` starts with
+    // field 3.
     let (_, rest) = stat.rsplit_once(") ")?;
     let fields: Vec<&str> = rest.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
     Some(Stat {
-        user: field(14)?,
-        system: field(15)?,
+        user_ticks: field(14)?,
+        system_ticks: field(15)?,
         threads: field(20)?,
-        started: field(22)?,
-        size: field(23)?,
-        pages: field(24)?,
+        start_ticks: field(22)?,
+        virtual_bytes: field(23)?,
+        resident_pages: field(24)?,
     })
 }
 
@@ -73,7 +77,14 @@ mod tests {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 831 0 0 0 14 15 0 0 20 0 20 0 22 23 24 18446744073709551615 1";
         assert_eq!(
             parse_stat(stat),
-            Some(Stat { user: 14.0, system: 15.0, threads: 20.0, started: 22.0, size: 23.0, pages: 24.0 })
+            Some(Stat {
+                user_ticks: 14.0,
+                system_ticks: 15.0,
+                threads: 20.0,
+                start_ticks: 22.0,
+                virtual_bytes: 23.0,
+                resident_pages: 24.0
+            })
         );
         assert_eq!(parse_stat("7 (vipcast) S 1"), None);
     }

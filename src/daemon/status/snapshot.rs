@@ -24,6 +24,7 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 /// The state of all components at one point in time.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
+    /// The requested addresses, and what this node may do with them.
     pub(crate) facts: Facts,
     /// The bound and advertised VIPs.
     pub(crate) announcer: AnnouncerState,
@@ -36,18 +37,22 @@ pub(crate) struct Snapshot {
     pub(crate) balancers: Arc<[Balancer]>,
     /// The desired state of the Services.
     pub(crate) services: Arc<DesiredServices>,
+    /// Which node owns each Service address, if they are spread over the nodes.
     pub(crate) placements: Arc<Placements>,
     /// The Services without an election that no node announced at the last check.
     pub(crate) unannounced: Arc<BTreeSet<ObjectName>>,
+    /// This node's overall health, which combines the health check, its BGP sessions and its drain state.
     pub(crate) condition: Condition,
     /// This node's health for Services, if they are enabled.
     pub(crate) for_services: Condition,
+    /// The results of the health check alone.
     pub(crate) health: Health,
     pub(crate) peers: BTreeMap<PeerKey, PeerStatus>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) elastic_ips: Option<ElasticIpStatuses>,
     pub(crate) drains: DrainState,
     pub(crate) reload: ReloadStatus,
+    /// How heartbeats protect each lease that this node holds.
     pub(crate) failover: Summary,
 }
 
@@ -82,6 +87,7 @@ pub(crate) struct Sources {
     pub(crate) facts: publish::Receiver<Facts>,
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// What heartbeats show about this node and the others.
     pub(crate) evidence: publish::Receiver<Evidence>,
     pub(crate) elections: publish::Receiver<Elections>,
     pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
@@ -98,6 +104,7 @@ pub(crate) struct Sources {
     pub(crate) drains: publish::Receiver<DrainState>,
     pub(crate) reload: publish::Receiver<ReloadStatus>,
     pub(crate) failover: publish::Receiver<Summary>,
+    /// The egress rules, VLANs and conntrack flushes that Services have caused on this node.
     pub(crate) effects: publish::Receiver<Effects>,
     /// `None` without a hook.
     pub(crate) hooks: Option<publish::Receiver<Progress>>,

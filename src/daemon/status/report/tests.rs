@@ -5,17 +5,20 @@ use super::*;
 use crate::base::keyed::{Map, Set};
 use crate::base::observed::{AnnouncerState, BindFailure};
 use crate::base::time::Until;
-use crate::base::vip::{Claim, Facts, Interface, Leftovers, Owner, Preference, Route, Tenure, Via, Vip};
+use crate::base::vip::{
+    Claim, Facts, Grant, Interface, Leftovers, NodeHealth, Nodes, ObjectName, Owner, Preference, Route, Tenure, Via,
+    Vip,
+};
 use crate::controller::{DesiredServices, ServiceRequest, ServiceVerdict};
-use crate::daemon::status::document::Announced;
+use crate::daemon::status::document::{Announced, LastHolder, Role};
 use crate::daemon::status::events::{Event, EventKind, Events};
 use crate::ownership::drain::{DrainState, ManualDrain};
-use crate::ownership::election::Candidate;
-use crate::ownership::election::groups::Elections;
-use crate::ownership::election::history::ObservedHolder;
-use crate::protocols::bgp::Advertised;
+use crate::ownership::election::groups::{ElectionState, Elections};
+use crate::ownership::election::history::{History, ObservedHolder};
+use crate::ownership::election::{Candidate, Leadership};
 use crate::protocols::bgp::adj_out::Unsendable as Why;
 use crate::protocols::bgp::fsm::StateName;
+use crate::protocols::bgp::{Advertised, PeerStatus};
 
 const MOMENT: Moment = Moment { now: at(500), wall: Duration::from_secs(1_795_277_454) };
 

@@ -1,0 +1,63 @@
+//! The metrics of leader election, with one series for each lease.
+
+use super::{MAX_SERIES, Sample, Scrape, count, flag, total};
+use crate::daemon::status::document::{Leadership, NodeStatus, Role};
+
+/// The leases that get their own series.
+pub(super) fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
+    let mut leases: Vec<&Leadership> = status.leadership.iter().chain(&status.other_leases).collect();
+    // Held leases come first, because only the leader reports the term.
+    leases.sort_by_key(|lease| lease.role != Role::Holder);
+    leases.truncate(MAX_SERIES);
+    leases
+}
+
+pub(super) fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
+    let held = leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
+    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
+
+    let changes = leases.iter().map(|lease| (vec![lease_name(lease)], total(lease.changes)));
+    let help = "Number of leader changes observed.";
+    scrape.counter("kube_vip_leader_election_transitions_total", help, &["lease_name"], changes);
+
+    let handovers = leases.iter().map(|lease| (vec![lease.lease.clone()], total(lease.handovers)));
+    let help = "Number of times this node acquired the lease by handover.";
+    scrape.counter("vipcast_lease_handovers_total", help, &["lease"], handovers);
+
+    let holders = leases.iter().filter_map(|lease| Some((vec![lease.lease.clone(), lease.holder.clone()?], 1.0)));
+    scrape.gauge(
+        "vipcast_lease_holder",
+        "The current lease holder, as seen by this node.",
+        &["lease", "holder"],
+        holders,
+    );
+
+    add_lease_gauges(scrape, leases);
+}
+
+/// The name without the namespace, as in kube-vip's metrics.
+fn lease_name(lease: &Leadership) -> String {
+    lease.lease.rsplit('/').next().unwrap_or_default().to_owned()
+}
+
+fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
+    let terms = lease_samples(leases, |lease| lease.term.map(total));
+    scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
+
+    let others = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
+    let help = "Number of other healthy candidates for the lease.";
+    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], others);
+
+    let left = lease_samples(leases, |lease| lease.seconds_left);
+    let help = "Seconds until this node must withdraw unless it renews the lease.";
+    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], left);
+
+    let renewed = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
+    let help = "Seconds since this node last renewed the lease.";
+    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewed);
+}
+
+/// One sample for each lease that has a value.
+fn lease_samples(leases: &[&Leadership], value: fn(&Leadership) -> Option<f64>) -> Vec<Sample> {
+    leases.iter().filter_map(|lease| Some((vec![lease.lease.clone()], value(lease)?))).collect()
+}

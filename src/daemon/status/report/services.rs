@@ -1,0 +1,50 @@
+//! The Services of the status document: those that this node does not serve, and those that no node does.
+
+use super::Report;
+use crate::controller::ServiceVerdict;
+use crate::daemon::status::document;
+
+impl Report<'_> {
+    /// The Services that are not served or have rejected settings.
+    pub(super) fn services(&self) -> Vec<document::Service> {
+        let mut services = Vec::new();
+        for verdict in self.snapshot.services.by_age() {
+            if verdict.why_not.is_some() || !verdict.refusals.is_empty() {
+                services.push(service(verdict));
+            }
+        }
+        services
+    }
+
+    /// The Services that are down on all nodes, the oldest first.
+    pub(super) fn services_down(&self) -> Vec<String> {
+        let down = self.snapshot.services.by_age().into_iter().filter(|verdict| self.is_down(verdict));
+        down.map(|verdict| verdict.name.to_string()).collect()
+    }
+
+    /// Whether no node serves the Service in full, as far as this node can tell.
+    fn is_down(&self, verdict: &ServiceVerdict) -> bool {
+        // A Service that only waits for its address, or is being deleted, has no refusal.
+        let is_refused = verdict.addresses.is_empty() && !verdict.refusals.is_empty();
+
+        let has_invalid_options = verdict.request.attributes.is_none() && !verdict.refusals.is_empty();
+        let is_unannounced = self.snapshot.unannounced.contains(&verdict.name);
+        // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
+        let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
+
+        let is_placed_without_owner = self.snapshot.placements.services.get(&verdict.name) == Some(&None);
+        // The control plane's leader announces a VIP that it shares, so no placed address has to exist.
+        let has_no_owner = !verdict.served.is_empty() && is_placed_without_owner;
+
+        is_refused || is_unserved || has_no_owner
+    }
+}
+
+fn service(verdict: &ServiceVerdict) -> document::Service {
+    document::Service {
+        name: verdict.name.to_string(),
+        addresses: verdict.addresses.iter().map(ToString::to_string).collect(),
+        why_not: verdict.why_not.clone(),
+        refused: verdict.refusals.clone(),
+    }
+}

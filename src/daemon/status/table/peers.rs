@@ -1,0 +1,77 @@
+//! The table of BGP peers in `vipcast status`, and the remarks below it. Pure.
+
+use super::age;
+use super::text::Text;
+use crate::daemon::status::document::{Bfd, Peer, TimedMessage};
+
+/// Adds one row for each peer, followed by the remarks on all of them.
+pub(super) fn add_peers(text: &mut Text, peers: &[Peer]) {
+    text.rows(&["PEER", "STATE", "SINCE", "HOLD", "BFD", "ROUTES", "NAME"], peers.iter().map(peer_row));
+    for peer in peers {
+        add_peer_remarks(text, peer);
+    }
+}
+
+fn peer_row(peer: &Peer) -> Vec<String> {
+    let hold = match peer.hold_time_seconds {
+        None => "-".to_owned(),
+        Some(0) => "none".to_owned(),
+        Some(seconds) => format!("{seconds} s"),
+    };
+    let bfd = match &peer.bfd {
+        None => "-".to_owned(),
+        Some(Bfd { state, detection_ms: None, .. }) => state.clone(),
+        Some(Bfd { state, detection_ms: Some(ms), .. }) => format!("{state} {ms} ms"),
+    };
+    let name = peer.description.clone().unwrap_or_default();
+    let since = age(&peer.since);
+    vec![peer.peer.clone(), peer.state.clone(), since, hold, bfd, peer.announced.len().to_string(), name]
+}
+
+/// Adds the peer details that are not in its table row.
+fn add_peer_remarks(text: &mut Text, peer: &Peer) {
+    let is_up = peer.is_established();
+    let mut remarks: Vec<String> = Vec::new();
+    let error = if is_up { None } else { peer.last_error.as_ref() };
+    if let Some(error) = error {
+        remarks.push(format!("last failure: {error}"));
+    }
+    if let Some(down) = &peer.last_down {
+        let remark = timed_remark("last down", down);
+        let repeats_error = error.is_some_and(|error| remark.ends_with(error.as_str()));
+        if !repeats_error {
+            remarks.push(remark);
+        }
+    }
+
+    if let Some(notification) = &peer.last_sent {
+        remarks.push(timed_remark("sent", notification));
+    }
+    if let Some(notification) = &peer.last_received {
+        remarks.push(timed_remark("received", notification));
+    }
+
+    if let Some(bfd) = &peer.bfd {
+        if let Some(reason) = &bfd.last_failure {
+            remarks.push(format!("BFD failed {}, last: {reason}", format_occurrences(bfd.failures)));
+        }
+        if let Some(error) = &bfd.trouble {
+            remarks.push(format!("BFD: {error}"));
+        }
+    }
+    for route in &peer.unsendable {
+        remarks.push(format!("{} is not sent: {}", route.route, route.why));
+    }
+
+    for remark in remarks {
+        text.line("  ", &format!("{}: {remark}", peer.peer));
+    }
+}
+
+fn timed_remark(label: &str, message: &TimedMessage) -> String {
+    format!("{label} {} ago: {}", age(&message.at), message.text)
+}
+
+fn format_occurrences(count: u64) -> String {
+    if count == 1 { "once".to_owned() } else { format!("{count} times") }
+}

@@ -1,0 +1,93 @@
+//! Lays out terminal output: aligned columns, labelled fields and wrapped lines. Pure.
+
+use crate::base::text::escape;
+
+/// The column at which lines wrap.
+pub(super) const WIDTH: usize = 100;
+
+/// Builds terminal output from tables and wrapped lines. Cells and values are escaped.
+#[derive(Default)]
+pub(crate) struct Text(pub(crate) String);
+
+impl Text {
+    pub(crate) fn blank(&mut self) {
+        self.0.push('\n');
+    }
+
+    /// Columns as wide as their widest cell.
+    pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
+        let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
+        let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
+        let all: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+
+        let columns = all.iter().map(Vec::len).max().unwrap_or_default();
+        let mut widths = vec![0_usize; columns];
+        for row in &all {
+            for (width, cell) in widths.iter_mut().zip(row) {
+                *width = cell.chars().count().max(*width);
+            }
+        }
+
+        for row in &all {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+            self.0.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
+            self.0.push('\n');
+        }
+    }
+
+    /// Adds a value with a label of at most eight characters.
+    pub(crate) fn field(&mut self, name: &str, value: &str) {
+        self.wrap_hanging(&format!("{name:8}"), value);
+    }
+
+    /// Adds wrapped text, indenting continuation lines by two more spaces.
+    pub(crate) fn line(&mut self, indent: &str, sentence: &str) {
+        self.wrap(indent, &format!("{indent}  "), sentence);
+    }
+
+    /// Adds indented lines below a table.
+    pub(crate) fn remarks(&mut self, remarks: impl IntoIterator<Item = String>) {
+        for remark in remarks {
+            self.line("  ", &remark);
+        }
+    }
+
+    /// Adds wrapped text after `head`, with a hanging indent.
+    pub(super) fn wrap_hanging(&mut self, head: &str, sentence: &str) {
+        self.wrap(head, &" ".repeat(head.chars().count()), sentence);
+    }
+
+    /// Wraps at [`WIDTH`]. The first line starts with `first`, and the others with `continuation`.
+    fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
+        let mut line = first.to_owned();
+        let mut has_text = false;
+        for word in wrap_units(&escape(sentence)) {
+            if has_text && line.chars().count() + 1 + word.chars().count() > WIDTH {
+                self.0.push_str(line.trim_end());
+                self.0.push('\n');
+                continuation.clone_into(&mut line);
+                has_text = false;
+            }
+            if has_text {
+                line.push(' ');
+            }
+            line.push_str(&word);
+            has_text = true;
+        }
+        self.0.push_str(line.trim_end());
+        self.0.push('\n');
+    }
+}
+
+/// Splits text into words, keeping each number with its unit.
+fn wrap_units(sentence: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in sentence.split(' ') {
+        let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");
+        match words.last_mut() {
+            Some(number) if is_unit => *number += &format!(" {word}"),
+            Some(_) | None => words.push(word.to_owned()),
+        }
+    }
+    words
+}
