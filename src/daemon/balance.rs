@@ -2,9 +2,13 @@
 //!
 //! Each CPU has a relay thread, separate from the main runtime, so traffic cannot delay BGP or leader election.
 
+mod checks;
+mod discovery;
+mod redirect;
 mod relay;
 mod servers;
 pub(crate) mod setup;
+mod transfer;
 
 pub(crate) use servers::follow;
 pub use servers::{Backend, Backends, ProbeProtocol};

@@ -1,15 +1,17 @@
-//! Relays data between clients and backends. Small messages use one buffer per thread, and bulk data is spliced through
-//! a pipe without copying. An idle connection holds no buffer, pipe or task.
+//! Relays data between clients and backends.
+//!
+//! Each relay thread has a table of connected socket pairs and one epoll instance for all of them, so an idle
+//! connection needs no task or buffer. Each direction of a pair is independent: it reads once, writes what it can, and
+//! stops reading until the rest is written. EOF is passed on as a half-close. An error resets both sockets.
 
 use std::collections::HashMap;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
-use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use rustix::time::Timespec;
 use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::sync::mpsc::Receiver;
@@ -18,16 +20,10 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::reset;
 use super::servers::Connection;
+use super::transfer::{Buffers, ReadMode, Remainder, Transfer};
 use crate::base::clock::now;
 use crate::base::time::Instant;
 
-/// A read that fills the buffer switches the connection to splicing.
-const BUFFER_SIZE: usize = 32 * 1024;
-/// The requested pipe capacity.
-const PIPE_SIZE: usize = 512 * 1024;
-/// Empty pipes kept for reuse.
-const PIPE_POOL_SIZE: usize = 32;
-const SPLICE_FLAGS: SpliceFlags = SpliceFlags::NONBLOCK.union(SpliceFlags::MOVE);
 /// These two limits bound the work that is done before new connections are handled.
 const EVENTS_PER_POLL: usize = 64;
 const POLLS_PER_YIELD: usize = 4;
@@ -70,10 +66,11 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
     }
 }
 
-/// A client and its server.
+/// A client's socket, and the socket to the backend that serves it.
 pub(super) struct Pair {
     client: Side,
     server: Side,
+    /// Counts the pair as an open connection, and tells whether its backend is responsive.
     backend: Connection,
     /// When data last moved towards the client.
     last_response: Instant,
@@ -100,46 +97,13 @@ struct Side {
     stream: TcpStream,
     mode: ReadMode,
     /// Data not yet written to the other socket. Reading pauses until it has been.
-    pending: Unsent,
+    pending: Remainder,
     /// Whether a write to this socket failed. The data read from it may then be truncated.
     write_failed: bool,
     /// Whether epoll has reported an error or a hang-up, with no data left to read.
     is_broken: bool,
     /// The registered epoll events; `None` if the socket is not registered.
     interest: Option<EventFlags>,
-}
-
-/// How the next read is done.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ReadMode {
-    Buffered,
-    Spliced,
-    /// Nothing more will be read.
-    Eof,
-}
-
-impl ReadMode {
-    const fn after_read(length: usize) -> Self {
-        match length {
-            0 => Self::Eof,
-            BUFFER_SIZE.. => Self::Spliced,
-            _ => Self::Buffered,
-        }
-    }
-}
-
-/// The remainder of a partial write; `None` if everything was written.
-type Unsent = Option<Box<Pending>>;
-
-enum Pending {
-    Bytes(Vec<u8>),
-    /// A pipe and the number of bytes in it.
-    Piped(Pipe, usize),
-}
-
-struct Pipe {
-    read: OwnedFd,
-    write: OwnedFd,
 }
 
 impl Side {
@@ -156,12 +120,12 @@ impl Side {
 
     /// Reads once from this socket, which has `role`, and passes the data or the EOF on to `other`.
     fn relay_to(&mut self, other: &mut Self, role: Role, buffers: &mut Buffers) -> io::Result<()> {
-        match buffers.relay(self, &other.stream) {
+        match buffers.relay(&self.stream, self.mode, &other.stream) {
             // The response may be truncated, so the client must not see a clean EOF.
-            Ok((0, _)) if self.write_failed => return Err(ErrorKind::ConnectionReset.into()),
-            Ok((length, unsent)) => {
-                self.mode = ReadMode::after_read(length);
-                self.record_write(unsent, other, role)?;
+            Ok(Transfer { bytes_read: 0, .. }) if self.write_failed => return Err(ErrorKind::ConnectionReset.into()),
+            Ok(Transfer { bytes_read, write_result }) => {
+                self.mode = ReadMode::after_read(bytes_read);
+                self.record_write(write_result, other, role)?;
             }
             // splice stops at TCP urgent data.
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.mode = ReadMode::Buffered,
@@ -175,7 +139,7 @@ impl Side {
     }
 
     /// Records the result of a write to the other socket. `role` is that of this socket.
-    fn record_write(&mut self, unsent: io::Result<Unsent>, other: &mut Self, role: Role) -> io::Result<()> {
+    fn record_write(&mut self, unsent: io::Result<Remainder>, other: &mut Self, role: Role) -> io::Result<()> {
         match unsent {
             Ok(unsent) => self.pending = unsent,
             // The backend may have responded before it closed the connection.
@@ -188,7 +152,7 @@ impl Side {
         Ok(())
     }
 
-    /// Updates the epoll registration.
+    /// Registers this socket for reading unless its last data is unsent, and for writing while the other's is.
     fn update_interest(&mut self, other: &Self, key: u64, epoll: &OwnedFd) -> io::Result<()> {
         let mut flags = EventFlags::empty();
         flags.set(EventFlags::IN, self.pending.is_none() && self.mode != ReadMode::Eof);
@@ -225,6 +189,7 @@ impl Pair {
             Role::Server => (&mut self.server, &mut self.client),
         };
 
+        // This socket has room again for the data that was read from the other one.
         if flags.contains(EventFlags::OUT)
             && let Some(pending) = other.pending.take()
         {
@@ -247,6 +212,7 @@ impl Pair {
         // While data remains to be read, epoll reports the error again.
         this.is_broken = !flags.contains(EventFlags::IN) && flags.intersects(EventFlags::ERR | EventFlags::HUP);
 
+        // Data moves towards the client when it is read from the backend or written to the client.
         let response_event = match role {
             Role::Client => EventFlags::OUT,
             Role::Server => EventFlags::IN,
@@ -291,16 +257,9 @@ struct Pairs {
     buffers: Buffers,
 }
 
-/// Buffers shared by the connections of one thread.
-struct Buffers {
-    buffer: Vec<u8>,
-    /// Empty pipes for reuse.
-    pipes: Vec<Pipe>,
-}
-
 impl Pairs {
     fn new() -> Self {
-        let buffers = Buffers { buffer: vec![0; BUFFER_SIZE], pipes: Vec::new() };
+        let buffers = Buffers::new();
         Self { all: HashMap::new(), next_key: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
     }
 
@@ -355,73 +314,5 @@ impl Pairs {
         for (_, pair) in self.all.extract_if(|_, pair| pair.is_stalled()) {
             pair.reset();
         }
-    }
-}
-
-impl Buffers {
-    /// Relays at most one buffer or pipe of data. Returns the number of bytes read and the result of the write.
-    fn relay(&mut self, from: &Side, to: &TcpStream) -> io::Result<(usize, io::Result<Unsent>)> {
-        // Fall back to the buffer if no pipe can be created.
-        if from.mode == ReadMode::Spliced
-            && let Some(pipe) = self.take_pipe()
-        {
-            let length = splice(&from.stream, None, &pipe.write, None, PIPE_SIZE, SPLICE_FLAGS)?;
-            if length == 0 {
-                // Either EOF or urgent data; a buffered read distinguishes them.
-                self.pipes.push(pipe);
-                return Err(ErrorKind::WouldBlock.into());
-            }
-            return Ok((length, self.write(Pending::Piped(pipe, length), to)));
-        }
-
-        let length = (&from.stream).read(&mut self.buffer)?;
-        Ok((length, write_bytes(self.buffer.get(..length).unwrap_or_default(), to)))
-    }
-
-    /// An empty pipe from the pool, or a new one.
-    fn take_pipe(&mut self) -> Option<Pipe> {
-        self.pipes.pop().or_else(|| Pipe::new().ok())
-    }
-
-    /// Writes pending data and returns the remainder.
-    fn write(&mut self, pending: Pending, to: &TcpStream) -> io::Result<Unsent> {
-        let (pipe, length) = match pending {
-            Pending::Bytes(bytes) => return write_bytes(&bytes, to),
-            Pending::Piped(pipe, length) => (pipe, length),
-        };
-        let spliced = splice(&pipe.read, None, to, None, length, SPLICE_FLAGS).map_err(io::Error::from);
-        let written = bytes_written(spliced)?;
-        if written < length {
-            return Ok(Some(Box::new(Pending::Piped(pipe, length - written))));
-        }
-        self.pipes.push(pipe);
-        self.pipes.truncate(PIPE_POOL_SIZE);
-        Ok(None)
-    }
-}
-
-fn write_bytes(bytes: &[u8], mut to: &TcpStream) -> io::Result<Unsent> {
-    let written = if bytes.is_empty() { 0 } else { bytes_written(to.write(bytes))? };
-    let rest = bytes.get(written..).unwrap_or_default();
-    if rest.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(Box::new(Pending::Bytes(rest.to_vec()))))
-}
-
-/// Treats a write that would block as zero bytes written.
-fn bytes_written(result: io::Result<usize>) -> io::Result<usize> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(0),
-        result => result,
-    }
-}
-
-impl Pipe {
-    fn new() -> io::Result<Self> {
-        let (read, write) = pipe_with(PipeFlags::NONBLOCK | PipeFlags::CLOEXEC)?;
-        // If the size exceeds the system limit, the pipe keeps its default capacity.
-        let _ = fcntl_setpipe_size(&write, PIPE_SIZE);
-        Ok(Self { read, write })
     }
 }

@@ -1,4 +1,4 @@
-//! The backends of a load balancer, their health checks and round-robin selection.
+//! The backends of a load balancer, and their round-robin selection.
 //!
 //! A backend is *responsive* while it answers probes, even with errors, and then keeps its connections. It is *ready*
 //! if it is also not failing its checks or connection attempts, and is then preferred for new connections.
@@ -6,34 +6,19 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
-use http::StatusCode;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
 
-use super::is_local_exhaustion;
+use super::checks::start_checks;
 use crate::base::clock::now;
 use crate::base::publish;
-use crate::integrations::kube::{BackendProber, ProbeError, Vips};
-use crate::ownership::health::{CheckPolicy, CheckResult, Health, HealthCheck, HealthState, probe};
-use crate::protocols::dns;
+use crate::integrations::kube::Vips;
+use crate::ownership::health::{Health, HealthState};
 
-/// Health check interval and thresholds.
-const CHECK_POLICY: CheckPolicy = CheckPolicy { period: Duration::from_secs(1), fall: 2, rise: 1 };
 /// A backend is unresponsive once a probe has been pending for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 1600;
 /// The value of `pending_since_ms` when every probe has been answered.
 const NO_PENDING_PROBE: u64 = u64::MAX;
-/// Timeout for an API server's `/readyz`.
-const READYZ_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for `/version` or a TCP connect. Unlike `/readyz`, these do not wait for etcd.
-const FALLBACK_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeouts for backends of unknown protocol and for plain HTTP backends.
-const UNKNOWN_PROTOCOL_TIMEOUT: Duration = Duration::from_millis(900);
-const HTTP_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Exceeds the sum of the timeouts within one check.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Milliseconds since boot.
 fn uptime_ms() -> u64 {
@@ -51,7 +36,7 @@ pub enum ProbeProtocol {
     Unknown,
 }
 
-/// A backend.
+/// A backend. The relay threads and its health check share it, so its state is in atomics.
 #[derive(Debug)]
 pub struct Backend {
     /// `HOST:PORT`.
@@ -61,6 +46,7 @@ pub struct Backend {
     pending_since_ms: AtomicU64,
     /// Whether a connection attempt has failed since the last answered probe.
     is_suspect: AtomicBool,
+    /// The numbers of open connections, of all connections, and of failed connection attempts.
     open: AtomicU64,
     total: AtomicU64,
     failures: AtomicU64,
@@ -70,10 +56,10 @@ pub struct Backend {
 pub(super) struct Connection(Arc<Backend>);
 
 impl Connection {
-    pub(super) fn new(server: Arc<Backend>) -> Self {
-        server.open.fetch_add(1, Ordering::Relaxed);
-        server.total.fetch_add(1, Ordering::Relaxed);
-        Self(server)
+    pub(super) fn new(backend: Arc<Backend>) -> Self {
+        backend.open.fetch_add(1, Ordering::Relaxed);
+        backend.total.fetch_add(1, Ordering::Relaxed);
+        Self(backend)
     }
 
     /// Whether the backend answers probes.
@@ -89,23 +75,41 @@ impl Drop for Connection {
 }
 
 impl Backend {
+    /// A backend that has not been probed yet, and counts as ready.
+    pub(super) fn new(address: String, health: publish::Receiver<Health>) -> Self {
+        Self {
+            address,
+            health,
+            pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
+            is_suspect: AtomicBool::new(false),
+            open: AtomicU64::new(0),
+            total: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+        }
+    }
+
     /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
     pub(super) fn record_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
         self.is_suspect.store(true, Ordering::Relaxed);
     }
 
+    /// Puts the backend back into the rotation after a failed connection attempt.
+    pub(super) fn clear_failure(&self) {
+        self.is_suspect.store(false, Ordering::Relaxed);
+    }
+
     /// Marks a probe as pending, unless an earlier one still is.
-    fn mark_probe_pending(&self) {
+    pub(super) fn mark_probe_pending(&self) {
         let _ =
             self.pending_since_ms.compare_exchange(NO_PENDING_PROBE, uptime_ms(), Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    fn has_pending_probe(&self) -> bool {
+    pub(super) fn has_pending_probe(&self) -> bool {
         self.pending_since_ms.load(Ordering::Relaxed) != NO_PENDING_PROBE
     }
 
-    fn mark_responsive(&self) {
+    pub(super) fn mark_responsive(&self) {
         self.pending_since_ms.store(NO_PENDING_PROBE, Ordering::Relaxed);
     }
 
@@ -163,9 +167,9 @@ impl Backends {
     }
 }
 
-/// Keeps `servers` in sync with the `wanted` addresses and runs a health check for each. Never returns.
+/// Keeps `backends` in sync with the `wanted` addresses and runs a health check for each. Never returns.
 pub(crate) async fn follow(
-    servers: Arc<Backends>,
+    backends: Arc<Backends>,
     mut wanted: publish::Receiver<Vec<String>>,
     protocol: ProbeProtocol,
     vips: Vips,
@@ -185,150 +189,16 @@ pub(crate) async fn follow(
 
         let mut all = Vec::new();
         for address in addresses.iter() {
-            let (server, _) = known
+            let (backend, _) = known
                 .entry(address.clone())
                 .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
-            all.push(server.clone());
+            all.push(backend.clone());
         }
-        *servers.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
+        *backends.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
 
         // If the addresses can no longer change, keep the current backends.
         if wanted.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
-    }
-}
-
-fn start_checks(
-    address: String,
-    protocol: ProbeProtocol,
-    vips: Vips,
-    speaks_http: Arc<AtomicBool>,
-) -> (Arc<Backend>, AbortHandle) {
-    let (health, health_rx) = publish::channel(Health::UNKNOWN);
-    let server = Arc::new(Backend {
-        address,
-        health: health_rx,
-        pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
-        is_suspect: AtomicBool::new(false),
-        open: AtomicU64::new(0),
-        total: AtomicU64::new(0),
-        failures: AtomicU64::new(0),
-    });
-
-    let checker = Checker { server: server.clone(), protocol, vips, prober: None, speaks_http };
-    let task = tokio::spawn(async move {
-        let subject = format!("load balancer backend {}", checker.server.address);
-        if let Err(error) = probe(CHECK_POLICY, CHECK_TIMEOUT, checker, health, Some(subject)).await {
-            tracing::error!(
-                reason = %error,
-                event = "backend_check_stopped",
-                "health check of a load balancer backend stopped"
-            );
-        }
-    });
-    (server, task.abort_handle())
-}
-
-/// The health check of one backend.
-struct Checker {
-    server: Arc<Backend>,
-    protocol: ProbeProtocol,
-    vips: Vips,
-    /// Created by the first probe.
-    prober: Option<BackendProber>,
-    /// Whether the backends are known to answer HTTP probes. A backend of another protocol may ignore them and still be
-    /// healthy.
-    speaks_http: Arc<AtomicBool>,
-}
-
-/// A removed backend must not become unresponsive, which would reset its remaining connections.
-impl Drop for Checker {
-    fn drop(&mut self) {
-        self.server.mark_responsive();
-    }
-}
-
-impl HealthCheck for Checker {
-    async fn run(&mut self) -> CheckResult {
-        // Backends of other protocols may never answer the probe.
-        if self.speaks_http.load(Ordering::Relaxed) {
-            self.server.mark_probe_pending();
-        }
-        let outcome = self.check().await;
-        if matches!(outcome, CheckResult::Refused(_)) {
-            // A backend that refuses new connections may be draining its existing ones.
-            self.server.mark_responsive();
-        } else if !self.server.has_pending_probe() {
-            // The backend has answered, so an earlier failed connection no longer counts against it.
-            self.server.is_suspect.store(false, Ordering::Relaxed);
-        }
-        outcome
-    }
-}
-
-impl Checker {
-    async fn check(&mut self) -> CheckResult {
-        let (path, limit) = match self.protocol {
-            ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
-            ProbeProtocol::Unknown => ("/readyz", UNKNOWN_PROTOCOL_TIMEOUT),
-            ProbeProtocol::Http => ("/", HTTP_TIMEOUT),
-        };
-        match self.get(path, limit).await {
-            Ok(status) if status.is_server_error() => CheckResult::Failed(status.to_string()),
-            // The probe sends no credentials, so a healthy backend may respond with 401 or 403.
-            Ok(_) => CheckResult::Good,
-            Err(ProbeError::Refused(reason)) => CheckResult::Refused(reason),
-            Err(error) => self.check_fallbacks(error).await,
-        }
-    }
-
-    /// Finds out whether a backend that has not answered the probe is still responsive.
-    async fn check_fallbacks(&mut self, error: ProbeError) -> CheckResult {
-        // An API server that waits for etcd still answers `/version`, and so keeps its connections.
-        if self.protocol != ProbeProtocol::Http {
-            let version = self.get("/version", FALLBACK_TIMEOUT).await;
-            if version.is_ok() {
-                return CheckResult::Failed(error.to_string());
-            }
-        }
-
-        if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await {
-            self.server.mark_responsive();
-            return CheckResult::Good;
-        }
-
-        self.server.mark_probe_pending();
-        CheckResult::Failed(error.to_string())
-    }
-
-    async fn accepts_connections(&self) -> bool {
-        match timeout(FALLBACK_TIMEOUT, dns::connect(&self.server.address)).await {
-            Ok(Ok(_)) => true,
-            // A local resource shortage does not count against the backend.
-            Ok(Err(error)) => is_local_exhaustion(&error),
-            Err(_) => false,
-        }
-    }
-
-    async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, ProbeError> {
-        let prober = match &self.prober {
-            Some(prober) => prober,
-            None => {
-                let scheme = if self.protocol == ProbeProtocol::Http { "http" } else { "https" };
-                let url = format!("{scheme}://{}", self.server.address);
-                let client = BackendProber::new(&url, self.vips.clone())?;
-                self.prober.insert(client)
-            }
-        };
-
-        let Ok(response) = timeout(limit, prober.status(path)).await else {
-            return Err(ProbeError::Failed(format!("timed out after {limit:?}")));
-        };
-        let status = response?;
-
-        self.server.mark_responsive();
-        self.speaks_http.store(true, Ordering::Relaxed);
-        Ok(status)
     }
 }

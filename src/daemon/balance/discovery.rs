@@ -1,0 +1,65 @@
+//! Finds the backends of a load balancer, and publishes them as a list of `HOST:PORT` that follows changes.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::base::publish;
+use crate::integrations::kube::Endpoints;
+use crate::protocols::dns::Directory;
+use crate::settings::split_host_port;
+
+/// How often the list of API servers is refreshed.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Resolves the configured backends and tracks DNS changes.
+pub(super) fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<String>> {
+    let parsed = servers.iter().filter_map(|server| split_host_port(server));
+    let hosts = parsed.map(|(host, _)| host.to_owned()).collect();
+
+    let directory = Directory::default();
+    let (wanted, wanted_rx) = publish::channel(servers.clone());
+    tokio::spawn(async move {
+        let publish_addresses = || {
+            // Several names may resolve to the same address.
+            let addresses: BTreeSet<_> = servers.iter().flat_map(|server| resolve(&directory, server)).collect();
+            wanted.set(addresses.into_iter().collect());
+        };
+        directory.follow(hosts, publish_addresses).await;
+    });
+    wanted_rx
+}
+
+/// The addresses of a `HOST:PORT` backend.
+fn resolve(directory: &Directory, server: &str) -> Vec<String> {
+    let (host, port) = split_host_port(server).unwrap_or_default();
+    let mut addresses: BTreeSet<IpAddr> = directory.of(host).into_iter().collect();
+    // Keep an unresolved name, so that its health check reports the error.
+    if addresses.is_empty() {
+        return vec![server.to_owned()];
+    }
+    // A dual-stack backend counts once.
+    if addresses.iter().any(IpAddr::is_ipv4) {
+        addresses.retain(IpAddr::is_ipv4);
+    }
+    addresses.into_iter().map(|address| SocketAddr::new(address, port).to_string()).collect()
+}
+
+/// Tracks the addresses of the cluster's API servers.
+pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
+    let (servers, wanted) = publish::channel(api.servers());
+    tokio::spawn(async move {
+        loop {
+            match timeout(DISCOVERY_INTERVAL, api.changed()).await {
+                Ok(Ok(())) => {
+                    servers.set(api.servers());
+                }
+                Ok(Err(_closed)) => return,
+                Err(_elapsed) => api.refresh(),
+            }
+        }
+    });
+    wanted
+}
