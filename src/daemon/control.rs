@@ -18,6 +18,8 @@ pub(crate) mod running;
 #[cfg(feature = "daemon")]
 mod server;
 #[cfg(feature = "daemon")]
+mod socket;
+#[cfg(feature = "daemon")]
 pub(crate) mod starting;
 
 #[cfg(feature = "daemon")]

@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a request failed.
+/// Why a request failed. The variants are part of the released Rust API.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no socket.

@@ -4,7 +4,9 @@ use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::daemon::control::{CommandError, Controllable};
-use crate::daemon::status::document::{Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip};
+use crate::daemon::status::document::{
+    Configuration, HealthReport, Mode, NodeStatus, Since, VERSION, Vip, health_state,
+};
 use crate::daemon::status::report::moment;
 use crate::daemon::status::timestamps::Utc;
 use crate::settings::Config;
@@ -16,7 +18,7 @@ pub(crate) struct WaitingNode {
     started: Instant,
     mode: Mode,
     vips: Vec<String>,
-    /// What it waits for.
+    /// Why the configuration is not complete, such as a missing Node annotation.
     missing: publish::Receiver<String>,
 }
 
@@ -55,7 +57,7 @@ impl Controllable for WaitingNode {
             mode: self.mode,
             configuration: Configuration { since: since.clone(), ..Configuration::default() },
             vips: vips.collect(),
-            health: HealthReport { state: "waiting".to_owned(), since, reason, last_error: None },
+            health: HealthReport { state: health_state::WAITING.to_owned(), since, reason, last_error: None },
             ..NodeStatus::default()
         }
     }

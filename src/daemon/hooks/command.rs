@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
 
+use super::failure::{Failure, MAX_OUTPUT, secret_parts};
 use super::schedule::Call;
-use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::settings::hooks::{Placeholder, Program};
 use crate::settings::options::OPTIONS;
 

@@ -9,8 +9,8 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderVal
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use super::failure::{Failure, MAX_OUTPUT, secret_parts};
 use super::schedule::Call;
-use super::{Failure, MAX_OUTPUT, secret_parts};
 use crate::base::files;
 use crate::integrations::http::Client;
 use crate::settings::hooks::{Hooks, HttpCall};

@@ -20,6 +20,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The VIP that sorts after all others.
 const LAST_VIP: Vip = Vip::new(IpAddr::V6(Ipv6Addr::from_bits(u128::MAX)));
 
+/// The change of ownership that triggers a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
     Gain,
@@ -90,6 +91,7 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// The text that replaces `placeholder` in the hook's arguments, URL or body.
     pub(super) fn value(&self, placeholder: Placeholder, node: &str) -> String {
         match placeholder {
             Placeholder::Event => self.event.name().to_owned(),
@@ -101,6 +103,7 @@ impl Call {
     }
 }
 
+/// What the caller of [`Schedule::update`] has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Start(Call),
@@ -116,11 +119,12 @@ pub(crate) struct Progress {
     /// The number of hooks that are running or waiting.
     pub(crate) pending: usize,
     /// The hooks whose last attempt failed, except loss hooks without a retry left.
-    pub(crate) failing: Map<Vip, Failing>,
+    pub(crate) failing: Map<Vip, HookFailure>,
 }
 
+/// A hook whose last attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failing {
+pub(crate) struct HookFailure {
     pub(crate) vip: Vip,
     pub(crate) event: Event,
     pub(crate) attempts: u32,
@@ -128,6 +132,7 @@ pub(crate) struct Failing {
     pub(crate) will_retry: bool,
 }
 
+/// How far the hook of a [`Change`] has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The next attempt is due at this time.
@@ -148,33 +153,37 @@ struct Change {
 }
 
 impl Change {
-    fn failing(&self) -> Option<Failing> {
+    fn failing(&self) -> Option<HookFailure> {
         let reason = self.reason.clone()?;
         let will_retry = self.phase != Phase::Finished;
-        Some(Failing { vip: self.call.vip, event: self.call.event, attempts: self.failures, reason, will_retry })
+        Some(HookFailure { vip: self.call.vip, event: self.call.event, attempts: self.failures, reason, will_retry })
     }
 }
 
 /// Waiting hooks by the time at which they are due.
 type Queue = BTreeSet<(Instant, Vip)>;
 
+/// The state of the hooks of all VIPs.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The events that have a hook.
     events: Vec<Event>,
+    /// How often a failed hook is repeated.
     retries: u32,
     /// The owned VIPs at the last update.
     owned: Map<Vip, Ownership>,
     /// The attempts in progress, which may belong to an earlier change.
     running: BTreeMap<Vip, Event>,
+    /// The number of attempts since startup.
     attempts: BTreeMap<(Event, Outcome), u64>,
     /// Edited only by [`Self::insert`] and [`Self::remove`], which keep the fields below in step.
     changes: BTreeMap<Vip, Change>,
+    /// The queues are separate because [`MAX_RUNNING`] limits only the hooks for Services.
     control_plane_queue: Queue,
     services_queue: Queue,
     /// The number of changes whose hook is waiting or running.
     pending: usize,
-    failing: Map<Vip, Failing>,
+    failing: Map<Vip, HookFailure>,
 }
 
 impl Schedule {

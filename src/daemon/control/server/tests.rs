@@ -1,5 +1,8 @@
+use std::fs;
 use std::io::{Read as _, Write as _};
-use std::os::unix::net::UnixStream as StdStream;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::{UnixListener as StdListener, UnixStream as StdStream};
+use std::path::Path;
 use std::sync::Mutex;
 
 use super::*;

@@ -67,7 +67,7 @@ fn retries_back_off_and_end() {
     let retried = [0, 1, 3, 7, 15, 31, 61].map(|seconds| (seconds, None));
     assert_eq!(attempts, [&retried[..], &[(91, Some(Event::Gain))]].concat());
     let reason = "exit status: 1".to_owned();
-    let failing = Failing { vip: vip(1), event: Event::Gain, attempts: 8, reason, will_retry: false };
+    let failing = HookFailure { vip: vip(1), event: Event::Gain, attempts: 8, reason, will_retry: false };
     assert_eq!(schedule.progress().failing, [(vip(1), failing)].into());
 }
 

@@ -1,0 +1,146 @@
+//! The file of the control socket: creates it for its owner only, replaces a stale one, and removes it on exit.
+
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixListener as StdListener;
+use std::path::{Path, PathBuf};
+
+use socket2::{Domain, SockAddr, Socket, Type};
+use tokio::net::UnixListener;
+
+use super::location;
+
+/// The listen backlog.
+const BACKLOG: i32 = 16;
+
+/// Why the socket could not be opened.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Error {
+    #[error(
+        "another vipcast is listening on {}; give each instance its own --controlSocket (control_socket)",
+        .0.display()
+    )]
+    InUse(PathBuf),
+    #[error("{} exists and is not a socket; remove it, or change --controlSocket (control_socket)", .0.display())]
+    NotASocket(PathBuf),
+    #[error("{} is on a read-only file system; mount a writable volume there", .0.display())]
+    ReadOnly(PathBuf),
+    #[error("{context} {}: {reason}", .path.display())]
+    Io { context: &'static str, path: PathBuf, reason: String },
+}
+
+impl Error {
+    /// Keeps only the text of `error`, so that repeated failures can be compared.
+    fn io(context: &'static str, path: &Path, error: &io::Error) -> Self {
+        Self::Io { context, path: path.to_owned(), reason: error.to_string() }
+    }
+}
+
+/// A bound socket whose file is removed on drop.
+#[derive(Debug)]
+pub(super) struct BoundSocket {
+    pub(super) path: PathBuf,
+    socket: Socket,
+    /// The device and inode of the file, which tell it from a replacement at the same path.
+    identity: (u64, u64),
+}
+
+impl BoundSocket {
+    /// Binds at `path`, or at its fallback location if the file system is read-only.
+    pub(super) fn with_fallback(path: &Path) -> Result<Self, Error> {
+        let path = match Self::new(path) {
+            Err(Error::ReadOnly(path)) => path,
+            result => return result,
+        };
+        match location::prepare_fallback(&path) {
+            Ok(fallback) => Self::new(&fallback),
+            Err(error) => Err(setup_error("failed to use /dev/shm instead of", &path, &error)),
+        }
+    }
+
+    /// Binds to a temporary path, restricts access to the owner, and renames the file. Other users can never connect,
+    /// and a stale socket is replaced.
+    pub(super) fn new(path: &Path) -> Result<Self, Error> {
+        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+            created.map_err(|error| setup_error("failed to create the directory of", path, &error))?;
+        }
+        check_path(path)?;
+
+        let temporary = path.with_extension(format!("{}.new", std::process::id()));
+        // An earlier process with the same PID may have left this file.
+        let _ = fs::remove_file(&temporary);
+        Self::bind_and_rename(&temporary, path).map_err(|error| {
+            let _ = fs::remove_file(&temporary);
+            setup_error("failed to bind", path, &error)
+        })
+    }
+
+    fn bind_and_rename(temporary: &Path, path: &Path) -> io::Result<Self> {
+        let socket = unix_socket()?;
+        socket.bind(&SockAddr::unix(temporary)?)?;
+        fs::set_permissions(temporary, Permissions::from_mode(0o600))?;
+        let file = fs::metadata(temporary)?;
+        socket.listen(BACKLOG)?;
+        fs::rename(temporary, path)?;
+        Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
+    }
+
+    pub(super) fn listen(&self) -> Result<UnixListener, Error> {
+        let listener = self.socket.try_clone().and_then(|socket| UnixListener::from_std(StdListener::from(socket)));
+        listener.map_err(|error| Error::io("failed to listen on", &self.path, &error))
+    }
+
+    /// Whether the path still names this socket, and has not been removed or replaced.
+    pub(super) fn is_in_place(&self) -> bool {
+        fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.identity)
+    }
+}
+
+impl Drop for BoundSocket {
+    fn drop(&mut self) {
+        if self.is_in_place() {
+            // If this fails, the next process replaces the stale file.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Checks that `path` is unused or is a socket without a listener.
+fn check_path(path: &Path) -> Result<(), Error> {
+    let file = match fs::symlink_metadata(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => {
+            return Err(Error::io("failed to stat", path, &error));
+        }
+    };
+    if !file.file_type().is_socket() {
+        return Err(Error::NotASocket(path.to_owned()));
+    }
+
+    match try_connect(path) {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
+        Ok(()) => Err(Error::InUse(path.to_owned())),
+        // A full backlog means that a process is listening.
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::InUse(path.to_owned())),
+        Err(error) => Err(Error::io("failed to probe", path, &error)),
+    }
+}
+
+fn try_connect(path: &Path) -> io::Result<()> {
+    unix_socket()?.connect(&SockAddr::unix(path)?)
+}
+
+fn unix_socket() -> io::Result<Socket> {
+    Socket::new(Domain::UNIX, Type::STREAM.cloexec().nonblocking(), None)
+}
+
+/// Singles out a read-only file system, for which there is a fallback location.
+fn setup_error(context: &'static str, path: &Path, error: &io::Error) -> Error {
+    match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => Error::ReadOnly(path.to_owned()),
+        _ => Error::io(context, path, error),
+    }
+}

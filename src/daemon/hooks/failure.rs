@@ -1,0 +1,42 @@
+//! The failure of a hook, and the redaction of secrets from its output.
+
+use std::cmp::Reverse;
+
+/// The number of bytes of a command's output or of a response that are captured.
+pub(super) const MAX_OUTPUT: usize = 2048;
+/// The number of characters of that output that are logged, after secrets have been redacted.
+const MAX_LOGGED_CHARS: usize = MAX_OUTPUT / 2;
+/// Shorter strings, such as `Bearer` or `assign`, are not treated as secrets.
+const MIN_SECRET_LENGTH: usize = 8;
+
+/// Why an attempt failed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// Contains no secret and no output of the hook, because it appears in the unauthenticated status.
+    pub(super) reason: String,
+    /// What the command or the server wrote, without the secrets that vipcast passed to it.
+    pub(super) output: String,
+}
+
+impl Failure {
+    pub(super) fn new(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), output: String::new() }
+    }
+
+    /// Keeps the start of `output`, with each of the `secrets` replaced by `***`.
+    pub(super) fn with_output(reason: String, output: &[u8], secrets: &[String]) -> Self {
+        let mut secrets: Vec<&String> = secrets.iter().filter(|secret| !secret.is_empty()).collect();
+        // One secret may contain another, so the longest are replaced first.
+        secrets.sort_by_key(|secret| Reverse(secret.len()));
+        let mut text = String::from_utf8_lossy(output).trim().to_owned();
+        for secret in secrets {
+            text = text.replace(secret, "***");
+        }
+        Self { reason, output: text.chars().take(MAX_LOGGED_CHARS).collect() }
+    }
+}
+
+/// The parts of an argument, URL or header value that are long enough to be credentials.
+pub(super) fn secret_parts(text: &str) -> impl Iterator<Item = String> {
+    text.split([' ', '/', '?', '&', '=', ':', '"']).filter(|part| part.len() >= MIN_SECRET_LENGTH).map(str::to_owned)
+}
