@@ -134,11 +134,11 @@ impl PasswordFile {
     fn poll_change(&mut self) -> Option<SecretString> {
         let password = read_password(&self.path);
         let trimmed = password.as_ref().is_ok_and(|password| password.trimmed);
-        let found = password.map(|password| password.secret);
-        if is_same(&found, &self.last_read) {
+        let read = password.map(|password| password.secret);
+        if is_same(&read, &self.last_read) {
             return None;
         }
-        self.last_read = found;
+        self.last_read = read;
 
         let path = self.path.display();
         let password = match &self.last_read {

@@ -1,0 +1,121 @@
+//! Applies a valid configuration to the running components.
+//!
+//! The speaker is updated first, so nothing has changed if it rejects the configuration. A VIP must never be a
+//! session's source address: the speaker avoids new VIPs before they are bound, and removed ones until they are
+//! unbound.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::report::describe_changes;
+use super::{Reloader, Trigger};
+use crate::announcer::{backends, speaker};
+use crate::base::vip::Vip;
+use crate::daemon::telemetry;
+use crate::host::net;
+use crate::ownership::claims;
+use crate::protocols::bgp::{self, SpeakerConfig};
+use crate::settings::{Checked, Config, Finding};
+
+/// The warning about each changed option that is read only at startup.
+const NEEDS_RESTART: &str = "cannot change while vipcast runs; restart it to apply the new value";
+
+impl Reloader {
+    /// Applies a valid configuration. If there are `provider_errors`, it has the last valid provider data.
+    pub(super) async fn apply(&mut self, cause: Trigger, checked: Checked, provider_errors: Vec<String>) {
+        let Checked { config, mut warnings, .. } = checked;
+        let (next, needs_restart) = self.running.apply_reload(config);
+
+        // The steps that can fail come first, so that a rejected configuration changes nothing.
+        if let Err(error) = self.check_new_vips(&next).await {
+            return self.reject(cause, vec![format!("failed to {error}")]);
+        }
+        let changes = match self.targets.speaker.set_peers(self.speaker_config(&next)).await {
+            Ok(changes) => changes,
+            // The speaker is shutting down, which is no fault of the configuration.
+            Err(bgp::Error::Ending) => return,
+            Err(error) => return self.reject(cause, vec![error.to_string()]),
+        };
+
+        for option in &needs_restart {
+            warnings.push(Finding { subject: option.clone(), text: NEEDS_RESTART.to_owned() });
+        }
+        self.log_new_warnings(cause, warnings);
+
+        let differences = describe_changes(&self.running, &next, &changes);
+        self.switch_to(next);
+
+        self.report_applied(cause, &differences, needs_restart, &provider_errors);
+        if !provider_errors.is_empty() {
+            self.reject(cause, provider_errors);
+        }
+    }
+
+    /// Makes `next` the running configuration, and passes it to the components other than the speaker.
+    fn switch_to(&mut self, next: Config) {
+        self.removed_vips.extend(without(&self.running.vips, &next.vips));
+        let claims = claims::of_control_plane(&next);
+        self.targets.facts.update(|facts| facts.control_plane = claims.into());
+        self.targets.vips.set(next.vip_addresses());
+
+        // Preserve a level set through the control socket unless the configured one changed.
+        if next.log.level != self.running.log.level {
+            telemetry::set_level(next.log.level);
+        }
+        self.targets.current.send(next.clone());
+        self.running = next;
+    }
+
+    /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
+    async fn check_new_vips(&self, next: &Config) -> Result<(), net::Error> {
+        let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let host = backends::addresses(&self.running).await?;
+        // Only the error matters: the lookup fails if one of the addresses is the node's own.
+        host.leftovers(&new).await?;
+        Ok(())
+    }
+
+    /// The speaker configuration. Bound VIPs are also excluded as source addresses.
+    fn speaker_config(&self, next: &Config) -> SpeakerConfig {
+        let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
+        let bound: Vec<Vip> = self.targets.announcer.get().bound.iter().copied().collect();
+        let other_bound: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
+        for peer in &mut settings.peers {
+            peer.avoid_source.extend(&other_bound);
+        }
+        settings
+    }
+
+    /// Allows removed VIPs as source addresses once they are unbound. Keeps the current passwords, because password
+    /// files may be newer than the configuration.
+    pub(super) async fn release_removed_vips(&mut self) {
+        let announcer = self.targets.announcer.get_and_update();
+        // One VIP that is still bound is enough to keep waiting, so the others are checked later.
+        while self.removed_vips.first().is_some_and(|vip| !announcer.bound.contains(vip)) {
+            self.removed_vips.pop_first();
+        }
+        if !self.removed_vips.is_empty() {
+            return;
+        }
+
+        let settings = self.targets.speaker.with_current_passwords(self.speaker_config(&self.running));
+        if let Err(error) = self.targets.speaker.set_peers(settings).await {
+            tracing::debug!(
+                reason = %error,
+                event = "reload_speaker_failed",
+                "failed to notify the BGP speaker of removed VIPs"
+            );
+        }
+        // Make the password watcher reapply any change that raced with this update.
+        self.targets.current.send(self.running.clone());
+    }
+}
+
+/// The `vips` that are not in `others`. Both lists may have thousands of entries.
+pub(super) fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
+    let others: BTreeSet<Vip> = others.iter().copied().collect();
+    vips.iter().copied().filter(move |vip| !others.contains(vip))
+}

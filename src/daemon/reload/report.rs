@@ -1,0 +1,149 @@
+//! Reports the result of a reload in the log and in the status. A retry repeats no message.
+
+use std::fmt;
+
+use super::apply::without;
+use super::status::{Rejection, ReloadStatus};
+use super::{Reloader, Trigger};
+use crate::base::clock::now;
+use crate::base::vip::Vip;
+use crate::protocols::bgp::Changes;
+use crate::settings::{Config, Finding};
+
+impl Reloader {
+    /// Reports new errors and keeps the running configuration.
+    pub(super) fn reject(&self, cause: Trigger, errors: Vec<String>) {
+        let mut status = self.status();
+        if status.rejected.as_ref().is_some_and(|rejected| rejected.errors == errors) {
+            // Retries stay quiet, but an operator who sends SIGHUP expects a response.
+            if cause == Trigger::Sighup {
+                tracing::error!(
+                    mistake = errors.first(),
+                    event = "reload_still_invalid",
+                    "the configuration is still invalid; keeping the previous one"
+                );
+            }
+            return;
+        }
+
+        for error in &errors {
+            tracing::error!(%cause, mistake = error, event = "reload_invalid", "cannot apply the configuration");
+        }
+        tracing::error!(
+            count = errors.len(),
+            event = "reload_failed",
+            "reload failed; keeping the previous configuration"
+        );
+
+        let first = errors.first().cloned().unwrap_or_default();
+        let more = match errors.len() {
+            0 | 1 => String::new(),
+            count => format!(" (and {} more)", count - 1),
+        };
+        status.record_event(format!("reload failed: {first}{more}"));
+        status.rejected = Some(Rejection { since: now(), errors });
+        self.targets.status.set(status);
+    }
+
+    /// Logs and publishes what a reload has changed. A rejection ends only when the providers work again too.
+    pub(super) fn report_applied(
+        &self,
+        cause: Trigger,
+        differences: &[String],
+        needs_restart: Vec<String>,
+        provider_errors: &[String],
+    ) {
+        let mut status = self.status();
+        let has_recovered = provider_errors.is_empty() && status.rejected.is_some();
+        if has_recovered {
+            status.rejected = None;
+        }
+
+        let mut events = Vec::new();
+        if !differences.is_empty() {
+            let text = format!("configuration reloaded: {}", differences.join("; "));
+            tracing::info!(%cause, event = "reload_applied", "{text}");
+            status.since = now();
+            events.push(text);
+        } else if has_recovered {
+            let text = "the configuration is valid again and matches the running one";
+            tracing::info!(%cause, event = "reload_recovered", "{text}");
+            events.push(text.to_owned());
+        } else if cause == Trigger::Sighup && needs_restart.is_empty() {
+            tracing::info!(%cause, event = "reload_unchanged", "configuration reloaded without changes");
+        }
+        if !needs_restart.is_empty() && needs_restart != status.needs_restart {
+            let text = format!("a restart is needed for {}", needs_restart.join(", "));
+            tracing::warn!(%cause, event = "reload_needs_restart", "configuration partly applied; {text}");
+            events.push(text);
+        }
+
+        if !events.is_empty() {
+            status.record_event(events.join("; "));
+        }
+        status.needs_restart = needs_restart;
+        self.targets.status.set(status);
+    }
+
+    pub(super) fn log_new_warnings(&mut self, cause: Trigger, warnings: Vec<Finding>) {
+        // The initial warnings were logged at startup.
+        if cause != Trigger::Start {
+            for Finding { subject, text } in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
+                tracing::warn!(option = subject, event = "reload_warning", "{text}");
+            }
+        }
+        self.logged_warnings = warnings;
+    }
+
+    /// A copy of the published status. Only this task changes it.
+    fn status(&self) -> ReloadStatus {
+        ReloadStatus::clone(&self.targets.status.get())
+    }
+}
+
+/// Describes each change. Empty if nothing changed.
+pub(super) fn describe_changes(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
+    let mut descriptions = Vec::new();
+
+    let added = without(&after.vips, &before.vips);
+    descriptions.extend(describe("added the VIP", added.map(Vip::address)));
+    let removed = without(&before.vips, &after.vips);
+    descriptions.extend(describe("removed the VIP", removed.map(Vip::address)));
+    if before.vip_attributes != after.vip_attributes {
+        descriptions.push("VIP route attributes".to_owned());
+    }
+
+    descriptions.extend(describe("added the peer", &changes.added));
+    descriptions.extend(describe("removed the peer", &changes.removed));
+    descriptions.extend(describe("reset the session with", &changes.restarted));
+    descriptions.extend(describe("updated the session with", &changes.adjusted));
+
+    if before.log.level != after.log.level {
+        descriptions.push(format!("log level {:?}", after.log.level).to_lowercase());
+    }
+    descriptions
+}
+
+/// Lists the items that a change affects. `None` if there are none.
+fn describe<T: fmt::Display>(change: &str, items: impl IntoIterator<Item = T>) -> Option<String> {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| format!("{change} {}", items.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocols::bgp::{PeerHost, PeerKey};
+
+    fn key(last: u8) -> PeerKey {
+        PeerKey { host: PeerHost::Address([10, 0, 0, last].into()), port: 179 }
+    }
+
+    #[test]
+    fn each_kind_of_change_has_one_description() {
+        assert_eq!(describe("added the peer", std::iter::empty::<PeerKey>()), None);
+        let keys = [key(1), key(2)].map(|key| key.to_string());
+        let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";
+        assert_eq!(describe("added the peer", keys).as_deref(), Some(expected));
+    }
+}

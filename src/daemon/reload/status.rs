@@ -1,0 +1,42 @@
+//! What `vipcast status` shows about reloads.
+
+use crate::base::time::Instant;
+
+/// The reload state, for status output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReloadStatus {
+    /// When the running configuration last changed.
+    pub(crate) since: Instant,
+    pub(crate) last_event: ReloadEvent,
+    /// The latest configuration, if it was rejected.
+    pub(crate) rejected: Option<Rejection>,
+    /// The changed settings that require a restart.
+    pub(crate) needs_restart: Vec<String>,
+}
+
+/// An entry for the event history.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReloadEvent {
+    /// Distinguishes consecutive events that have the same text.
+    sequence: u64,
+    pub(crate) text: String,
+}
+
+/// When and why a configuration was rejected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rejection {
+    pub(crate) since: Instant,
+    pub(crate) errors: Vec<String>,
+}
+
+impl ReloadStatus {
+    /// The state at startup.
+    pub(crate) fn initial(now: Instant) -> Self {
+        Self { since: now, last_event: ReloadEvent::default(), rejected: None, needs_restart: Vec::new() }
+    }
+
+    pub(super) fn record_event(&mut self, text: String) {
+        self.last_event.sequence += 1;
+        self.last_event.text = text;
+    }
+}
