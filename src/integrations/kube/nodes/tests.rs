@@ -1,6 +1,12 @@
+use std::pin::pin;
+use std::sync::OnceLock;
+use std::task::{Context, Wake, Waker};
+
 use serde_json::{Value, json};
 
 use super::*;
+use crate::integrations::kube::follow::WatchUpdate;
+use crate::integrations::kube::nodes::finder::HOSTNAME_LABEL;
 
 fn node(name: &str, hostname: &str) -> Node {
     serde_json::from_value(json!({"metadata": {"name": name, "labels": {HOSTNAME_LABEL: hostname}}})).unwrap()
@@ -8,8 +14,8 @@ fn node(name: &str, hostname: &str) -> Node {
 
 #[test]
 fn the_local_node_is_found_by_name_or_by_a_unique_hostname_label() {
-    let mut cache = Cache::new("h1".to_owned());
-    let mut after = |seen| match cache.identify(seen) {
+    let mut finder = LocalNodeFinder::new("h1".to_owned());
+    let mut after = |seen| match finder.identify(seen) {
         Lookup::Found(node) => node.name,
         Lookup::Failed(reason) | Lookup::Pending(reason) => reason.split(';').next().unwrap().to_owned(),
     };
@@ -27,7 +33,7 @@ fn the_local_node_is_found_by_name_or_by_a_unique_hostname_label() {
 fn only_an_unschedulable_node_is_cordoned() {
     let is_cordoned = |spec: Value| {
         let node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "spec": spec})).unwrap();
-        matches!(Cache::new("n1".to_owned()).identify(WatchUpdate::New(node)), Lookup::Found(node) if node.is_cordoned)
+        matches!(LocalNodeFinder::new("n1".to_owned()).identify(WatchUpdate::New(node)), Lookup::Found(node) if node.is_cordoned)
     };
     let specs = [Value::Null, json!({}), json!({"unschedulable": false}), json!({"unschedulable": true})];
     assert_eq!(specs.map(is_cordoned), [false, false, false, true]);
@@ -45,14 +51,39 @@ fn internal_addresses_come_first_in_their_own_order() {
 fn addresses_exclude_hostnames_and_are_published_only_on_change() {
     let all = json!([{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}]);
     let node: Node = serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": {"addresses": all}})).unwrap();
-    let cache = Cache::new("n2".to_owned());
-    let mut addresses = cache.addresses.subscribe();
+    let nodes = AllNodes::default();
+    let mut addresses = nodes.addresses.subscribe();
     let mut after = |seen| {
-        cache.update_addresses(&seen);
+        nodes.update_addresses(&seen);
         (addresses.has_changed().unwrap(), json!(*addresses.get_and_update()))
     };
     assert_eq!(after(WatchUpdate::All { version: String::new(), items: Vec::new() }), (true, json!({})));
     assert_eq!(after(WatchUpdate::New(node.clone())), (true, json!({"n1": ["10.0.0.1"]})));
     assert_eq!(after(WatchUpdate::Changed(node.clone())), (false, json!({"n1": ["10.0.0.1"]})));
     assert_eq!(after(WatchUpdate::Gone(node)), (true, json!({})));
+}
+
+/// Reads the inventory at the moment at which it is woken, as a task on another thread might.
+struct InventoryReader {
+    inventory: publish::Receiver<Option<Arc<Inventory>>>,
+    was_published: OnceLock<bool>,
+}
+
+impl Wake for InventoryReader {
+    fn wake(self: Arc<Self>) {
+        self.was_published.get_or_init(|| self.inventory.get().is_some());
+    }
+}
+
+#[test]
+fn the_inventory_is_published_before_the_addresses_if_nodes_cannot_be_listed() {
+    let nodes = AllNodes::default();
+    let reader = Arc::new(InventoryReader { inventory: nodes.inventory.subscribe(), was_published: OnceLock::new() });
+    let waker = Waker::from(reader.clone());
+    let mut addresses = nodes.addresses.subscribe();
+    let mut changed = pin!(addresses.changed());
+    assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+    nodes.publish_without_other_nodes();
+    assert_eq!(reader.was_published.get(), Some(&true));
 }
