@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 
 use super::kube::{CallError, Rejection};
 
-/// How long a call with this timeout waits for the first server alone.
+/// How long a call with this timeout waits for the first server alone: about half a second for a timeout of 5 s.
 pub(crate) fn first_delay(timeout: Duration) -> Duration {
     timeout / 9
 }

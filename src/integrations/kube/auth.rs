@@ -1,35 +1,31 @@
-//! Client authentication: the token and certificate for a request, reloaded periodically and after a 401.
+//! Client authentication: the token, certificate and impersonation headers of a kubeconfig's user.
+//!
+//! This module reads them, with the precedence that client-go applies. `cache` decides when they are read again.
 
+mod cache;
 mod plugin;
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, TryFutureExt as _};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use secrecy::ExposeSecret as _;
-use tokio::sync::Mutex;
 use tower::BoxError;
 
-use super::credentials;
 use super::kubeconfig::{CurrentContext, KubeconfigError, User, pem};
-use crate::base::time::Instant;
-use crate::base::{clock, files};
-use crate::integrations::http::auth::{Authenticator, InvalidHeader, Secrets, basic, bearer, sensitive_header};
+use crate::base::files;
+use crate::integrations::http::auth::{InvalidHeader, Secrets, basic, bearer, sensitive_header};
 use crate::integrations::http::tls::{Identity, PemError};
 use crate::integrations::http::url::BaseUrl;
-use plugin::{Issued, PluginError};
+pub(super) use cache::UserAuthenticator;
+use plugin::{PluginCredentials, PluginError};
 
 /// Size limit of a token file. The API server accepts no larger request header.
 const MAX_TOKEN_BYTES: u64 = 1 << 20;
 /// How often files are reloaded, as in client-go.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
-/// The shortest time between two runs of a credential plugin, and the delay after a failed reload.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a user's secrets cannot be read. No message quotes a secret.
 #[derive(Debug, thiserror::Error)]
@@ -54,85 +50,6 @@ pub(super) enum AuthError {
     Task(#[from] tokio::task::JoinError),
 }
 
-/// The result of a reload, which all requests share until the next one.
-type SharedSecrets = Result<Arc<Secrets>, Arc<AuthError>>;
-
-/// Caches one user's secrets for the clients of all API servers.
-#[derive(Debug)]
-pub(super) struct UserAuthenticator(Arc<Mutex<Cache>>);
-
-#[derive(Debug)]
-struct Cache {
-    path: PathBuf,
-    context: CurrentContext,
-    loaded: Option<Loaded>,
-}
-
-#[derive(Debug)]
-struct Loaded {
-    secrets: SharedSecrets,
-    at: Instant,
-    /// `None`: valid until a server rejects them.
-    lifetime: Option<Duration>,
-}
-
-impl UserAuthenticator {
-    pub(super) fn new(path: PathBuf, context: CurrentContext) -> Self {
-        Self(Arc::new(Mutex::new(Cache { path, context, loaded: None })))
-    }
-
-    /// The current secrets, reloaded first if they are stale or equal to `rejected`. A reload continues if the caller
-    /// is cancelled, so a plugin that is slower than a request's timeout still succeeds.
-    async fn current(&self, rejected: Option<&Secrets>) -> SharedSecrets {
-        let mut cache = self.0.clone().lock_owned().await;
-        if let Some(secrets) = cache.fresh_secrets(rejected) {
-            return secrets;
-        }
-        tokio::task::spawn_blocking(move || cache.reload()).await.map_err(AuthError::from)?
-    }
-}
-
-impl Authenticator for UserAuthenticator {
-    fn secrets<'a>(&'a self, rejected: Option<&'a Secrets>) -> BoxFuture<'a, Result<Arc<Secrets>, BoxError>> {
-        self.current(rejected).err_into().boxed()
-    }
-}
-
-impl Cache {
-    /// The result of the last reload, unless another one is due.
-    fn fresh_secrets(&self, rejected: Option<&Secrets>) -> Option<SharedSecrets> {
-        let Loaded { secrets, at, lifetime } = self.loaded.as_ref()?;
-        let age = clock::now().saturating_since(*at);
-        let is_rejected = rejected.is_some() && secrets.as_deref().ok() == rejected;
-        let is_expired = lifetime.is_some_and(|lifetime| age >= lifetime);
-        // A server that rejects every request must not make a plugin run for each of them.
-        let may_reload = !plugin::is_configured(&self.context.user) || age >= RETRY_INTERVAL;
-        if (is_rejected || is_expired) && may_reload {
-            return None;
-        }
-        Some(secrets.clone())
-    }
-
-    fn reload(&mut self) -> SharedSecrets {
-        // If the file now names another cluster, its secrets must not go to the servers of this one.
-        if let Ok(source) = credentials::find(&self.path)
-            && source.context.cluster == self.context.cluster
-        {
-            self.context = source.context;
-        }
-
-        let previous = self.loaded.take().and_then(|loaded| loaded.secrets.ok());
-        let (secrets, lifetime) = match read(&self.context).map_err(Arc::new) {
-            Ok((secrets, lifetime)) => (Ok(Arc::new(secrets)), lifetime),
-            Err(error) if plugin::is_configured(&self.context.user) => (Err(error), Some(RETRY_INTERVAL)),
-            // A file may be half written, and the previous secrets are probably still valid.
-            Err(error) => (previous.ok_or(error), Some(RETRY_INTERVAL)),
-        };
-        self.loaded = Some(Loaded { secrets: secrets.clone(), at: clock::now(), lifetime });
-        secrets
-    }
-}
-
 /// Reads the secrets and their lifetime, from a plugin if necessary. Blocks.
 pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), AuthError> {
     let mut secrets = from_files(context)?;
@@ -146,7 +63,7 @@ pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration
 }
 
 /// Runs the user's plugin, if there is one. As in client-go, static credentials take precedence over it. Blocks.
-fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Option<Issued>, PluginError> {
+fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Option<PluginCredentials>, PluginError> {
     if static_secrets.headers.contains_key(AUTHORIZATION) {
         return Ok(None);
     }
@@ -164,12 +81,13 @@ fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Opt
 /// Reads the secrets in the kubeconfig and in the files that it names. Blocks.
 pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError> {
     let CurrentContext { user, cluster, .. } = context;
+    let login_in_url = BaseUrl::server(&cluster.server.0, "https").ok().and_then(|url| url.login);
     let mut headers = impersonation(user)?;
     if let Some(token) = token(user)? {
         headers.insert(AUTHORIZATION, bearer(&token)?);
     } else if let Some(name) = user.username.get() {
         headers.insert(AUTHORIZATION, basic(name, &user.password.0)?);
-    } else if let Some((name, password)) = BaseUrl::server(&cluster.server.0, "https").ok().and_then(|url| url.login) {
+    } else if let Some((name, password)) = login_in_url {
         headers.insert(AUTHORIZATION, basic(&name, password.expose_secret())?);
     }
 

@@ -1,4 +1,7 @@
-//! Finds and validates the API server address and credentials: in a kubeconfig, or else in the pod's service account.
+//! Loads and validates the API server address and credentials. `search` decides which kubeconfig or service account
+//! they come from.
+
+mod search;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -8,11 +11,11 @@ use std::sync::Arc;
 use kube::config::InClusterError;
 
 use super::auth::{self, UserAuthenticator};
-use super::kubeconfig::{self, Cluster, CurrentContext, KubeconfigError, Text, User};
-use crate::base::files;
+use super::kubeconfig::{Cluster, CurrentContext, KubeconfigError, User};
 use crate::integrations::http::ClientOptions;
 use crate::integrations::http::tls::{self, Identity, Trust};
 use crate::integrations::http::url::{self, BaseUrl};
+pub(super) use search::{KUBEADM_KUBECONFIG, find};
 
 /// Why no credentials could be loaded. Callers retry, because kubeadm or kubelet may not have written the file yet.
 #[derive(Debug, thiserror::Error)]
@@ -62,20 +65,14 @@ pub(super) struct Credentials {
     pub fingerprint: u64,
 }
 
-/// The default kubeconfig.
-pub(super) const KUBEADM_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
-/// The kubeconfigs of k3s and RKE2, tried if the default does not exist.
-const RANCHER_KUBECONFIGS: [&str; 2] = ["/etc/rancher/k3s/k3s.yaml", "/etc/rancher/rke2/rke2.yaml"];
-/// Tried next, relative to the home directory, as in kube-vip.
-const HOME_KUBECONFIG: &str = ".kube/config";
 /// The kubeconfig that bypasses RBAC, which kubeadm 1.29 and later writes next to `admin.conf`.
 const SUPER_ADMIN: &str = "super-admin.conf";
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// A kubeconfig or service account that has been read but not validated.
 pub(super) struct Source {
     pub path: PathBuf,
     pub context: CurrentContext,
+    /// The bytes of the kubeconfig, for the fingerprint. Empty for a service account.
     content: Vec<u8>,
 }
 
@@ -103,76 +100,13 @@ pub(super) fn load_super_admin(path: &Path) -> Option<Result<Credentials, Creden
     Some(load(&sibling))
 }
 
-/// Reads the kubeconfig. Like client-go, falls back to the service account if the file selects no cluster. Blocks.
-pub(super) fn find(path: &Path) -> Result<Source, CredentialsError> {
-    let content = match files::read(path, kubeconfig::MAX_BYTES.into()) {
-        Ok(content) => content,
-        Err(error) => return fall_back(path, error),
-    };
-    if content.trim_ascii().is_empty() {
-        return service_account(path).map_err(|_| CredentialsError::Empty(path.to_owned()));
-    }
-    match kubeconfig::parse(&content, path).map_err(|error| CredentialsError::invalid(path, error))? {
-        Some(context) => Ok(Source { path: path.to_owned(), context, content }),
-        None => service_account(path).map_err(|_| CredentialsError::invalid(path, KubeconfigError::NoCluster)),
-    }
-}
-
-/// Looks for other credentials after reading `path` has failed, but only if there is no file at that path. Blocks.
-fn fall_back(path: &Path, error: io::Error) -> Result<Source, CredentialsError> {
-    match error.kind() {
-        io::ErrorKind::NotFound => match fallback_kubeconfig(path) {
-            Some(other) => find(&other),
-            None => service_account(path),
-        },
-        io::ErrorKind::IsADirectory => service_account(path).map_err(|_| CredentialsError::Directory(path.to_owned())),
-        io::ErrorKind::FileTooLarge => Err(CredentialsError::invalid(path, error)),
-        _ => Err(CredentialsError::Read(path.to_owned(), error)),
-    }
-}
-
-/// Another kubeconfig to use if `path` does not exist.
-fn fallback_kubeconfig(path: &Path) -> Option<PathBuf> {
-    // A path that the operator has chosen is never replaced.
-    if path != Path::new(KUBEADM_KUBECONFIG) {
-        return None;
-    }
-
-    // A container may have no home directory.
-    let in_home = [files::home_dir().unwrap_or_default().join(HOME_KUBECONFIG), Path::new("/").join(HOME_KUBECONFIG)];
-    let mut candidates = RANCHER_KUBECONFIGS.map(PathBuf::from).into_iter().chain(in_home);
-    candidates.find(|candidate| candidate.is_file())
-}
-
-/// The pod's service account. `path` is the kubeconfig that it replaces, for the error message.
-fn service_account(path: &Path) -> Result<Source, CredentialsError> {
-    let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
-    #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]
-    let variable = |name| std::env::var(name).map_err(InClusterError::ReadEnvironmentVariable);
-    let host = variable("KUBERNETES_SERVICE_HOST").map_err(missing)?;
-    let port = variable("KUBERNETES_SERVICE_PORT").map_err(missing)?;
-    // kubelet also sets the variables in static pods, which have no service account.
-    std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| missing(InClusterError::ReadCertificateBundle(error)))?;
-
-    let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
-    let port = if port == "443" { String::new() } else { format!(":{port}") };
-
-    let mut context = CurrentContext::default();
-    context.cluster.server = Text(format!("https://{host}{port}"));
-    let ca = format!("{SERVICE_ACCOUNT}/ca.crt");
-    if Path::new(&ca).exists() {
-        context.cluster.certificate_authority = Text(ca);
-    }
-    context.user.token_file = Text(format!("{SERVICE_ACCOUNT}/token"));
-    Ok(Source { path: SERVICE_ACCOUNT.into(), context, content: Vec::new() })
-}
-
 impl Source {
     /// A context that no single file selects, so it is never read again.
     pub fn fixed(context: CurrentContext) -> Self {
         Self { path: PathBuf::new(), context, content: Vec::new() }
     }
 
+    /// Validates the cluster's settings, and builds the client options. Blocks.
     pub fn credentials(&self) -> Result<Credentials, KubeconfigError> {
         let CurrentContext { cluster, user, namespace, .. } = &self.context;
         let invalid = |field, reason| KubeconfigError::Url { field, reason };
@@ -211,6 +145,7 @@ fn trust(cluster: &Cluster) -> Result<Trust, KubeconfigError> {
     tls::parse_cas(&ca).map(Trust::Cas).map_err(KubeconfigError::Ca)
 }
 
+/// A fingerprint, which only this process compares.
 pub(super) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

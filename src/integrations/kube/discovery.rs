@@ -27,10 +27,14 @@ pub(super) async fn api_servers(client: Client) -> kube::Result<Vec<SocketAddr>>
 }
 
 pub(super) fn from_slices(slices: &[EndpointSlice]) -> Vec<SocketAddr> {
-    sorted_socket_addrs(slices.iter().flat_map(|slice| {
+    let mut addresses = Vec::new();
+    for slice in slices {
         let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
-        slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses).map(move |ip| (ip, port))
-    }))
+        for ip in slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses) {
+            addresses.push((ip, port));
+        }
+    }
+    sorted_socket_addrs(addresses.into_iter())
 }
 
 fn from_endpoints(objects: &[Endpoints]) -> Vec<SocketAddr> {
@@ -44,13 +48,14 @@ fn from_endpoints(objects: &[Endpoints]) -> Vec<SocketAddr> {
     sorted_socket_addrs(addresses.into_iter())
 }
 
+/// Combines each IP address with its port, and skips what is not an IP address.
 fn sorted_socket_addrs<'a>(addresses: impl Iterator<Item = (&'a String, Option<u16>)>) -> Vec<SocketAddr> {
     let parsed = addresses.filter_map(|(ip, port)| {
         let ip = ip.parse().ok()?;
         Some(SocketAddr::new(ip, port.unwrap_or(DEFAULT_PORT)))
     });
-    let mut found: Vec<SocketAddr> = parsed.collect();
-    found.sort_unstable();
-    found.dedup();
-    found
+    let mut sorted: Vec<SocketAddr> = parsed.collect();
+    sorted.sort_unstable();
+    sorted.dedup();
+    sorted
 }

@@ -1,33 +1,19 @@
-//! Records Kubernetes Events through a rate-limited queue.
+//! Kubernetes Events. A component describes one as a [`Notice`], and sends it to the queue of the [`writer`].
 //!
 //! An Event's name is a hash of its content, so the API server rejects duplicates from any node.
 
-use std::collections::{BTreeMap, VecDeque};
+mod queue;
+
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Api, ObjectMeta, PostParams};
-use tokio::sync::mpsc;
+use kube::api::ObjectMeta;
 
-use super::rbac::{self, EVENT_CREATE, Permission, Rule};
-use super::{CallError, Endpoints, Route};
-use crate::base::clock::{now, sleep_until};
-use crate::base::time::Instant;
+pub use queue::writer;
 
-/// Minimum interval between two Events.
-const MIN_INTERVAL: Duration = Duration::from_millis(100);
-/// Capacity of the queue. Further Events are dropped.
-const QUEUE_DEPTH: usize = 500;
-/// Delay after a failed write.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout of one API request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a denied access review is cached.
-const DENIAL_CACHE_TTL: Duration = Duration::from_secs(60);
 /// The source component of the Events.
 const COMPONENT: &str = "vipcast";
 
@@ -115,6 +101,7 @@ impl Notice {
         hash.finish()
     }
 
+    /// The API object, reported by `node` at the current time.
     fn event(&self, node: &str) -> Event {
         let Subject { kind, api_version, namespace, name, uid } = &self.about;
         let at = Some(Time(Timestamp::now()));
@@ -151,116 +138,5 @@ impl fmt::Display for Notice {
             Some(namespace) => write!(f, "{kind} {namespace}/{name}: {}", self.text),
             None => write!(f, "{kind} {name}: {}", self.text),
         }
-    }
-}
-
-/// Returns the Event queue and the task that drains it. `node` is the local node name.
-pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
-    let (notices, queue) = mpsc::channel(QUEUE_DEPTH);
-    (notices, write(api, node, queue))
-}
-
-/// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
-/// others.
-async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) {
-    let mut route = api.route("Events");
-    let mut permissions = Permissions::default();
-    let mut failed = VecDeque::new();
-    let mut retry_at = now();
-    loop {
-        // New Events go before retries, unless the retry queue is full.
-        let (namespace, event) = tokio::select! {
-            biased;
-            notice = queue.recv(), if failed.len() < QUEUE_DEPTH => match notice {
-                Some(notice) => (notice.about.event_namespace().to_owned(), notice.event(&node)),
-                None => return,
-            },
-            Some(retry) = next_retry(&mut failed, retry_at), if !failed.is_empty() => retry,
-        };
-
-        match create(&mut route, &mut permissions, &namespace, &event).await {
-            Ok(()) => retry_at = now(),
-            Err(error) => {
-                tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
-                failed.push_back((namespace, event));
-                retry_at = now() + RETRY_INTERVAL;
-            }
-        }
-        sleep_until(now() + MIN_INTERVAL).await;
-    }
-}
-
-/// Waits until `retry_at`, then takes the oldest failed Event with its namespace. Cancel safe.
-async fn next_retry(failed: &mut VecDeque<(String, Event)>, retry_at: Instant) -> Option<(String, Event)> {
-    sleep_until(retry_at).await;
-    failed.pop_front()
-}
-
-/// Creates an Event if the account is permitted to. Returns an error only if a retry may succeed.
-async fn create(
-    route: &mut Route,
-    permissions: &mut Permissions,
-    namespace: &str,
-    event: &Event,
-) -> Result<(), CallError> {
-    if !permissions.can_create(route, namespace).await? {
-        return Ok(());
-    }
-    let written = route.call(REQUEST_TIMEOUT, |client| {
-        let api = Api::<Event>::namespaced(client, namespace);
-        let event = event.clone();
-        async move { api.create(&PostParams::default(), &event).await }
-    });
-    match written.await {
-        Err(error @ CallError::Failed(_)) => Err(error),
-        Err(CallError::Denied(_)) => {
-            // The cached review is out of date, so the next Event repeats it.
-            permissions.0.remove(namespace);
-            Ok(())
-        }
-        // A rejection means that the Event exists or that the namespace is terminating.
-        Ok(_) | Err(CallError::Answer(_)) => Ok(()),
-    }
-}
-
-/// Cached access reviews by namespace. kube-vip's role cannot create Events, and each 403 would be logged as a failed
-/// call.
-#[derive(Default)]
-struct Permissions(BTreeMap<String, Access>);
-
-enum Access {
-    Allowed,
-    Denied { since: Instant },
-}
-
-impl Permissions {
-    async fn can_create(&mut self, route: &mut Route, namespace: &str) -> Result<bool, CallError> {
-        match self.0.get(namespace) {
-            Some(Access::Allowed) => return Ok(true),
-            Some(Access::Denied { since }) if now() < *since + DENIAL_CACHE_TTL => return Ok(false),
-            Some(_) | None => {}
-        }
-
-        let review = EVENT_CREATE.access_review(Some(namespace));
-        let response = route.call(REQUEST_TIMEOUT, |client| rbac::review(client, review.clone()));
-        let is_allowed = match response.await {
-            Ok(is_allowed) => is_allowed,
-            Err(error @ CallError::Failed(_)) => return Err(error),
-            Err(CallError::Answer(_) | CallError::Denied(_)) => false,
-        };
-
-        // Only the first review is logged, because all namespaces usually have the same permissions.
-        if !is_allowed && self.0.is_empty() {
-            let Permission { group, resource, verb } = EVENT_CREATE;
-            let rule = Rule { group, resource, verbs: &[verb], namespace: Some(namespace), name: None };
-            tracing::info!(
-                namespace,
-                event = "events_denied",
-                "Events are not recorded because the account cannot create resource \"events\"; {rule}"
-            );
-        }
-        let access = if is_allowed { Access::Allowed } else { Access::Denied { since: now() } };
-        self.0.insert(namespace.to_owned(), access);
-        Ok(is_allowed)
     }
 }

@@ -1,4 +1,6 @@
 //! Classifies API errors into rejected requests and server failures, which cause a failover.
+//!
+//! The variants of both enums are part of the released Rust API, so they cannot be renamed or given other fields.
 
 use std::time::Duration;
 
@@ -59,7 +61,7 @@ pub enum Rejection {
     },
 }
 
-// The variants are exported and `Failed` holds only text, so its kinds are recognized by the constants in that text.
+// `Failed` holds only text, so its kinds are recognized by the constants in that text.
 impl CallError {
     /// The call took longer than `limit`.
     pub(crate) fn timeout(limit: Duration) -> Self {

@@ -79,6 +79,7 @@ impl fmt::Debug for Text {
     }
 }
 
+/// One YAML document of a kubeconfig. The field names here and below are those of client-go's `clientcmd/api/v1`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct Document {
@@ -88,6 +89,7 @@ struct Document {
     users: Entries,
 }
 
+/// Both a list and its entries may be null.
 type Entries = Option<Vec<Option<Entry>>>;
 
 /// An entry of `contexts`, `clusters` or `users`.
@@ -217,7 +219,7 @@ pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<
     let current = documents.find_map(|document| document.current_context.get());
     let name = wanted.or(current).unwrap_or_default();
     let context = match find(files, |document| &document.contexts, name) {
-        Some(found) => found.entry.context.clone().unwrap_or_default(),
+        Some(located) => located.entry.context.clone().unwrap_or_default(),
         // As in client-go, an empty name selects the cluster and user that have no name either.
         None if name.is_empty() => Context::default(),
         None if wanted.is_some() => return Err(KubeconfigError::UnknownContext(name.to_owned())),
@@ -272,6 +274,7 @@ fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) 
     })
 }
 
+/// Parses the YAML with a limit on its expanded size. The last of duplicate keys wins.
 fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
     let mut budget = Budget::default();
     budget.max_total_scalar_bytes = MAX_BYTES as usize;
@@ -284,6 +287,7 @@ fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
 
     // The parser's message is not passed on, because it may quote a token.
     serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
+        // This is the name of the budget for the expanded size.
         if error.to_string().contains("ScalarBytes") {
             return KubeconfigError::AliasExpansion;
         }

@@ -45,7 +45,7 @@ impl Etcd {
         Self { state: Arc::new(publish::channel(state).0), requests: Arc::default() }
     }
 
-    /// The same object, with a new request log.
+    /// The same store, with a new request log.
     pub(crate) fn with_new_request_log(&self) -> Self {
         Self { state: self.state.clone(), requests: Arc::default() }
     }
@@ -66,6 +66,7 @@ impl Etcd {
         state.objects[name].clone()
     }
 
+    /// Stores an object without a version check, and returns it with its new `resourceVersion`.
     pub(crate) fn put(&self, mut object: Value) -> Value {
         self.state.update(|state| {
             state.revision += 1;
@@ -75,6 +76,7 @@ impl Etcd {
         object
     }
 
+    /// Deletes the shared Lease.
     pub(crate) fn delete(&self) {
         self.delete_named(LEASE);
     }
@@ -109,10 +111,11 @@ impl Etcd {
         Endpoint { name: url, client: kube::Client::try_from(config).unwrap(), another: false }
     }
 
+    /// The status and body for any request other than a watch.
     fn respond(&self, method: &str, path: &str, body: &[u8]) -> (u16, Value) {
         let sent: Value = serde_json::from_slice(body).unwrap_or_default();
-        let bare = path.split('?').next().unwrap();
-        let name = bare.strip_prefix(&format!("{LEASES}/")).or(sent["metadata"]["name"].as_str());
+        let without_query = path.split('?').next().unwrap();
+        let name = without_query.strip_prefix(&format!("{LEASES}/")).or(sent["metadata"]["name"].as_str());
         let current = name.and_then(|name| self.named(name));
         let is_object_path = path.starts_with(&format!("{LEASES}/"));
 
@@ -129,8 +132,8 @@ impl Etcd {
             "POST" => (201, self.put(sent)),
             "PUT" if is_object_path => {
                 let Some(current) = current else { return failure(404, "NotFound") };
-                let same = sent["metadata"]["resourceVersion"] == current["metadata"]["resourceVersion"];
-                if same { (200, self.put(sent)) } else { failure(409, "Conflict") }
+                let is_current = sent["metadata"]["resourceVersion"] == current["metadata"]["resourceVersion"];
+                if is_current { (200, self.put(sent)) } else { failure(409, "Conflict") }
             }
             _ => failure(404, "NotFound"),
         }
@@ -161,7 +164,7 @@ fn failure(code: u16, reason: &str) -> (u16, Value) {
 
 async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver<ServerMode>) {
     let mut stream = BufReader::new(stream);
-    while let Some((method, path, body)) = read_request(&mut stream).await {
+    while let Some(Request { method, path, body }) = read_request(&mut stream).await {
         etcd.requests.lock().unwrap().push(format!("{method} {path}"));
         let mode = *mode.get();
         let (code, response) = match mode {
@@ -179,8 +182,15 @@ async fn serve_connection(etcd: Etcd, stream: TcpStream, mode: publish::Receiver
     }
 }
 
-/// The method, path and body of the next request. `None` if the connection has ended.
-async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<(String, String, Vec<u8>)> {
+struct Request {
+    method: String,
+    /// Includes the query.
+    path: String,
+    body: Vec<u8>,
+}
+
+/// The next request. `None` if the connection has ended.
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
     let mut request_line = String::new();
     let read = stream.read_line(&mut request_line).await.ok()?;
     if read == 0 {
@@ -202,21 +212,31 @@ async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<(String, Stri
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await.ok()?;
     let mut parts = request_line.split_whitespace();
-    Some((parts.next()?.to_owned(), parts.next()?.to_owned(), body))
+    let method = parts.next()?.to_owned();
+    let path = parts.next()?.to_owned();
+    Some(Request { method, path, body })
+}
+
+/// The `resourceVersion` in the query of a watch request.
+fn start_revision(path: &str) -> Option<u64> {
+    let (_, rest) = path.split_once("resourceVersion=")?;
+    rest.split('&').next()?.parse().ok()
+}
+
+fn revision(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }
 
 /// Streams later states of the object as watch events. Rapid changes are coalesced.
 async fn watch_stream(etcd: &Etcd, stream: &mut BufReader<TcpStream>, path: &str) {
-    let from = path.split("resourceVersion=").nth(1).and_then(|rest| rest.split('&').next()?.parse().ok()).unwrap_or(0);
     let head = "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ntransfer-encoding: chunked\r\n\r\n";
     if stream.write_all(head.as_bytes()).await.is_err() {
         return;
     }
     let mut states = etcd.state.subscribe();
-    let mut seen = from;
+    let mut seen = start_revision(path).unwrap_or(0);
     loop {
         let Ok(state) = states.wait_for(|state| state.revision > seen).await else { return };
-        let revision = |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
         let all = state.objects.values().map(|object| ("MODIFIED", object));
         let all = all.chain(state.deleted.iter().map(|object| ("DELETED", object)));
         let mut events: Vec<_> = all.filter(|(_, object)| revision(object) > seen && selects(path, object)).collect();

@@ -1,24 +1,29 @@
 //! Failover and hedged requests across the API servers, for one caller.
+//!
+//! All callers share one list of API servers, or *endpoints*, in order of preference. A [`Route`] is one caller's
+//! position in that list. It stays with an endpoint until a call fails or another endpoint responds sooner
+//! (`failover`), and returns to the first once that is ready again (`failback`).
 
+mod failback;
+mod failover;
 mod hedging;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kube::Client;
-use tokio::task::JoinHandle;
 
 use super::endpoints::{Endpoint, RefreshTrigger};
 use super::fault::CallError;
-use super::staleness::{Failover, Staleness};
+use super::staleness::Staleness;
 use super::throttle::Throttle;
-use crate::base::time::{Instant, LogThrottle};
+use crate::base::time::Instant;
 use crate::base::{clock, publish};
 use crate::integrations::hedge::{self, Response};
+use failback::FailbackProbe;
+use failover::ErrorLog;
 use hedging::{DelayLimits, PreferReady};
 
-/// How often the first endpoint is tried while another one is in use.
-const PROBE_PERIOD: Duration = Duration::from_secs(10);
 /// A throttled lease renewal is retried after this fraction of its timeout, which leaves room for two attempts.
 const RENEWAL_RETRY_DIVISOR: u32 = 4;
 /// The longest `Retry-After` that lease calls honour. No leader is elected while all nodes wait.
@@ -30,36 +35,22 @@ pub struct Route {
     /// What the calls are for, in log lines.
     purpose: &'static str,
     list: publish::Receiver<Vec<Endpoint>>,
+    /// Requests a new endpoint list after a failure.
     trigger: RefreshTrigger,
+    /// Tells the watches of all routes about a server that this route has left.
     staleness: Staleness,
     /// The name of the endpoint in use; `None`: the first.
     current: Option<String>,
     /// The last logged errors of each failing endpoint.
     errors: BTreeMap<String, ErrorLog>,
-    /// The readiness probe of the first endpoint, while another one is in use.
-    probe: Option<JoinHandle<bool>>,
-    /// When the last probe started. Leaving the first endpoint sets it too, which delays the first probe by a period.
-    probed_at: Option<Instant>,
+    failback: FailbackProbe,
     /// Kept per route, so that a throttled list never delays a lease renewal.
     throttle: Throttle,
     /// The longest `Retry-After` that this route honours.
     max_delay: Option<Duration>,
+    /// See [`Self::for_lease_renewal`].
     renews_lease: bool,
     last_success: Option<Instant>,
-}
-
-/// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
-#[derive(Debug, Default)]
-struct ErrorLog {
-    account: LogThrottle,
-    server: LogThrottle,
-}
-
-impl ErrorLog {
-    fn should_log(&mut self, now: Instant, error: &CallError) -> bool {
-        let throttle = if error.is_account_error() { &mut self.account } else { &mut self.server };
-        throttle.should_log(now, &error.to_string())
-    }
 }
 
 impl Route {
@@ -76,8 +67,7 @@ impl Route {
             staleness,
             current: None,
             errors: BTreeMap::new(),
-            probe: None,
-            probed_at: None,
+            failback: FailbackProbe::default(),
             throttle: Throttle::default(),
             max_delay: None,
             renews_lease: false,
@@ -138,6 +128,7 @@ impl Route {
         if result.is_ok() {
             self.last_success = Some(clock::now());
         }
+        // A rejection also shows that a server works, so the route follows whichever server responded.
         match &result {
             Err(error @ (CallError::Failed(_) | CallError::Denied(_))) => self.switch_after_error(error, None),
             Ok(_) | Err(CallError::Answer(_)) if server.name == first.name => self.record_success(&server.name),
@@ -170,88 +161,6 @@ impl Route {
         list.get(self.current_index(&list)).map(|endpoint| endpoint.name.clone())
     }
 
-    /// Switches to the server that another route has found ready.
-    pub(super) fn fail_over(&mut self, Failover { from, to }: Failover) {
-        let reason = "another request found the server unavailable";
-        tracing::info!(
-            purpose = self.purpose,
-            endpoint = from,
-            next = %to.name,
-            reason,
-            event = "api_failover",
-            "switching to another API server"
-        );
-        self.current = Some(to.name);
-        self.probed_at.get_or_insert_with(clock::now);
-    }
-
-    /// Fails over to the next endpoint and logs `reason`.
-    pub fn leave(&mut self, reason: &str) {
-        self.switch_after_error(&CallError::Failed(reason.to_owned()), None);
-    }
-
-    /// Fails over to `target`, or else to the next endpoint, and logs `error`.
-    fn switch_after_error(&mut self, error: &CallError, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(target) else { return };
-        let errors = self.errors.entry(previous.name.clone()).or_default();
-        if errors.should_log(clock::now(), error) {
-            let reason = error.to_string();
-            tracing::warn!(
-                purpose = self.purpose,
-                endpoint = %previous.name,
-                next = %next.name,
-                reason,
-                event = "api_call_failed",
-                "API call failed"
-            );
-        }
-    }
-
-    /// Switches to the next endpoint without a warning, because this one may be stale.
-    pub(crate) fn leave_stale(&mut self, reason: &str) {
-        self.switch(reason, None);
-    }
-
-    /// Switches to `target`, or else to the next endpoint, without recording an error.
-    fn switch(&mut self, reason: &str, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(target) else { return };
-        if previous.name == next.name {
-            return;
-        }
-        tracing::info!(
-            purpose = self.purpose,
-            endpoint = %previous.name,
-            next = %next.name,
-            reason,
-            event = "api_failover",
-            "switching to another API server"
-        );
-    }
-
-    /// Switches to `target` or the next endpoint. Returns the previous and the new one.
-    fn rotate(&mut self, target: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
-        self.trigger.fire();
-        let list = self.list.get();
-        let position = self.current_index(&list);
-        let previous = list.get(position)?;
-        let following = list.get(position.saturating_add(1)).or(list.first());
-        let next = target.unwrap_or_else(|| following.unwrap_or(previous).clone());
-
-        self.current = Some(next.name.clone());
-        self.probed_at.get_or_insert_with(clock::now);
-        // A server that throttles is alive, and has asked for no further requests.
-        if self.throttle.remaining(clock::now(), &previous.name).is_zero() {
-            self.staleness.suspect(previous.clone(), list.clone());
-        }
-        Some((previous.clone(), next))
-    }
-
-    fn record_success(&mut self, name: &str) {
-        if self.errors.remove(name).is_some() {
-            tracing::info!(purpose = self.purpose, endpoint = name, event = "api_recovered", "API endpoint recovered");
-        }
-    }
-
     fn current_index(&self, list: &[Endpoint]) -> usize {
         let current = self.current.as_ref();
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
@@ -270,7 +179,10 @@ impl Route {
     async fn await_retry_after(&self, limit: Duration) -> Result<Duration, CallError> {
         let now = clock::now();
         let wait = self.list.get().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
-        let Some(wait) = wait.filter(|wait| !wait.is_zero()) else { return Ok(Duration::ZERO) };
+        let wait = wait.unwrap_or_default();
+        if wait.is_zero() {
+            return Ok(Duration::ZERO);
+        }
         tokio::time::sleep(wait.min(limit)).await;
         if wait > limit / 2 {
             return Err(CallError::Failed("throttled by the API server; waiting for Retry-After to pass".to_owned()));
@@ -286,38 +198,6 @@ impl Route {
         let now = clock::now();
         list.retain(|server| self.throttle.remaining(now, &server.name).is_zero());
         list
-    }
-
-    /// Probes the first endpoint in the background while another is in use, and returns to it once it is ready.
-    async fn prefer_first(&mut self, list: &[Endpoint], limit: Duration) {
-        if self.current_index(list) == 0 {
-            self.probe = None;
-            self.probed_at = None;
-            return;
-        }
-        let Some(first) = list.first() else { return };
-
-        if let Some(probe) = self.probe.take_if(|probe| probe.is_finished()) {
-            if probe.await.unwrap_or(false) {
-                tracing::info!(
-                    purpose = self.purpose,
-                    endpoint = %first.name,
-                    event = "api_ready",
-                    "API endpoint is ready again"
-                );
-                self.errors.remove(&first.name);
-                self.current = None;
-            }
-            return;
-        }
-
-        let now = clock::now();
-        let due = self.probed_at.is_none_or(|at| now >= at + PROBE_PERIOD);
-        if self.probe.is_none() && due && self.throttle.remaining(now, &first.name).is_zero() {
-            self.probed_at = Some(now);
-            let first = first.clone();
-            self.probe = Some(tokio::spawn(async move { first.is_ready(hedge::first_delay(limit)).await }));
-        }
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! A plugin's arguments and output may be secret and never appear in errors. It inherits stderr, as in client-go.
 
+mod process;
+
 use std::ffi::OsString;
-use std::io::{self, Read as _};
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::process::Command;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -12,13 +14,10 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use crate::base::clock;
-use crate::base::time::Instant;
 use crate::integrations::http::tls::{Identity, PemError};
 use crate::integrations::kube::kubeconfig::{AuthProvider, Cluster, Console, Exec, KubeconfigError, Text, User};
+use process::run;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 /// The cluster extension that is passed to an exec plugin.
 const EXTENSION: &str = "client.authentication.k8s.io/exec";
 
@@ -42,9 +41,10 @@ pub(crate) enum PluginError {
 }
 
 /// What a plugin returned.
-pub(super) struct Issued {
+pub(super) struct PluginCredentials {
     pub token: Option<String>,
     pub identity: Option<Identity>,
+    /// `None` if they are valid until a server rejects them.
     pub lifetime: Option<Duration>,
 }
 
@@ -72,7 +72,8 @@ impl Mode {
     }
 }
 
-pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<Issued, PluginError> {
+/// Runs an `exec` plugin, which receives its input in `KUBERNETES_EXEC_INFO` and prints an ExecCredential.
+pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<PluginCredentials, PluginError> {
     let program = exec.command.get().ok_or(PluginError::NoCommand)?;
     let mode = Mode::of(exec, console)?;
     let is_interactive = mode == Mode::Interactive;
@@ -91,20 +92,20 @@ pub(super) fn exec(exec: &Exec, cluster: &Cluster, console: Console) -> Result<I
 }
 
 /// Parses the ExecCredential that `program` has printed.
-fn parse_credential(program: &str, output: &str) -> Result<Issued, PluginError> {
+fn parse_credential(program: &str, output: &str) -> Result<PluginCredentials, PluginError> {
     let credential: Value = serde_saphyr::from_str(output).unwrap_or_default();
     let chain = status_field(&credential, "clientCertificateData");
     let key = status_field(&credential, "clientKeyData");
     let identity = match (chain, key) {
         (Some(chain), Some(key)) => Some(Identity::from_pem(chain.as_bytes(), key.as_bytes())?),
-        _ => None,
+        (None, _) | (_, None) => None,
     };
     let token = status_field(&credential, "token").map(str::to_owned);
     if token.is_none() && identity.is_none() {
         return Err(PluginError::NoCredential(program.to_owned()));
     }
     let lifetime = status_field(&credential, "expirationTimestamp").and_then(time_until);
-    Ok(Issued { token, identity, lifetime })
+    Ok(PluginCredentials { token, identity, lifetime })
 }
 
 /// A field in the status of an ExecCredential, unless it is empty.
@@ -113,6 +114,7 @@ fn status_field<'a>(credential: &'a Value, name: &str) -> Option<&'a str> {
     (!text.is_empty()).then_some(text)
 }
 
+/// The `spec.cluster` of an ExecCredential, for a plugin that sets `provideClusterInfo`.
 fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
     let mut extensions = cluster.extensions.iter().flatten();
     let config = extensions.find(|entry| entry.get("name").is_some_and(|name| name == EXTENSION));
@@ -127,7 +129,7 @@ fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
 }
 
 /// Uses the token stored by the `oidc` or `gcp` provider, or runs the command of the latter.
-pub(super) fn auth_provider(provider: &AuthProvider) -> Result<Issued, PluginError> {
+pub(super) fn auth_provider(provider: &AuthProvider) -> Result<PluginCredentials, PluginError> {
     let setting = |name: &str| provider.config.as_ref()?.get(name).and_then(Text::get);
     let is_current = setting("expiry").and_then(time_until).is_some_and(|left| !left.is_zero());
     let access_token = if is_current { setting("access-token") } else { None };
@@ -145,7 +147,7 @@ pub(super) fn auth_provider(provider: &AuthProvider) -> Result<Issued, PluginErr
         (stored, _) => stored.map(str::to_owned),
     };
     let token = token.ok_or_else(|| PluginError::NoToken(provider.name.0.clone()))?;
-    Ok(Issued { token: Some(token), identity: None, lifetime: None })
+    Ok(PluginCredentials { token: Some(token), identity: None, lifetime: None })
 }
 
 /// The string at a path such as `{.credential.access_token}`.
@@ -155,56 +157,10 @@ fn json_field(json: &str, path: &str) -> Option<String> {
     keys.try_fold(&document, |value, key| value.get(key))?.as_str().map(str::to_owned)
 }
 
+/// The time until an RFC 3339 timestamp, which is zero if it has passed.
 fn time_until(timestamp: &str) -> Option<Duration> {
     let seconds = timestamp.parse::<jiff::Timestamp>().ok()?.as_second();
     Some(Duration::from_secs(seconds.try_into().ok()?).saturating_sub(clock::wall()))
-}
-
-fn run(command: &mut Command, mode: Mode) -> Result<String, PluginError> {
-    let (stdin, deadline) = match mode {
-        // A person may take any time to log in, and can interrupt the command.
-        Mode::Interactive => (Stdio::inherit(), None),
-        Mode::Unattended => (Stdio::null(), Some(clock::now() + TIMEOUT)),
-    };
-    let output = command.stdin(stdin).stdout(Stdio::piped()).spawn().and_then(|mut child| {
-        let output = collect_output(&mut child, deadline);
-        // Neither has an effect if the plugin has exited.
-        let _ = child.kill();
-        let _ = child.wait();
-        output
-    });
-    output.map_err(|reason| PluginError::Failed { program: command.get_program().to_owned(), reason })
-}
-
-fn collect_output(child: &mut Child, deadline: Option<Instant>) -> io::Result<String> {
-    let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    // Reads must not block, so that the deadline applies to a plugin that prints nothing.
-    rustix::io::ioctl_fionbio(&stdout, true)?;
-    let mut stdout = stdout.take(MAX_OUTPUT_BYTES + 1);
-    let mut output = Vec::new();
-    loop {
-        // The status is taken before the read, so that the output is complete if the plugin has exited.
-        let status = child.try_wait()?;
-        if let Err(error) = stdout.read_to_end(&mut output)
-            && error.kind() != io::ErrorKind::WouldBlock
-        {
-            return Err(error);
-        }
-
-        if stdout.limit() == 0 {
-            return Err(io::Error::other(format!("its output exceeds the size limit of {MAX_OUTPUT_BYTES} bytes")));
-        }
-        if let Some(status) = status {
-            if !status.success() {
-                return Err(io::Error::other(status.to_string()));
-            }
-            return Ok(String::from_utf8_lossy(&output).into_owned());
-        }
-        if deadline.is_some_and(|deadline| clock::now() >= deadline) {
-            return Err(io::Error::other(format!("timed out after {TIMEOUT:?}")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
 }
 
 #[cfg(test)]

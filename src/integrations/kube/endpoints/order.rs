@@ -15,6 +15,7 @@ pub(super) enum Origin {
     Proxied,
 }
 
+/// An API server for which a client is to be built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub url: String,
@@ -25,12 +26,17 @@ pub(super) struct Target {
 
 /// Every known way to reach an API server.
 pub(super) struct Candidates {
+    /// Where this node's API server would listen.
     pub local: SocketAddr,
     /// Whether `local` has ever accepted a connection. On a worker it never does.
     pub has_local: bool,
+    /// The server in the option `kubernetes_addr`.
     pub kubernetes_addr: Option<Resolved>,
+    /// The server in the kubeconfig.
     pub kubeconfig: Resolved,
+    /// Whether the kubeconfig has a `proxy-url`.
     pub has_proxy: bool,
+    /// The endpoints of the `kubernetes` Service.
     pub discovered: Vec<SocketAddr>,
     pub vips: Vec<IpAddr>,
 }
@@ -54,6 +60,7 @@ impl Candidates {
             is_other_node: false,
         });
 
+        // Then the configured servers, directly and through the proxy.
         let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
         for server in configured.filter(|server| self.is_usable(server)) {
             let is_local_server = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
@@ -68,6 +75,7 @@ impl Candidates {
             });
         }
 
+        // Then the discovered ones.
         for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
             let list = if is_local(address.ip(), address.port()) { &mut last } else { &mut preferred };
             let is_other_node = !is_own(address.ip());

@@ -1,5 +1,7 @@
 //! The task that reloads credentials, discovers API servers and publishes the endpoint list.
 
+mod bootstrap;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,10 +14,10 @@ use crate::base::{clock, publish};
 use crate::integrations::http::url::{BaseUrl, UrlError, server_name};
 use crate::integrations::http::{ClientOptions, SetupError, Vips};
 use crate::integrations::kube::client::api_client;
-use crate::integrations::kube::credentials::{self, Credentials, CredentialsError};
+use crate::integrations::kube::credentials::{Credentials, CredentialsError};
 use crate::integrations::kube::local::{self, Resolved, SERVER_NAME, is_own};
 use crate::integrations::kube::staleness::Staleness;
-use crate::integrations::kube::{Route, discovery, rbac};
+use crate::integrations::kube::{Route, discovery};
 
 /// How often the list is refreshed without a request.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -46,11 +48,14 @@ pub struct EndpointUpdater {
     list: publish::Sender<Vec<Endpoint>>,
     trigger: RefreshTrigger,
     staleness: Staleness,
+    /// The address of this node's API server, once it is known.
     local: publish::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
     discovered: KnownServers,
+    /// What the current list was built from.
     published: ListSource,
+    /// The last logged error, which is not logged again.
     last_error: Option<String>,
     /// Whether `super-admin.conf` is in use.
     uses_super_admin: bool,
@@ -133,6 +138,7 @@ impl EndpointUpdater {
         }
     }
 
+    /// Publishes the list from what is known, uses it to discover the API servers, and publishes any change.
     async fn refresh(&mut self, route: &mut Route) -> Result<(), UpdateError> {
         self.publish().await?;
         self.last_error = None;
@@ -155,65 +161,7 @@ impl EndpointUpdater {
         }
     }
 
-    /// The credentials to use. kubeadm grants `admin.conf` its permissions through the VIP, so the first node needs
-    /// `super-admin.conf` to acquire the Lease.
-    async fn credentials(&mut self) -> Result<Credentials, UpdateError> {
-        let path = self.settings.kubeconfig.clone();
-        let namespace = self.settings.leases_in.clone();
-        let allows_super_admin = namespace.is_some();
-        let loading = spawn_blocking(move || {
-            let super_admin = if allows_super_admin { credentials::load_super_admin(&path) } else { None };
-            (credentials::load(&path), super_admin)
-        });
-        let (own, super_admin) = loading.await?;
-        let Some(namespace) = namespace else { return Ok(own?) };
-        let Some(Ok(super_admin)) = super_admin else { return Ok(own?) };
-
-        let can_write = match &own {
-            Ok(own) => self.can_write_leases(own, &namespace).await,
-            Err(_) => Some(false),
-        };
-        match can_write {
-            Some(true) => {
-                // Bootstrap is over: never fall back to super-admin.conf again.
-                self.settings.leases_in = None;
-                self.set_super_admin(false);
-            }
-            Some(false) => self.set_super_admin(true),
-            // An outage shows nothing about the permissions.
-            None => {}
-        }
-        if self.uses_super_admin { Ok(super_admin) } else { Ok(own?) }
-    }
-
-    fn set_super_admin(&mut self, is_used: bool) {
-        if is_used == self.uses_super_admin {
-            return;
-        }
-        self.uses_super_admin = is_used;
-        if is_used {
-            tracing::warn!(
-                event = "super_admin_used",
-                "the kubeconfig has no permission to write Leases yet; using super-admin.conf until it does"
-            );
-        } else {
-            tracing::info!(
-                event = "super_admin_dropped",
-                "the kubeconfig can now write Leases; no longer using super-admin.conf"
-            );
-        }
-    }
-
-    /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
-    async fn can_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
-        let first = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
-        let credentials = credentials.clone();
-        let vips = self.settings.vips.clone();
-        let built = spawn_blocking(move || build_endpoint(&credentials, &first, vips)).await;
-        let client = built.ok()?.ok()?.client;
-        rbac::is_allowed(client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
-    }
-
+    /// Resolves the configured servers, and probes the local one.
     async fn candidates(&self, credentials: &Credentials) -> Candidates {
         let options = &credentials.options;
         let configured = local::resolve(self.settings.kubernetes_addr.as_ref());
@@ -263,6 +211,7 @@ fn build_endpoints(credentials: &Credentials, targets: &[Target], vips: &Vips) -
     targets.iter().map(|target| build_endpoint(credentials, target, vips.clone())).collect()
 }
 
+/// Builds the client for one server from the kubeconfig's options.
 fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Result<Endpoint, UpdateError> {
     let cluster = &credentials.options;
     let mut options = ClientOptions { url: BaseUrl::server(&target.url, "https")?, ..cluster.clone() };

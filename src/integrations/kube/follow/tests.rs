@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::base::publish;
+use crate::integrations::kube::follow::retries::backoff;
+use crate::integrations::kube::follow::stream::STABLE_AFTER;
 use crate::integrations::kube::mock::{Etcd, ServerMode};
 use crate::integrations::kube::{Endpoint, Endpoints};
 

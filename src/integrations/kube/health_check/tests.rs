@@ -5,6 +5,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
 use super::*;
+use crate::integrations::kube::local::SERVER_NAME;
 
 /// A request: its path, and whether it carried credentials.
 type Request = (String, bool);

@@ -1,0 +1,71 @@
+//! Chooses between the kubeconfig and `super-admin.conf` during `kubeadm init`.
+//!
+//! kubeadm grants `admin.conf` its permissions through the VIP, so the first node needs `super-admin.conf` to acquire
+//! the Lease. That file bypasses RBAC, so it is dropped for good once the kubeconfig may write Leases.
+
+use tokio::task::spawn_blocking;
+
+use super::{EndpointUpdater, UpdateError, build_endpoint};
+use crate::integrations::kube::credentials::{self, Credentials};
+use crate::integrations::kube::local::is_own;
+use crate::integrations::kube::rbac;
+
+impl EndpointUpdater {
+    /// Loads the credentials to use: those of the kubeconfig, or `super-admin.conf` while they are not sufficient.
+    pub(super) async fn credentials(&mut self) -> Result<Credentials, UpdateError> {
+        let path = self.settings.kubeconfig.clone();
+        let namespace = self.settings.leases_in.clone();
+        let allows_super_admin = namespace.is_some();
+        let loading = spawn_blocking(move || {
+            let super_admin = if allows_super_admin { credentials::load_super_admin(&path) } else { None };
+            (credentials::load(&path), super_admin)
+        });
+        let (own, super_admin) = loading.await?;
+        let Some(namespace) = namespace else { return Ok(own?) };
+        let Some(Ok(super_admin)) = super_admin else { return Ok(own?) };
+
+        let can_write = match &own {
+            Ok(own) => self.can_write_leases(own, &namespace).await,
+            Err(_) => Some(false),
+        };
+        match can_write {
+            Some(true) => {
+                // Bootstrap is over: never fall back to super-admin.conf again.
+                self.settings.leases_in = None;
+                self.set_super_admin(false);
+            }
+            Some(false) => self.set_super_admin(true),
+            // An outage shows nothing about the permissions.
+            None => {}
+        }
+        if self.uses_super_admin { Ok(super_admin) } else { Ok(own?) }
+    }
+
+    fn set_super_admin(&mut self, is_used: bool) {
+        if is_used == self.uses_super_admin {
+            return;
+        }
+        self.uses_super_admin = is_used;
+        if is_used {
+            tracing::warn!(
+                event = "super_admin_used",
+                "the kubeconfig has no permission to write Leases yet; using super-admin.conf until it does"
+            );
+        } else {
+            tracing::info!(
+                event = "super_admin_dropped",
+                "the kubeconfig can now write Leases; no longer using super-admin.conf"
+            );
+        }
+    }
+
+    /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
+    async fn can_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
+        let first = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
+        let credentials = credentials.clone();
+        let vips = self.settings.vips.clone();
+        let built = spawn_blocking(move || build_endpoint(&credentials, &first, vips)).await;
+        let client = built.ok()?.ok()?.client;
+        rbac::is_allowed(client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+    }
+}

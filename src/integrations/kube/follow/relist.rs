@@ -1,0 +1,118 @@
+//! The list step of a [`Watcher`].
+//!
+//! A list is normally followed by a watch. After an etcd restore the server's watch cache can be ahead of etcd, and
+//! its watches are wrong. The watcher then repeats the list until etcd has caught up; see `restore`.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use k8s_openapi::serde::de::DeserializeOwned;
+use kube::api::{ListParams, Resource};
+
+use super::restore::{Cache, revision, went_back};
+use super::{ListError, Selector, Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
+use crate::base::clock::now;
+
+/// The shortest interval between lists while the watch cache is ahead of etcd.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval is at least this many times the duration of a list, which limits the load in a large cluster.
+const POLL_FACTOR: u32 = 4;
+/// A name that no object has, for a list that returns only its `resourceVersion`.
+const NO_OBJECT: &str = "-";
+
+impl<K> Watcher<K>
+where
+    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
+    K::DynamicType: Default,
+{
+    /// Waits for the backoff, lists the objects, and logs a failure that a retry will not fix.
+    pub(super) async fn list<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
+        self.retries.wait().await;
+
+        let result = self.fetch(convert).await;
+        if let Err(error) = &result {
+            let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
+            let should_log = self.retries.record_failure(error);
+            if should_log && let Some(impact) = impact {
+                let kind = &self.plural;
+                let namespace = &self.scope.namespace;
+                tracing::warn!(kind, namespace, reason = %error, event = "list_denied", "cannot list {kind}; {impact}");
+            }
+        }
+        result
+    }
+
+    /// Lists the objects, and decides whether a watch follows.
+    async fn fetch<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
+        if self.restores.has_changed().unwrap_or(false) {
+            self.restores.get_and_update();
+            self.cache.mark_suspect();
+        }
+
+        // The cache is read before the list, so that a write between the two cannot make it seem ahead of etcd.
+        let cached = match self.cache {
+            Cache::Trusted => None,
+            Cache::Suspect | Cache::Ahead => self.cache_revision().await?,
+        };
+        let (field_selector, label_selector) = self.scope.select.selectors();
+        let params = ListParams { field_selector, label_selector, ..ListParams::default() };
+        let api = self.api;
+        let namespace = &self.scope.namespace;
+        let started = now();
+        let (version, items) =
+            self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
+
+        let listed = revision(&version);
+        // A list that is older than an earlier result reveals an etcd restore.
+        if self.cache == Cache::Trusted && went_back(self.revision, listed) {
+            self.route.report_restore();
+        }
+        self.revision = listed;
+
+        // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
+        if went_back(cached, listed) {
+            self.schedule_poll(now() - started);
+        } else {
+            self.cache = Cache::Trusted;
+            self.stage = Stage::Open { from: version.clone() };
+        }
+        Ok(WatchUpdate::All { version, items })
+    }
+
+    /// The `resourceVersion` of the server's watch cache.
+    async fn cache_revision(&mut self) -> Result<Option<u64>, ListError> {
+        let name = match &self.scope.select {
+            // The account may be restricted to this name.
+            Selector::Named(name) => name.as_str(),
+            Selector::Labels(_) | Selector::All => NO_OBJECT,
+        };
+        let params = ListParams::default().fields(&format!("metadata.name={name}")).match_any();
+        let api = self.api;
+        let namespace = &self.scope.namespace;
+        let list = self.policy.send(&mut self.route, |client| {
+            let api = api(client, namespace);
+            let params = params.clone();
+            async move { api.list(&params).await }.boxed()
+        });
+        Ok(list.await?.metadata.resource_version.as_deref().and_then(revision))
+    }
+
+    /// Schedules another list in place of a watch.
+    fn schedule_poll(&mut self, list_duration: Duration) {
+        if self.cache != Cache::Ahead {
+            let kind = &self.plural;
+            let namespace = &self.scope.namespace;
+            tracing::warn!(
+                kind,
+                namespace,
+                event = "watch_cache_stale",
+                "the API server's watch cache is ahead of etcd; polling {kind} instead. Restart the API servers after \
+                 an etcd restore"
+            );
+        }
+        self.cache = Cache::Ahead;
+        let interval = (list_duration * POLL_FACTOR).clamp(POLL_INTERVAL, WATCH_IDLE_TIMEOUT);
+        self.retries.schedule_after(interval);
+    }
+}

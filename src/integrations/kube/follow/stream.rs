@@ -1,0 +1,149 @@
+//! The watch steps of a [`Watcher`]: opening the request, and receiving its events.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt};
+use k8s_openapi::serde::de::DeserializeOwned;
+use kube::api::{Resource, WatchEvent, WatchParams};
+use tokio::sync::broadcast;
+
+use super::restore::revision;
+use super::{Stage, WATCH_IDLE_TIMEOUT, WatchUpdate, Watcher};
+use crate::base::clock::now;
+use crate::base::time::Instant;
+use crate::integrations::kube::staleness::Failover;
+
+/// Server-side timeout of a watch.
+const WATCH_TIMEOUT_SECONDS: u32 = 290;
+/// A watch that ends sooner is not resumed. Its server has stopped, possibly for an etcd restore, and a server accepts
+/// a `resourceVersion` that is ahead of etcd and then stays silent.
+const RESUMABLE_AFTER: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 - 10);
+/// A watch that lasts this long resets the backoff.
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
+
+/// An open watch request.
+pub(super) struct Watch<K> {
+    events: BoxStream<'static, kube::Result<WatchEvent<K>>>,
+    /// The `resourceVersion` to resume from.
+    version: String,
+    opened: Instant,
+    /// The name of the endpoint that serves the watch.
+    server: Option<String>,
+    /// The servers that other requests find unavailable.
+    failovers: broadcast::Receiver<Failover>,
+}
+
+impl<K> Watcher<K>
+where
+    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
+    K::DynamicType: Default,
+{
+    /// Opens a watch. If that fails, the next step is another list.
+    pub(super) async fn open(&mut self, from: String) {
+        let (field_selector, label_selector) = self.scope.select.selectors();
+        let timeout = Some(WATCH_TIMEOUT_SECONDS);
+        let params = WatchParams { bookmarks: true, field_selector, label_selector, timeout, ..WatchParams::default() };
+        let api = self.api;
+        let namespace = &self.scope.namespace;
+        let events = self.policy.send(&mut self.route, |client| {
+            let api = api(client, namespace);
+            let params = params.clone();
+            let from = from.clone();
+            async move { api.watch(&params, &from).await.map(StreamExt::boxed) }.boxed()
+        });
+
+        match events.await {
+            Ok(events) => {
+                self.retries.record_watch_opened();
+                let server = self.route.server();
+                let failovers = self.route.staleness().failovers();
+                self.stage = Stage::Watching(Watch { events, version: from, opened: now(), server, failovers });
+            }
+            Err(error) => {
+                let should_log = self.retries.record_failure(&error);
+                if should_log {
+                    let kind = &self.plural;
+                    let namespace = &self.scope.namespace;
+                    tracing::warn!(
+                        kind,
+                        namespace,
+                        reason = %error,
+                        event = "watch_denied",
+                        "cannot watch {kind}; polling instead"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Waits for one event and sets the next stage. Returning without setting it causes another list.
+    pub(super) async fn receive(&mut self, mut watch: Watch<K>, idle_timeout: Duration) -> Option<WatchUpdate<K>> {
+        let received = tokio::select! {
+            biased;
+            Ok(()) = self.restores.changed() => {
+                self.cache.mark_suspect();
+                return None;
+            }
+            failover = failover_from(watch.server.as_deref(), &mut watch.failovers) => {
+                self.route.fail_over(failover);
+                return None;
+            }
+            received = tokio::time::timeout(idle_timeout, watch.events.next()) => received,
+        };
+        let is_stable = now() >= watch.opened + STABLE_AFTER;
+        if is_stable {
+            self.retries.record_stable_watch();
+        }
+
+        let Ok(received) = received else {
+            self.route.leave_stale(&format!("no watch event for {idle_timeout:?}"));
+            return None;
+        };
+        match received {
+            Some(Ok(event)) => return self.apply(watch, event),
+            Some(Err(error)) => {
+                self.route.leave(&format!("watch failed: {error}"));
+                self.retries.back_off();
+            }
+            None if now() >= watch.opened + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
+            None => self.retries.back_off(),
+        }
+        None
+    }
+
+    /// Advances the watch past `event`, or ends it if the event is an error. A bookmark yields no update.
+    fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
+        let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
+        let (version, update) = match event {
+            WatchEvent::Added(object) => (version(&object), Some(WatchUpdate::New(object))),
+            WatchEvent::Modified(object) => (version(&object), Some(WatchUpdate::Changed(object))),
+            WatchEvent::Deleted(object) => (version(&object), Some(WatchUpdate::Gone(object))),
+            WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
+            WatchEvent::Error(status) => {
+                tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
+                self.retries.back_off();
+                // An error inside the stream carries its Retry-After in the Status, not in a header.
+                let seconds = status.details.map_or(0, |details| details.retry_after_seconds);
+                let requested = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
+                self.retries.postpone(requested);
+                return None;
+            }
+        };
+        self.revision = revision(&version);
+        self.stage = Stage::Watching(Watch { version, ..watch });
+        update
+    }
+}
+
+/// Waits until another request finds `server` unavailable.
+async fn failover_from(server: Option<&str>, failovers: &mut broadcast::Receiver<Failover>) -> Failover {
+    loop {
+        match failovers.recv().await {
+            Ok(failover) if Some(failover.from.as_str()) == server => return failover,
+            Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
+            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
+        }
+    }
+}
