@@ -1,6 +1,8 @@
 //! Parses BGP settings from kube-vip's Node annotations. Performs no I/O.
 //!
 //! `PREFIX/FIELD` is an alias of `PREFIX/bgp-peers-0-FIELD`. Other indexes inherit unset fields from index 0.
+//!
+//! Errors quote a value only up to its first colon, because it may be a misplaced `host:AS:password` entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -36,12 +38,12 @@ const FIELDS: [&str; 6] = [NODE_ASN, SRC_IP, PEER_ASN, PEER_IP, BGP_PASS, MULTI_
 /// # Errors
 /// One message for each missing or invalid annotation. Messages contain no passwords.
 pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) -> Result<Provided, Vec<String>> {
-    let given = collect_fields(prefix, annotations);
-    let count = count_peers(&given);
+    let fields = collect_fields(prefix, annotations);
+    let count = count_peers(&fields);
     if count > MAX_PEERS {
         return Err(vec![format!("{prefix}/… lists {count} peers; the maximum is {MAX_PEERS}")]);
     }
-    let mut reader = Reader { prefix, given, errors: Vec::new() };
+    let mut reader = Reader { prefix, fields, errors: Vec::new() };
     let local_as = reader.local_as();
     let source = reader.source(BASE_INDEX);
     // An invalid source address has been reported already.
@@ -74,23 +76,23 @@ struct Annotation<'a> {
 type Fields<'a> = BTreeMap<(u32, &'static str), Vec<Annotation<'a>>>;
 
 fn collect_fields<'a>(prefix: &str, annotations: &'a BTreeMap<String, String>) -> Fields<'a> {
-    let mut given = Fields::new();
+    let mut fields = Fields::new();
     for (key, value) in annotations {
         let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
         let Some(slot) = name.and_then(parse_key) else { continue };
         let value = value.trim();
         if !value.is_empty() {
-            given.entry(slot).or_default().push(Annotation { key, value });
+            fields.entry(slot).or_default().push(Annotation { key, value });
         }
     }
-    given
+    fields
 }
 
 /// The number of listed peers, including duplicates, or the number of indexes if that is larger.
-fn count_peers(given: &Fields<'_>) -> usize {
-    let lists = given.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
+fn count_peers(fields: &Fields<'_>) -> usize {
+    let lists = fields.iter().filter(|((_, field), _)| *field == PEER_IP).flat_map(|(_, lists)| lists);
     let peers = lists.flat_map(|list| listed(list.value)).count();
-    let indexes: BTreeSet<u32> = given.keys().map(|(index, _)| *index).collect();
+    let indexes: BTreeSet<u32> = fields.keys().map(|(index, _)| *index).collect();
     peers.max(indexes.len())
 }
 
@@ -117,7 +119,7 @@ fn is_same_peer(peer: &ProvidedPeer, other: &ProvidedPeer) -> bool {
 /// Parses the fields, and collects all errors instead of stopping at the first.
 struct Reader<'a> {
     prefix: &'a str,
-    given: Fields<'a>,
+    fields: Fields<'a>,
     errors: Vec<String>,
 }
 
@@ -129,6 +131,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// `index` is how the message spells the index of the key: `0`, or `N` for any.
     fn report_missing(&mut self, field: &str, index: &str) {
         let prefix = self.prefix;
         self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
@@ -136,19 +139,16 @@ impl<'a> Reader<'a> {
 
     /// The annotation of a field that has one value.
     fn scalar(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
-        let all = self.given.get(&(index, field))?;
+        let all = self.fields.get(&(index, field))?;
         let first = *all.first()?;
         if let Some(other) = all.iter().copied().find(|other| other.value != first.value) {
             // Messages must not quote a password.
-            let differ = match field {
-                BGP_PASS => format!("{} and {} differ", first.key, other.key),
-                _ => format!(
-                    "{} is {} and {} is {}",
-                    first.key,
-                    before_colon(first.value),
-                    other.key,
-                    before_colon(other.value)
-                ),
+            let differ = if field == BGP_PASS {
+                format!("{} and {} differ", first.key, other.key)
+            } else {
+                let first_value = before_colon(first.value);
+                let other_value = before_colon(other.value);
+                format!("{} is {first_value} and {} is {other_value}", first.key, other.key)
             };
             self.error(format!("{differ}; these annotations are aliases, so set only one"));
         }
@@ -157,10 +157,11 @@ impl<'a> Reader<'a> {
 
     /// The indexes at which a field is set.
     fn indexes_with(&self, wanted: &str) -> Vec<u32> {
-        let matching = self.given.keys().filter(|(_, field)| *field == wanted);
+        let matching = self.fields.keys().filter(|(_, field)| *field == wanted);
         matching.map(|(index, _)| *index).collect()
     }
 
+    /// The annotation at this index, or else the one at index 0.
     fn inherited(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
         self.scalar(index, field).or_else(|| self.scalar(BASE_INDEX, field))
     }
@@ -241,21 +242,22 @@ impl<'a> Reader<'a> {
         peers
     }
 
+    /// The peers that the `peer-ip` annotations of one index list.
     fn peers_at(&mut self, index: u32, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
         let asn = match self.inherited(index, PEER_ASN) {
-            Some(given) => self.asn(given),
+            Some(annotation) => self.asn(annotation),
             None => {
                 self.report_missing(PEER_ASN, "0");
                 None
             }
         };
-        let password = self.inherited(index, BGP_PASS).and_then(|given| self.password(given.key, given.value));
-        let multihop = self.inherited(index, MULTI_HOP).is_some_and(|given| self.multihop(given.key, given.value));
+        let password = self.password(index);
+        let multihop = self.multihop(index);
         // A peer has its own source address only if that differs from the default.
         let source_ip = if index == BASE_INDEX { None } else { self.source(index).filter(|own| Some(*own) != source) };
 
         let mut peers = Vec::new();
-        for Annotation { key, value: list } in self.given.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
+        for Annotation { key, value: list } in self.fields.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
             for (number, text) in (1..).zip(listed(list)) {
                 let Some(address) = self.peer_address(key, number, text) else { continue };
                 let password = password.clone();
@@ -268,9 +270,11 @@ impl<'a> Reader<'a> {
         peers
     }
 
-    fn password(&mut self, key: &str, text: &str) -> Option<SecretString> {
+    /// The TCP-MD5 password of the peers at this index.
+    fn password(&mut self, index: u32) -> Option<SecretString> {
+        let Annotation { key, value } = self.inherited(index, BGP_PASS)?;
         // Ignore line breaks, as Go does.
-        let Ok(bytes) = BASE64.decode(text.replace(['\r', '\n'], "")) else {
+        let Ok(bytes) = BASE64.decode(value.replace(['\r', '\n'], "")) else {
             self.error(format!(
                 "{key}: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"
             ));
@@ -285,11 +289,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn multihop(&mut self, key: &str, text: &str) -> bool {
-        if !matches!(text, "true" | "false") {
-            self.error(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(text)));
+    /// Whether the peers at this index are multihop.
+    fn multihop(&mut self, index: u32) -> bool {
+        let Some(Annotation { key, value }) = self.inherited(index, MULTI_HOP) else { return false };
+        if !matches!(value, "true" | "false") {
+            self.error(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(value)));
         }
-        text == "true"
+        value == "true"
     }
 }
 

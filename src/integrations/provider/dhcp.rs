@@ -17,23 +17,23 @@ pub(super) async fn run(config: NamesConfig, interface: Option<String>, publishe
         for family in families.into_iter().filter(|family| config.mode.has(*family)) {
             let is_v6 = family.is_ipv6();
             let dhcp_client = DhcpClient::new(interface.as_deref(), name, name, is_v6, None).with_dns_name(name);
-            leases.push(maintain_lease(name, dhcp_client, is_v6, publisher.clone()));
+            leases.push(maintain_lease(name, dhcp_client, family, publisher.clone()));
         }
     }
     join_all(leases).await;
 }
 
-/// Publishes the address of one lease. It stays published while no server responds.
-async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, publisher: Publisher) {
-    let family = if is_v6 { "IPv6" } else { "IPv4" };
+/// Publishes the address of one lease. It stays published while no server responds. `family` is the unspecified
+/// address of the lease's family.
+async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, family: IpAddr, publisher: Publisher) {
+    let family_name = if family.is_ipv6() { "IPv6" } else { "IPv4" };
     loop {
         let outcome = dhcp_client.ensure_lease().await;
-        // Both families share the name's entry, so this lease changes only the address of its own family.
         publisher.change(|reported| {
             let errors = match outcome {
                 Ok(address) => {
                     let addresses = reported.learned.names.entry(name.to_owned()).or_default();
-                    addresses.retain(|known| known.is_ipv6() != is_v6);
+                    remove_family(addresses, family);
                     addresses.push(address);
                     addresses.sort_unstable();
                     Vec::new()
@@ -42,15 +42,20 @@ async fn maintain_lease(name: &str, mut dhcp_client: DhcpClient, is_v6: bool, pu
                     if error.revokes_address()
                         && let Some(addresses) = reported.learned.names.get_mut(name)
                     {
-                        addresses.retain(|known| known.is_ipv6() != is_v6);
+                        remove_family(addresses, family);
                     }
-                    vec![format!("failed to obtain or renew the {family} DHCP lease for VIP name {name}: {error}")]
+                    vec![format!("failed to obtain or renew the {family_name} DHCP lease for VIP name {name}: {error}")]
                 }
             };
 
-            reported.set_errors(&format!("{family} by DHCP for {name}"), errors);
+            reported.set_errors(&format!("{family_name} by DHCP for {name}"), errors);
         });
 
         sleep_until(now() + dhcp_client.next_attempt_in()).await;
     }
+}
+
+/// Both families share a name's list of addresses, so a lease changes only the address of its own family.
+fn remove_family(addresses: &mut Vec<IpAddr>, family: IpAddr) {
+    addresses.retain(|address| address.is_ipv6() != family.is_ipv6());
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::annotations;
-use super::publisher::Publisher;
+use super::publisher::{Publisher, Reported};
 use crate::base::publish;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
 use crate::integrations::kube::{EndpointSettings, EndpointUpdater, Endpoints};
@@ -23,9 +23,7 @@ pub(super) struct NodeProvider {
     endpoints: Endpoints,
     updater: EndpointUpdater,
     nodes: NodeWatch,
-    /// The prefix of the annotations to read, if any.
-    prefix: Option<String>,
-    wants_labels: bool,
+    selection: Selection,
 }
 
 impl NodeProvider {
@@ -40,33 +38,48 @@ impl NodeProvider {
         }
         // The daemon's shared client is created later, from the configuration that this provider completes.
         let (endpoints, updater) = EndpointUpdater::new(EndpointSettings::new(config, vips, REQUEST_TIMEOUT));
-        Some(Self { endpoints, updater, nodes: nodes.clone(), prefix, wants_labels: config.depends_on_labels })
+        let selection = Selection { prefix, wants_labels: config.depends_on_labels };
+        Some(Self { endpoints, updater, nodes: nodes.clone(), selection })
     }
 
     /// Runs until the process exits. The last valid settings are kept during an API outage and if the Node is deleted.
     pub(super) async fn run(self, publisher: Publisher) {
-        let Self { endpoints, updater, nodes, prefix, wants_labels } = self;
+        let Self { endpoints, updater, nodes, selection } = self;
         let mut local = nodes.local(&endpoints);
         local.mark_changed();
 
         let publish = async {
             while local.changed().await.is_ok() {
                 let lookup = Lookup::clone(&local.get_and_update());
-                publisher.change(|reported| match lookup {
-                    Lookup::Pending(reason) | Lookup::Failed(reason) => reported.set_errors(NODE, vec![reason]),
-                    Lookup::Found(node) => {
-                        reported.set_errors(NODE, Vec::new());
-                        if let Some(prefix) = &prefix {
-                            let provided = annotations::read(prefix, &node.name, &node.annotations);
-                            reported.set_provided(ANNOTATIONS, provided);
-                        }
-                        if wants_labels {
-                            reported.learned.node_labels = Some(node.labels);
-                        }
-                    }
-                });
+                publisher.change(|reported| selection.report(lookup, reported));
             }
         };
         tokio::join!(updater.run(), publish);
+    }
+}
+
+/// Which parts of the Node the configuration depends on.
+#[derive(Debug)]
+struct Selection {
+    /// The prefix of the annotations to read, if any.
+    prefix: Option<String>,
+    wants_labels: bool,
+}
+
+impl Selection {
+    /// Stores the selected parts of the Node, or else why it was not found.
+    fn report(&self, lookup: Lookup, reported: &mut Reported) {
+        let node = match lookup {
+            Lookup::Found(node) => node,
+            Lookup::Pending(reason) | Lookup::Failed(reason) => return reported.set_errors(NODE, vec![reason]),
+        };
+        reported.set_errors(NODE, Vec::new());
+        if let Some(prefix) = &self.prefix {
+            let provided = annotations::read(prefix, &node.name, &node.annotations);
+            reported.set_provided(ANNOTATIONS, provided);
+        }
+        if self.wants_labels {
+            reported.learned.node_labels = Some(node.labels);
+        }
     }
 }

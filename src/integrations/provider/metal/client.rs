@@ -1,40 +1,13 @@
-//! The Equinix Metal API client: device lookup, BGP neighbours and IP assignments.
+//! The Equinix Metal API client. It finds this node's project and device, and reads the device's BGP neighbours.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::time::Duration;
-
-use secrecy::ExposeSecret as _;
-use serde::de::DeserializeOwned;
+mod assignments;
+mod transport;
 
 use super::error::MetalError;
-use super::responses::{
-    Assignment, AssignmentEntry, Device, Entry, Neighbors, Page, Project, Reservation, ResponseError, find_device,
-    find_project, find_reservation, is_id,
-};
-use crate::integrations::http::json::{JsonClient, JsonError, JsonRequest};
+use super::responses::devices::{Device, Project, find_device, find_project};
+use super::responses::neighbors::Neighbors;
+use crate::integrations::http::json::JsonClient;
 use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
-
-/// How long one request may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The requested page size.
-const PER_PAGE: usize = 250;
-/// Guards against endless pagination. No real project has this many pages.
-const MAX_PAGES: u32 = 200;
-/// The header that the token goes in.
-const TOKEN_HEADER: &str = "x-auth-token";
-
-/// For each address, its assignment, if any, or the lookup error.
-pub(crate) type Lookups = BTreeMap<IpAddr, Result<Option<Assignment>, LookupError>>;
-
-/// Why the assignment of one address is unknown.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LookupError {
-    #[error(transparent)]
-    NotReserved(ResponseError),
-    #[error(transparent)]
-    Unreadable(MetalError),
-}
 
 /// The API client, which caches this node's project and device.
 #[derive(Debug)]
@@ -101,6 +74,7 @@ impl Metal {
         Ok(device)
     }
 
+    /// The ID of the project.
     async fn project(&mut self) -> Result<String, MetalError> {
         if let Some(project) = &self.project {
             return Ok(project.clone());
@@ -117,103 +91,6 @@ impl Metal {
         Ok(project)
     }
 
-    /// Looks up the assignment of each address. Fails only if all addresses are affected.
-    pub(crate) async fn look_up(&mut self, addresses: &[IpAddr]) -> Result<Lookups, MetalError> {
-        let project = self.project().await?;
-        let operation = format!("list the addresses of project {project}");
-        let path = format!("/projects/{project}/ips?include=assignments");
-        let result = self.list_all::<Reservation>(&operation, &path).await;
-        let reservations = self.invalidate_on_404(result)?;
-
-        let mut found = Lookups::new();
-        for &address in addresses {
-            let assignment = match find_reservation(&reservations, address) {
-                Ok(reservation) => self.find_assignment(address, reservation.entries()).await?,
-                Err(error) => Err(LookupError::NotReserved(error)),
-            };
-            found.insert(address, assignment);
-        }
-        Ok(found)
-    }
-
-    /// Finds the assignment of `address`. Without a match, an unreadable entry is an error, because it could be the
-    /// match. The outer error affects all addresses, and the inner one only this address.
-    async fn find_assignment(
-        &mut self,
-        address: IpAddr,
-        entries: Vec<Entry>,
-    ) -> Result<Result<Option<Assignment>, LookupError>, MetalError> {
-        let mut first_error = None;
-        for entry in entries {
-            let known = match entry {
-                Entry::Known(assigned, assignment) => Some((assigned, assignment)),
-                Entry::Link(id) => match self.assignment(&id).await {
-                    Err(error) if error.is_of_one => {
-                        first_error.get_or_insert(LookupError::Unreadable(error));
-                        None
-                    }
-                    known => known?,
-                },
-            };
-            if let Some((assigned, assignment)) = known
-                && assigned == address
-            {
-                return Ok(Ok(Some(assignment)));
-            }
-        }
-        match first_error {
-            Some(error) => Ok(Err(error)),
-            None => Ok(Ok(None)),
-        }
-    }
-
-    /// Reads an assignment. `None` if it no longer exists.
-    async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, MetalError> {
-        let operation = format!("look up the assignment {id}");
-        match self.get::<AssignmentEntry>(&operation, &format!("/ips/{id}")).await {
-            Err(error) if error.is_missing => Ok(None),
-            Err(error) => Err(error),
-            Ok(entry) => match entry.entry() {
-                Some(Entry::Known(address, assignment)) => Ok(Some((address, assignment))),
-                Some(Entry::Link(_)) | None => {
-                    let error =
-                        MetalError::transient(&operation, "the response contains neither an address nor a device");
-                    Err(MetalError { is_of_one: true, ..error })
-                }
-            },
-        }
-    }
-
-    /// Assigns an unassigned address to this node's device.
-    ///
-    /// # Errors
-    /// If the request fails. The API rejects an address that is already assigned.
-    pub async fn attach(&mut self, address: IpAddr) -> Result<(), MetalError> {
-        let device = self.device().await?;
-        let operation = format!("assign {address} to device {}", display_name(&device));
-        let body = format!(r#"{{"address":"{address}"}}"#);
-        let path = format!("/devices/{}/ips", device.id);
-        let result = self.call(&operation, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
-        self.invalidate_on_404(result).map(drop)
-    }
-
-    /// Deletes an assignment. Succeeds if it no longer exists.
-    ///
-    /// # Errors
-    /// If `id` is invalid or the request fails.
-    pub async fn detach(&mut self, id: &str) -> Result<(), MetalError> {
-        let operation = format!("remove the assignment {id}");
-        // An invalid ID could make the path refer to another resource.
-        if !is_id(id) {
-            return Err(MetalError::permanent(&operation, "invalid ID"));
-        }
-        let path = format!("/ips/{id}");
-        match self.call(&operation, JsonRequest { method: "DELETE", path: &path, body: None }).await {
-            Err(error) if error.is_missing => Ok(()),
-            result => result.map(drop),
-        }
-    }
-
     /// Clears the cached project and device after a 404, because they may be stale.
     fn invalidate_on_404<T>(&mut self, result: Result<T, MetalError>) -> Result<T, MetalError> {
         if result.as_ref().is_err_and(|error| error.is_missing) {
@@ -221,81 +98,6 @@ impl Metal {
             self.device = None;
         }
         result
-    }
-
-    /// All pages of a list.
-    async fn list_all<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<Vec<T>, MetalError> {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        let mut all = Vec::new();
-        for page in 1..=MAX_PAGES {
-            let page: Page<T> =
-                self.get(operation, &format!("{path}{separator}per_page={PER_PAGE}&page={page}")).await?;
-            let is_empty = page.entries.is_empty();
-            let meta = page.meta.unwrap_or_default();
-            all.extend(page.entries);
-            let is_last = meta.current_page.zip(meta.last_page).is_none_or(|(current, last)| current >= last);
-            if !is_last && !is_empty {
-                continue;
-            }
-
-            // A partial list could hide an assignment, so it is an error.
-            if let Some(total) = meta.total
-                && total > all.len()
-            {
-                let reason = format!("the list ends after {} of {total} entries", all.len());
-                return Err(MetalError::transient(operation, &reason));
-            }
-            return Ok(all);
-        }
-        Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
-    }
-
-    async fn get<T: DeserializeOwned>(&mut self, operation: &str, path: &str) -> Result<T, MetalError> {
-        let body = self.call(operation, JsonRequest { method: "GET", path, body: None }).await?;
-        // The parser's message may quote the response, which can contain passwords.
-        serde_json::from_slice(&body).map_err(|error| {
-            let size = body.len();
-            let reason =
-                format!("invalid API response of {size} bytes (line {}, column {})", error.line(), error.column());
-            MetalError { is_of_one: true, ..MetalError::transient(operation, &reason) }
-        })
-    }
-
-    /// Sends a request and returns the body of a 2xx response.
-    async fn call(&mut self, operation: &str, request: JsonRequest<'_>) -> Result<Vec<u8>, MetalError> {
-        let client = self.client(operation).await?;
-        let response =
-            client.request(request, REQUEST_TIMEOUT).await.map_err(|error| request_error(operation, &error))?;
-        if (200..300).contains(&response.status) {
-            return Ok(response.body);
-        }
-        let token = self.config.token.expose_secret();
-        Err(MetalError::from_status(operation, response.status, response.retry_after, &response.body, token))
-    }
-
-    async fn client(&mut self, operation: &str) -> Result<JsonClient, MetalError> {
-        if let Some(client) = &self.client {
-            return Ok(client.clone());
-        }
-        let MetalConfig { api, authority, token, .. } = &self.config;
-        let created = JsonClient::new(api, authority.clone(), TOKEN_HEADER, token)
-            .await
-            .map_err(|error| request_error(operation, &error))?;
-        Ok(self.client.insert(created).clone())
-    }
-}
-
-fn request_error(operation: &str, error: &JsonError) -> MetalError {
-    match error {
-        JsonError::Certificate(text) => MetalError::permanent(
-            operation,
-            &format!(
-                "{text} (behind a TLS proxy, set --metalCA to its CA certificate; otherwise check the host name in \
-                 --metalAPI)"
-            ),
-        ),
-        JsonError::Authority(text) => MetalError::permanent(operation, &format!("--metalCA (metal_ca) {text}")),
-        JsonError::Failed(text) => MetalError::transient(operation, text),
     }
 }
 

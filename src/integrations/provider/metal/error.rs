@@ -11,7 +11,7 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 /// The maximum length of a quoted API error message.
 const MAX_MESSAGE_LEN: usize = 200;
 
-/// A failed API call. The text completes "failed to ".
+/// A failed API call. The text completes "failed to ". The fields are part of the released Rust API.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct MetalError {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Metal, responses::SOURCE, retry_delay};
+use super::responses::neighbors::SOURCE;
+use super::{Metal, retry_delay};
 use crate::base::clock::{now, sleep_until};
 use crate::integrations::provider::publisher::Publisher;
 use crate::settings::{Config, ProviderConfig};

@@ -1,7 +1,10 @@
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
+use std::net::IpAddr;
+
 use super::*;
+use crate::integrations::provider::metal::responses::reservations::Assignment;
 
 fn metal(api: &str) -> Metal {
     let project = MetalProject::Id("p".to_owned());

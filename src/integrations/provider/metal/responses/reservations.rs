@@ -1,0 +1,113 @@
+//! A project's reserved address blocks, and the assignments of their addresses to devices. Pure.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use serde::Deserialize;
+
+use super::{ResponseError, is_id, summarize_names};
+
+/// A reserved address block: an entry of `GET /projects/{id}/ips`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Reservation {
+    id: String,
+    address: Option<IpAddr>,
+    network: Option<IpAddr>,
+    cidr: Option<u8>,
+    #[serde(default)]
+    assignments: Vec<AssignmentEntry>,
+}
+
+/// An assignment, either embedded or as a link.
+#[derive(Clone, Debug, Deserialize)]
+pub struct AssignmentEntry {
+    id: Option<String>,
+    href: Option<String>,
+    address: Option<IpAddr>,
+    assigned_to: Option<Href>,
+}
+
+/// A link to another resource.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Href {
+    href: Option<String>,
+}
+
+/// The assignment of an address to a device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// The assignment's ID, which changes on reassignment.
+    pub id: String,
+    /// The device's ID.
+    pub device: String,
+}
+
+/// What is known of one of a reservation's assignments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// The address and its assignment.
+    Known(IpAddr, Assignment),
+    /// Only the ID. The details need another request.
+    Link(String),
+}
+
+/// Finds the reservation that contains `address`.
+///
+/// # Errors
+/// If there is none. The message lists the project's reservations.
+pub fn find_reservation(reservations: &[Reservation], address: IpAddr) -> Result<&Reservation, ResponseError> {
+    let mut blocks = Vec::new();
+    for reservation in reservations {
+        let Some(block) = reservation.block() else { continue };
+        if block.contains(address) {
+            return Ok(reservation);
+        }
+        blocks.push(block.to_string());
+    }
+    let found = summarize_names(blocks.iter().map(|block| Some(block.as_str())));
+    Err(ResponseError::NoReservation { address, found })
+}
+
+impl Reservation {
+    fn block(&self) -> Option<IpNetwork> {
+        let address = self.network.or(self.address)?;
+        let host_prefix_length = if address.is_ipv4() { 32 } else { 128 };
+        IpNetwork::new(address, self.cidr.unwrap_or(host_prefix_length)).ok()
+    }
+
+    /// The assignments. An entry with the reservation's own ID is skipped, because deleting it would release the block.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Entry> {
+        self.assignments.iter().filter_map(AssignmentEntry::entry).filter(|entry| entry.id() != self.id).collect()
+    }
+}
+
+impl Entry {
+    fn id(&self) -> &str {
+        match self {
+            Self::Known(_, Assignment { id, .. }) | Self::Link(id) => id,
+        }
+    }
+}
+
+impl AssignmentEntry {
+    /// Returns `None` if the entry has no valid ID.
+    #[must_use]
+    pub fn entry(&self) -> Option<Entry> {
+        let id = self.id.clone().or_else(|| last_segment(self.href.as_deref()?))?;
+        if !is_id(&id) {
+            return None;
+        }
+        let device_link = self.assigned_to.as_ref().and_then(|device| device.href.as_deref());
+        let device = device_link.and_then(last_segment).filter(|id| is_id(id));
+        Some(match (self.address, device) {
+            (Some(address), Some(device)) => Entry::Known(address, Assignment { id, device }),
+            (None, _) | (_, None) => Entry::Link(id),
+        })
+    }
+}
+
+/// The last path segment of a link.
+fn last_segment(href: &str) -> Option<String> {
+    href.trim_end_matches('/').rsplit('/').next().map(str::to_owned)
+}
