@@ -2,10 +2,13 @@
 //!
 //! Routes are changed in a separate task, so that a slow kernel does not block the announcer.
 
+mod managed;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::managed::ManagedRoutes;
 use super::backend::{Backend, Directives};
 use super::job::{KERNEL_TIMEOUT, with_timeout};
 use crate::base::clock::{Timer, now};
@@ -70,8 +73,7 @@ pub(crate) struct RouteInstaller {
     clean: bool,
     /// Used to postpone cleaning until all claims are known.
     facts: publish::Receiver<Facts>,
-    /// VIPs whose routes this process manages, even if a previous run added them.
-    managed: BTreeSet<Vip>,
+    managed: ManagedRoutes,
     /// VIPs that have a route with our protocol, but are not wanted and were left in place.
     strays: BTreeSet<Vip>,
     wanted: publish::Receiver<Set<Vip>>,
@@ -97,7 +99,7 @@ impl TableBackend {
             host,
             clean,
             facts,
-            managed: vips.iter().copied().collect(),
+            managed: ManagedRoutes::new(vips),
             strays: BTreeSet::new(),
             wanted: wanted_rx,
             routes,
@@ -221,11 +223,15 @@ impl RouteInstaller {
         match with_timeout(KERNEL_TIMEOUT, self.reconcile(wanted, scope)).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
-            Err(timeout) => Some(timeout.to_string()),
+            Err(timeout) => {
+                // The kernel may still add a route, even after a later listing has shown none.
+                self.managed.keep_all();
+                Some(timeout.to_string())
+            }
         }
     }
 
-    /// Whether cleaning removes the route of a VIP that this process has never wanted.
+    /// Whether cleaning removes the route of a VIP that this process does not manage.
     fn is_orphan(&self, vip: Vip) -> bool {
         let facts = self.facts.get();
         // Until all claims are known, any route may belong to a Service that is not listed yet.
@@ -249,13 +255,16 @@ impl RouteInstaller {
 
     async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
         let Survey { vips, present } = self.survey(wanted, scope).await?;
+        if scope == Scope::All {
+            self.managed.forget_finished(wanted, &present);
+        }
 
         // The wanted routes count as installed unless adding them fails below.
         let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
             vips.iter().partition(|vip| wanted.contains(*vip));
         // Another program may use the same protocol number, so not every unwanted route is removed.
         let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            unwanted.intersection(&present).partition(|vip| self.managed.contains(*vip) || self.is_orphan(**vip));
+            unwanted.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
         self.strays = strays;
         let removed = addresses(removed.iter());
         let mut added = addresses(installed.difference(&present));
