@@ -1,17 +1,25 @@
 //! Decides what to bind, advertise, withdraw and unbind: binds before advertising, and withdraws before unbinding.
 //! Performs no I/O.
 //!
+//! The [`Reconciler`] compares the VIPs that claims and grants allow with those that are bound. It has two outputs:
+//! *directives*, which tell the backends what to advertise, and *jobs*, each of which is a batch of kernel requests.
+//! This file evaluates the VIPs that [`inputs`] has marked, and queues the step that each needs. [`next_job`] turns the
+//! queues into jobs, and [`outcome`] applies their results.
+//!
 //! Each input marks the VIPs that it affects, and [`Reconciler::reconcile`] evaluates only those. A renewal marks none.
 
+mod inputs;
 mod next_job;
 mod outcome;
 mod pending;
+mod round_robin;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::pending::{Pending, Queue, Step};
+use self::round_robin::RoundRobin;
 use self::verification::Verification;
 use super::backend::Directives;
 use super::desired::DesiredVips;
@@ -67,7 +75,9 @@ pub(crate) struct Reconciler {
     taken_over: BTreeSet<Vip>,
     /// VIPs that are given up early, because they would end the shared lifetime of all the others.
     overdue: BTreeSet<Vip>,
+    /// What the backends are to advertise.
     directives: Directives,
+    /// What is bound and advertised, for the rest of the process.
     state: AnnouncerState,
     pending: Pending,
     /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
@@ -90,11 +100,14 @@ pub(crate) struct Reconciler {
     sharing: Sharing,
     verification: Verification,
     job: Option<RunningJob>,
+    /// Whether a renewal of the anchor runs beside `job`.
     is_renewing_anchor: bool,
     /// The earliest time to retry a failed operation.
     retry_at: Instant,
-    /// The VIP with an address conflict that was last probed again.
-    reprobed: Option<Vip>,
+    /// The IPv4 routes take turns in periodic verifications.
+    route_turns: RoundRobin,
+    /// The VIPs with an address conflict take turns in being probed again.
+    conflict_turns: RoundRobin,
 }
 
 impl Reconciler {
@@ -123,81 +136,13 @@ impl Reconciler {
             job: None,
             is_renewing_anchor: false,
             retry_at: now,
-            reprobed: None,
+            route_turns: RoundRobin::default(),
+            conflict_turns: RoundRobin::default(),
         }
     }
 
     pub(crate) const fn state(&self) -> &AnnouncerState {
         &self.state
-    }
-
-    pub(crate) fn set_facts(&mut self, facts: &Facts) {
-        let changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
-        self.track_added(facts, &changed);
-        for &vip in &changed {
-            if facts.claims_of(vip).next().is_some() {
-                self.departed.remove(&vip);
-            } else if self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
-                self.departed.insert(vip);
-            }
-        }
-        self.dirty.extend(changed);
-
-        // Unclaimed leftovers are kept only until all Services are listed.
-        if facts.is_incomplete != self.facts.is_incomplete {
-            self.dirty.extend(&self.leftover);
-        }
-        self.facts = facts.clone();
-    }
-
-    /// A control-plane VIP that is added while this node serves its lease cannot have a previous leader, so it may be
-    /// probed for an address conflict.
-    fn track_added(&mut self, facts: &Facts, changed: &BTreeSet<Vip>) {
-        let mut served_terms = BTreeMap::new();
-        for &vip in changed {
-            if !facts.control_plane.has(&vip) {
-                self.added.remove(&vip);
-                continue;
-            }
-            if self.facts.control_plane.has(&vip) {
-                continue;
-            }
-
-            let Some(claim) = facts.claims_of(vip).next() else { continue };
-            let served_term = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim));
-            if let Some(term) = served_term {
-                self.added.insert(vip, term);
-            }
-        }
-    }
-
-    /// The current term of the claim's lease, if this node advertises any VIP in it.
-    fn served_term(&self, claim: &Claim) -> Option<u64> {
-        let term = self.facts.grant(&claim.nodes).term()?;
-        let mut vips = self.desired.claimed_under(&claim.nodes.grant_key());
-        vips.any(|vip| self.state.backend.advertised.get(&vip) == Some(&term)).then_some(term)
-    }
-
-    /// Handles the kernel's report that an address was removed. `None` means that any may have been. Returns `false`
-    /// if the removal was expected, so that nothing has changed.
-    pub(crate) fn handle_removal(&mut self, removed: Option<Vip>) -> bool {
-        let Some(vip) = removed else {
-            self.missing.extend(&self.state.bound);
-            self.dirty.extend(&self.state.bound);
-            self.verification.request_all();
-            return true;
-        };
-
-        let should_be_bound = match &self.job {
-            Some(job) if job.vips.contains(&vip) => job.operation != Operation::Unbind,
-            Some(_) | None => self.state.bound.contains(&vip),
-        };
-        if should_be_bound {
-            self.missing.insert(vip);
-            self.dirty.insert(vip);
-            self.verification.request_missing();
-        }
-        should_be_bound
     }
 
     /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
@@ -319,11 +264,12 @@ impl Reconciler {
 
         let is_service = !self.facts.control_plane.has(&vip);
         let has_failed = self.state.failures.contains_key(&vip);
-        let queue = self.step(vip).map(|step| Queue { step, is_service, has_failed });
+        let queue = self.required_step(vip).map(|step| Queue { step, is_service, has_failed });
         self.pending.put(vip, queue);
     }
 
-    fn step(&self, vip: Vip) -> Option<Step> {
+    /// What the kernel has to do for a VIP, if anything.
+    fn required_step(&self, vip: Vip) -> Option<Step> {
         // An overdue member does not wait for its withdrawal, just as the kernel would not on expiry.
         if self.overdue.contains(&vip) {
             return Some(Step::Evict);
@@ -331,7 +277,7 @@ impl Reconciler {
 
         let address = self.address(&vip);
         if let Some(desired) = self.to_be_bound(&vip) {
-            let should_share = self.sharing.is_for(&vip);
+            let should_share = self.sharing.should_share(&vip);
             // Moving to or from the shared lifetime is not worthwhile during a handover.
             let is_misplaced = should_share != self.sharing.contains(&vip) && !yields(desired);
             if address.is_ours() && !is_misplaced {
@@ -369,7 +315,7 @@ impl Reconciler {
         }
         timers.extend(self.lifetimes.next(&self.renewable(), now));
         timers.extend(self.desired.next_end().map(|end| end.saturating_sub(self.unbind_lead())));
-        timers.extend(self.sharing.next(now));
+        timers.extend(self.sharing.next_overdue(now));
         timers.into_iter().min()
     }
 
@@ -398,6 +344,7 @@ impl Reconciler {
         self.wanted(vip).filter(|desired| desired.is_bound())
     }
 
+    /// Whether the VIP is bound, and by which run.
     fn address(&self, vip: &Vip) -> AddressState {
         // An address that is being removed must not be advertised again, so it counts as unbound.
         let is_leaving =

@@ -1,4 +1,11 @@
 //! Decides which VIPs share one kernel lifetime, and when that ends. Performs no I/O.
+//!
+//! In ARP mode the kernel expires a VIP with its lease. Renewing each address takes quadratic time, so a node with many
+//! Service addresses installs them as local routes that depend on one expiring address, the *anchor*. Such a VIP is a
+//! *member* of the shared lifetime. See "Shared lifetime" in docs/design/addresses.md.
+//!
+//! No member may outlive its lease, so the anchor expires by the earliest deadline of all members. A member whose lease
+//! is not renewed would thus take the others with it. It becomes *overdue* shortly before, and is unbound alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -13,6 +20,9 @@ const MAX_SEPARATE: usize = 64;
 const TOLERANCE: Duration = Duration::from_millis(200);
 /// How long before its deadline a member no longer has room for a lifetime of one second.
 const LAST_SECOND: Duration = LATE.saturating_add(Duration::from_millis(999));
+
+/// A range of addresses.
+pub(super) type VipRange = (Bound<Vip>, Bound<Vip>);
 
 /// What determines a member's deadline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +48,7 @@ pub(super) struct Sharing {
     /// The VIPs that may have the shared lifetime in the kernel.
     members: BTreeMap<Vip, Basis>,
     cohorts: BTreeMap<Basis, Cohort>,
+    /// The cohorts, ordered by their deadline.
     by_deadline: BTreeMap<Instant, BTreeSet<Basis>>,
     /// The wanted Service addresses that expire.
     eligible: BTreeSet<Vip>,
@@ -66,12 +77,17 @@ impl Sharing {
     }
 
     /// Whether the VIP should have the shared lifetime.
-    pub(super) fn is_for(&self, vip: &Vip) -> bool {
+    pub(super) fn should_share(&self, vip: &Vip) -> bool {
         self.is_above_threshold() && self.eligible.contains(vip) && !self.refused.contains(vip)
     }
 
     pub(super) fn contains(&self, vip: &Vip) -> bool {
         self.members.contains_key(vip)
+    }
+
+    /// The members in a range, in ascending order.
+    pub(super) fn members(&self, range: VipRange) -> impl Iterator<Item = Vip> {
+        self.members.range(range).map(|(vip, _)| *vip)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -135,7 +151,7 @@ impl Sharing {
     }
 
     /// Forgets the refusal of a VIP that was unbound.
-    pub(super) fn forget(&mut self, vip: &Vip) {
+    pub(super) fn forget_refusal(&mut self, vip: &Vip) {
         self.refused.remove(vip);
     }
 
@@ -157,7 +173,7 @@ impl Sharing {
     }
 
     /// When a member may next become overdue.
-    pub(super) fn next(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_overdue(&self, now: Instant) -> Option<Instant> {
         // One lead for each of the two conditions in `overdue`.
         [LAST_SECOND, LATE].into_iter().filter_map(|lead| self.before_next_deadline(now, lead)).min()
     }
@@ -230,7 +246,7 @@ mod tests {
             for last in 0..=100 {
                 sharing.set_eligible(vip(last), (1..=services).contains(&last).then_some(&desired));
             }
-            [0, 1, 2].map(|last| sharing.is_for(&vip(last)))
+            [0, 1, 2].map(|last| sharing.should_share(&vip(last)))
         };
         assert_eq!([64, 65, 64].map(&mut shares), [[false; 3], [false, false, true], [false; 3]]);
     }
@@ -247,7 +263,7 @@ mod tests {
         sharing.follow(vip(3), Some(&desired_until(8000)), true, &deadlines);
         sharing.follow(vip(4), None, false, &deadlines);
         sharing.renew(Vec::new(), &deadlines);
-        assert_eq!((sharing.deadline(), sharing.next(at(0))), (Some(at(5000)), Some(at(3601))));
+        assert_eq!((sharing.deadline(), sharing.next_overdue(at(0))), (Some(at(5000)), Some(at(3601))));
         assert_eq!([3600, 3601].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1), vip(2)].into()]);
         for last in [1, 2] {
             sharing.leave(&vip(last));
@@ -260,7 +276,7 @@ mod tests {
         let mut sharing = Sharing::default();
         sharing.join(vip(1), &desired_until(5000), &Deadlines::default());
         sharing.join(vip(2), &desired_until(5100), &Deadlines::default());
-        assert_eq!(sharing.next(at(4000)), Some(at(4600)));
+        assert_eq!(sharing.next_overdue(at(4000)), Some(at(4600)));
         assert_eq!([4599, 4600].map(|now| sharing.overdue(at(now))), [[].into(), [vip(1)].into()]);
     }
 

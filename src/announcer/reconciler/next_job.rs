@@ -1,6 +1,11 @@
-//! Chooses the next kernel job.
+//! Chooses the next kernel job: one operation on a batch of VIPs.
+//!
+//! Only one job runs at a time, so the order in [`Reconciler::choose_job`] decides what may have to wait. The exception
+//! is a renewal of the anchor, the address whose lifetime many VIPs share ([`crate::announcer::sharing`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::ops::Bound;
 
 use super::pending::Step;
 use super::verification::Scope;
@@ -12,6 +17,10 @@ use crate::host::net::Binding;
 
 /// The maximum number of addresses per job. Those of one job are advertised while the next one runs.
 const BATCH_SIZE: usize = 1000;
+/// The number of IPv4 routes that one periodic verification covers.
+const ROUTES_PER_TURN: usize = 64;
+/// IPv6 addresses sort after IPv4 addresses.
+const FIRST_IPV6: Vip = Vip::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
 /// A job that is ready to start.
 struct NextJob {
@@ -40,9 +49,9 @@ impl Reconciler {
         for &vip in &vips {
             self.missing.remove(&vip);
             match operation {
-                Operation::Bind | Operation::Renew => bindings.extend(self.binding(now, vip)),
+                Operation::Bind | Operation::Renew => bindings.extend(self.start_binding(now, vip)),
                 Operation::Share(_) => {
-                    bindings.extend(self.binding(now, vip));
+                    bindings.extend(self.start_binding(now, vip));
                     self.join_shared_lifetime(vip);
                 }
                 Operation::Unbind => {
@@ -79,7 +88,7 @@ impl Reconciler {
         if !self.lifetimes.due(&self.renewable(), now).contains(&ANCHOR) {
             return None;
         }
-        let binding = self.binding(now, ANCHOR)?;
+        let binding = self.start_binding(now, ANCHOR)?;
         self.is_renewing_anchor = true;
         Some(Request { operation: Operation::Renew, vips: vec![ANCHOR], bindings: vec![binding] })
     }
@@ -87,7 +96,7 @@ impl Reconciler {
     /// The addresses to renew, with their deadlines: the VIPs with their own lifetime, and the anchor for all others.
     pub(super) fn renewable(&self) -> BTreeMap<Vip, Until> {
         let addresses = self.expiring.iter().copied().chain([ANCHOR]);
-        addresses.filter_map(|vip| Some((vip, self.until(&vip)?))).collect()
+        addresses.filter_map(|vip| Some((vip, self.bound_until(&vip)?))).collect()
     }
 
     /// In order of urgency: renew the shared lifetime, unbind, renew, bind, verify, and check for leftovers.
@@ -98,6 +107,7 @@ impl Reconciler {
         let mut renewals = self.lifetimes.due(&self.renewable(), now);
         renewals.sort_by_key(|vip| *vip != ANCHOR);
         let is_anchor_due = renewals.first() == Some(&ANCHOR);
+        // Every VIP with the shared lifetime depends on the anchor, so its renewal precedes even an unbind.
         if !is_anchor_due {
             let unbind = self.pending.ready(Step::Evict, may_retry).chain(self.pending.ready(Step::Unbind, may_retry));
             if let Some(job) = NextJob::new(Operation::Unbind, unbind.take(BATCH_SIZE).collect()) {
@@ -111,16 +121,17 @@ impl Reconciler {
         // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
         let is_late = !self.sharing.is_empty() && now >= self.verification.began_at() + RETRY_INTERVAL;
         let has_binds = self.bindable(now, Step::Bind).chain(self.bindable(now, Step::Share)).next().is_some();
-        if let Some(job) = self.next_verification(now, !has_binds || is_late) {
+        let may_verify = !has_binds || is_late;
+        if let Some(job) = self.next_verification(now, may_verify) {
             return Some(job);
         }
 
-        let separate = self.batch(now, Step::Bind, max_probes);
+        let separate = self.bind_batch(now, Step::Bind, max_probes);
         if let Some(job) = NextJob::new(Operation::Bind, separate) {
             return Some(job);
         }
-        let shared = self.batch(now, Step::Share, max_probes);
-        if let Some(job) = self.share(now, shared) {
+        let shared = self.bind_batch(now, Step::Share, max_probes);
+        if let Some(job) = self.share_job(now, shared) {
             return Some(job);
         }
 
@@ -133,37 +144,50 @@ impl Reconciler {
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
     fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
         if may_begin && let Some(scope) = self.verification.begin(now) {
-            let mut separate = self.bound_in(scope);
-            separate.retain(|vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
+            let separate = self.bound_in(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
             if let Some(job) = NextJob::new(Operation::Bind, separate) {
                 return Some(job);
             }
         }
 
-        let scope = self.verification.complete()?;
-        let mut shared = self.bound_in(scope);
-        shared.retain(|vip| self.sharing.contains(vip));
-        if scope == Scope::Periodic {
-            // An IPv6 route expires unless it is verified.
-            let can_wait = |vip: &mut Vip| vip.address().is_ipv4() && !self.missing.contains(vip);
-            let waiting = shared.extract_if(.., can_wait).collect();
-            shared.extend(self.verification.take_turn(waiting));
-        }
+        let mut shared = match self.verification.take_unfinished()? {
+            Scope::Periodic => self.periodic_routes(),
+            scope @ (Scope::All | Scope::Missing) => self.bound_in(scope, |vip| self.sharing.contains(vip)),
+        };
         shared.retain(|vip| self.can_bind(now, vip));
-        self.share(now, shared)
+        self.share_job(now, shared)
     }
 
-    /// The bound VIPs that a verification considers, in ascending order.
-    fn bound_in(&self, scope: Scope) -> Vec<Vip> {
+    /// The selected ones of the bound VIPs that a verification considers, in ascending order.
+    fn bound_in(&self, scope: Scope, is_selected: impl Fn(&Vip) -> bool) -> Vec<Vip> {
+        let bound = &self.state.bound;
         match scope {
-            Scope::All | Scope::Periodic => self.state.bound.iter().copied().collect(),
-            Scope::Missing => self.missing.iter().copied().filter(|vip| self.state.bound.contains(vip)).collect(),
+            Scope::All | Scope::Periodic => bound.iter().copied().filter(is_selected).collect(),
+            Scope::Missing => {
+                self.missing.iter().copied().filter(|vip| bound.contains(vip) && is_selected(vip)).collect()
+            }
         }
+    }
+
+    /// The routes with the shared lifetime that a periodic verification covers.
+    fn periodic_routes(&mut self) -> Vec<Vip> {
+        let is_ipv4 = |vip: &Vip| vip.address().is_ipv4();
+        let mut routes = self.bound_in(Scope::Missing, |vip| is_ipv4(vip) && self.sharing.contains(vip));
+
+        // An IPv6 route expires unless it is verified.
+        let ipv6 = self.sharing.members((Bound::Included(FIRST_IPV6), Bound::Unbounded));
+        routes.extend(ipv6.filter(|vip| self.state.bound.contains(vip)));
+
+        // The kernel reports the removal of an IPv4 route, so the others can wait for their turn.
+        let can_wait = |vip: &Vip| self.state.bound.contains(vip) && !self.missing.contains(vip);
+        let waiting = |range| self.sharing.members(range).take_while(is_ipv4).filter(can_wait);
+        routes.extend(self.route_turns.take(ROUTES_PER_TURN, waiting));
+        routes
     }
 
     /// Gives these VIPs the shared lifetime, unless that is about to end.
-    fn share(&self, now: Instant, vips: Vec<Vip>) -> Option<NextJob> {
-        let earliest = vips.iter().filter_map(|vip| self.until(vip)).min()?;
+    fn share_job(&self, now: Instant, vips: Vec<Vip>) -> Option<NextJob> {
+        let earliest = vips.iter().filter_map(|vip| self.bound_until(vip)).min()?;
         // The shared lifetime must not outlast any member, old or new.
         let until = self.sharing.deadline().map_or(earliest, |deadline| earliest.min(Until::At(deadline)));
         let has_lifetime = lifetime(until, now).is_some();
@@ -177,9 +201,8 @@ impl Reconciler {
 
     /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a
     /// known address conflict take turns.
-    fn batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
+    fn bind_batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
         let turn = self.next_conflict(now, step);
-        self.reprobed = turn.or(self.reprobed);
 
         let mut probes_left = max_probes;
         let mut batch = Vec::new();
@@ -198,16 +221,14 @@ impl Reconciler {
         batch
     }
 
-    /// The VIP with an address conflict whose turn it is. The turn passes to the next higher address, and wraps around.
-    fn next_conflict(&self, now: Instant, step: Step) -> Option<Vip> {
+    /// The VIP with an address conflict whose turn it is to be probed again.
+    fn next_conflict(&mut self, now: Instant, step: Step) -> Option<Vip> {
         if now < self.retry_at {
             return None;
         }
-        let conflicting = self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip));
-        conflicting.min_by_key(|vip| {
-            let had_turn = self.reprobed.is_some_and(|last| *vip <= last);
-            (had_turn, *vip)
-        })
+        let conflicting: BTreeSet<Vip> =
+            self.pending.failed(step).filter(|vip| self.has_conflict(vip) && self.can_bind(now, vip)).collect();
+        self.conflict_turns.take(1, |range| conflicting.range(range).copied()).pop()
     }
 
     /// Whether the last bind found another user of the address.
@@ -216,7 +237,7 @@ impl Reconciler {
     }
 
     /// The deadline of the anchor, or of a VIP that should be bound.
-    fn until(&self, vip: &Vip) -> Option<Until> {
+    fn bound_until(&self, vip: &Vip) -> Option<Until> {
         if *vip == ANCHOR {
             return self.sharing.deadline().map(Until::At);
         }
@@ -225,7 +246,7 @@ impl Reconciler {
 
     /// Whether the VIP should be bound, and would have a lifetime of at least one second.
     fn can_bind(&self, now: Instant, vip: &Vip) -> bool {
-        let Some(until) = self.until(vip) else { return false };
+        let Some(until) = self.bound_until(vip) else { return false };
         !self.expires(vip) || lifetime(until, now).is_some()
     }
 
@@ -252,8 +273,8 @@ impl Reconciler {
     }
 
     /// Builds the bind request and records its lifetime.
-    fn binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
-        let until = if self.is_permanent(&vip) { Until::Forever } else { self.until(&vip)? };
+    fn start_binding(&mut self, now: Instant, vip: Vip) -> Option<Binding> {
+        let until = if self.is_permanent(&vip) { Until::Forever } else { self.bound_until(&vip)? };
         if self.expires(&vip) {
             self.lifetimes.record(vip, until, now);
         }

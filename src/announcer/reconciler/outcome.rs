@@ -1,4 +1,6 @@
 //! Applies the result of a kernel job.
+//!
+//! The result for each VIP is `Ok(true)` if the job added, removed or found the address, and `Ok(false)` otherwise.
 
 use super::{ANCHOR, RETRY_INTERVAL, Reconciler};
 use crate::announcer::operation::{FinishedJob, JobError, Operation};
@@ -98,7 +100,7 @@ impl Reconciler {
             Operation::Unbind | Operation::Check => {
                 self.leftover.remove(&vip);
                 self.lifetimes.forget(&vip);
-                self.sharing.forget(&vip);
+                self.sharing.forget_refusal(&vip);
                 self.state.bound.remove(&vip);
             }
         }

@@ -215,7 +215,7 @@ impl Node {
         // The VIPs of a running job are evaluated when it ends.
         if self.job.is_none() {
             let movable = wanted.iter().filter(|(_, desired)| !yields(desired)).map(|(vip, _)| *vip);
-            let misplaced = movable.filter(|vip| sharing.is_for(vip) != sharing.contains(vip));
+            let misplaced = movable.filter(|vip| sharing.should_share(vip) != sharing.contains(vip));
             assert_eq!(pending([Step::Bind, Step::Share]), misplaced.chain(steps.bind).collect(), "{context}");
         }
     }

@@ -1,14 +1,14 @@
 //! Decides when bound addresses are verified, and which.
+//!
+//! A verification binds an address again, which restores it if another program has removed it. It takes two jobs:
+//! one for the VIPs that are bound separately, and one for the routes that share a lifetime.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::base::vip::Vip;
 
 /// How often addresses are verified, in case of a change that the kernel does not report.
 const INTERVAL: Duration = Duration::from_secs(15);
-/// The number of IPv4 routes that one periodic verification covers.
-const ROUTES_PER_TURN: usize = 64;
 /// The minimum interval between verifications. It limits the rate if another program keeps removing an address.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -19,32 +19,26 @@ pub(super) enum Scope {
     Missing,
     /// All, but the IPv4 routes take turns. The kernel reports their removal, and they need no refresh.
     Periodic,
+    /// All, because notifications were lost or the result of a job is unknown.
     All,
 }
 
 /// The schedule of verifications.
 #[derive(Debug)]
 pub(super) struct Verification {
+    /// When the last verification began.
     began_at: Instant,
+    /// When a verification of each [`Scope`] is due.
     periodic_at: Instant,
     all_at: Option<Instant>,
     missing_at: Option<Instant>,
     /// The verification whose second job, for the addresses that share a lifetime, has not started.
     unfinished: Option<Scope>,
-    /// The IPv4 route with which the last turn ended.
-    last_route: Option<Vip>,
 }
 
 impl Verification {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            began_at: now,
-            periodic_at: now + INTERVAL,
-            all_at: None,
-            missing_at: None,
-            unfinished: None,
-            last_route: None,
-        }
+        Self { began_at: now, periodic_at: now + INTERVAL, all_at: None, missing_at: None, unfinished: None }
     }
 
     pub(super) const fn began_at(&self) -> Instant {
@@ -95,16 +89,7 @@ impl Verification {
     }
 
     /// Moves on to the second job of the current verification, if there is one.
-    pub(super) const fn complete(&mut self) -> Option<Scope> {
+    pub(super) const fn take_unfinished(&mut self) -> Option<Scope> {
         self.unfinished.take()
-    }
-
-    /// Selects those of the sorted `routes` whose turn it is. The turn passes to higher addresses, and wraps around.
-    pub(super) fn take_turn(&mut self, mut routes: Vec<Vip>) -> Vec<Vip> {
-        let next = routes.partition_point(|route| Some(*route) <= self.last_route);
-        routes.rotate_left(next);
-        routes.truncate(ROUTES_PER_TURN);
-        self.last_route = routes.last().copied();
-        routes
     }
 }

@@ -1,0 +1,81 @@
+//! Applies new facts and the notifications of the kernel, and marks the VIPs that they affect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Reconciler;
+use crate::announcer::operation::Operation;
+use crate::base::vip::{Claim, Facts, Vip};
+
+impl Reconciler {
+    /// Adopts new claims and grants.
+    pub(crate) fn set_facts(&mut self, facts: &Facts) {
+        let changed: BTreeSet<Vip> = facts.changed_vips(&self.facts).collect();
+        self.track_added(facts, &changed);
+        for &vip in &changed {
+            if facts.claims_of(vip).next().is_some() {
+                self.departed.remove(&vip);
+            } else if self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
+                self.departed.insert(vip);
+            }
+        }
+        self.dirty.extend(changed);
+
+        // Unclaimed leftovers are kept only until all Services are listed.
+        if facts.is_incomplete != self.facts.is_incomplete {
+            self.dirty.extend(&self.leftover);
+        }
+        self.facts = facts.clone();
+    }
+
+    /// A control-plane VIP that is added while this node serves its lease cannot have a previous leader, so it may be
+    /// probed for an address conflict.
+    fn track_added(&mut self, facts: &Facts, changed: &BTreeSet<Vip>) {
+        // `served_term` visits the VIPs of a lease, so it is called once per lease.
+        let mut served_terms = BTreeMap::new();
+        for &vip in changed {
+            if !facts.control_plane.has(&vip) {
+                self.added.remove(&vip);
+                continue;
+            }
+            if self.facts.control_plane.has(&vip) {
+                continue;
+            }
+
+            let Some(claim) = facts.claims_of(vip).next() else { continue };
+            let served_term = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim));
+            if let Some(term) = served_term {
+                self.added.insert(vip, term);
+            }
+        }
+    }
+
+    /// The current term of the claim's lease, if this node advertises any VIP in it.
+    fn served_term(&self, claim: &Claim) -> Option<u64> {
+        let term = self.facts.grant(&claim.nodes).term()?;
+        let mut vips = self.desired.claimed_under(&claim.nodes.grant_key());
+        let is_served = vips.any(|vip| self.state.backend.advertised.get(&vip) == Some(&term));
+        is_served.then_some(term)
+    }
+
+    /// Handles the kernel's report that an address was removed. `None` means that any may have been. Returns `false`
+    /// if the removal was expected, so that nothing has changed.
+    pub(crate) fn handle_removal(&mut self, removed: Option<Vip>) -> bool {
+        let Some(vip) = removed else {
+            self.missing.extend(&self.state.bound);
+            self.dirty.extend(&self.state.bound);
+            self.verification.request_all();
+            return true;
+        };
+
+        let should_be_bound = match &self.job {
+            Some(job) if job.vips.contains(&vip) => job.operation != Operation::Unbind,
+            Some(_) | None => self.state.bound.contains(&vip),
+        };
+        if should_be_bound {
+            self.missing.insert(vip);
+            self.dirty.insert(vip);
+            self.verification.request_missing();
+        }
+        should_be_bound
+    }
+}
