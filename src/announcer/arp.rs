@@ -3,6 +3,10 @@
 //! ARP has no withdrawal, and the kernel answers for a bound address even if vipcast is dead, so addresses expire with
 //! the lease ([`super::reconciler`]). During a handover, an announcement from another host completes the move. At any
 //! other time it is a conflict, and the VIP is announced again.
+//!
+//! This file sends and receives packets. [`Announcements`] decides what is due, and [`link`] opens the sockets. A VIP
+//! is *relocated* if it is bound on `lo` or as a local route instead of on the interface; [`responders`] answers for
+//! those.
 
 mod announcements;
 mod cadence;
@@ -40,6 +44,7 @@ pub(crate) struct ArpSettings {
     pub(super) links: publish::Receiver<Links>,
     /// The VIPs that are not bound on their interface, so that the kernel may not answer for them.
     pub(super) relocated: publish::Receiver<Set<IpAddr>>,
+    /// The packet budget of each interface (`--arpBurstRate`).
     pub(super) pacer: Pacer,
 }
 

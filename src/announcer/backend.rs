@@ -1,5 +1,8 @@
 //! The interface of advertisement backends. The announcer calls them directly, so it always knows which VIPs may still
 //! attract traffic.
+//!
+//! Most VIPs *follow the flags*: every backend that the configuration enables advertises them. MetalLB's advertisements
+//! instead choose a mechanism for each Service, so [`Directives`] has separate maps for those.
 
 use std::future::Future;
 use std::sync::Arc;

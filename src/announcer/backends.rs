@@ -58,6 +58,7 @@ pub(crate) fn all(
     links: publish::Receiver<Links>,
     facts: publish::Receiver<Facts>,
 ) -> Result<Backends<impl Backend>, net::Error> {
+    // Clean up after vipcast processes that have died on this host.
     tokio::spawn(net::remove_abandoned());
     let (elastic, moves) = config.eip.clone().map(|metal| metal::start(tasks, metal, &config.vips)).unzip();
 
@@ -81,9 +82,9 @@ pub(crate) fn all(
     if config.arp.is_some() {
         arp = Some(ArpBackend::open(addresses.interface(), settings.clone(), facts.clone())?);
     }
-    let lan = reads_metallb.then(|| LanBackend::new(addresses.interface(), settings, facts.clone()));
+    let lan = if reads_metallb { Some(LanBackend::new(addresses.interface(), settings, facts.clone())) } else { None };
 
-    let table = table(tasks, config, addresses, facts)?;
+    let table = start_table(tasks, config, addresses, facts)?;
     let enabled_by_flags = Pair::new(Pair::new(bgp, elastic), Pair::new(arp, table));
     Ok(Backends { backend: Pair::disjoint(enabled_by_flags, lan), routes, moves })
 }
@@ -94,18 +95,19 @@ fn lease_duration(config: &Config) -> Duration {
     config.election.as_ref().or(services_lease).map_or(Duration::ZERO, |lease| lease.duration)
 }
 
-fn table(
+/// Starts the routing table backend, if it is enabled.
+fn start_table(
     tasks: &mut Tasks,
     config: &Config,
     addresses: &Addresses,
     facts: publish::Receiver<Facts>,
 ) -> Result<Option<TableBackend>, net::Error> {
-    let Some(wanted) = &config.table else { return Ok(None) };
-    let is_local = wanted.kind == RouteKind::Local;
-    let table = net::Table { id: wanted.id, protocol: wanted.protocol, is_local };
+    let Some(settings) = &config.table else { return Ok(None) };
+    let is_local = settings.kind == RouteKind::Local;
+    let table = net::Table { id: settings.id, protocol: settings.protocol, is_local };
 
     let vips: &[Vip] = &config.vips;
-    let (table, installer) = TableBackend::new(table, wanted.clean, addresses.reopened()?, vips, facts);
+    let (table, installer) = TableBackend::new(table, settings.clean, addresses.reopened()?, vips, facts);
     tasks.spawn("routing table sync", installer.run());
     Ok(Some(table))
 }

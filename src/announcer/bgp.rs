@@ -1,4 +1,7 @@
 //! The BGP backend: passes routes to the speaker and reads their delivery state from the peers' status.
+//!
+//! Routes have two sources. A VIP with a directive gets a host route. A BGPAdvertisement names the routes of its
+//! Services itself, and may aggregate several into one prefix ([`prefixes`]).
 
 mod delivery;
 mod prefixes;
@@ -49,7 +52,8 @@ impl BgpBackend {
         Self { is_enabled_by_flags: false, ..self }
     }
 
-    /// Updates one route. That of a VIP that follows the flags takes precedence, because it may have an owner.
+    /// Updates one route. A VIP's own host route takes precedence over that of an advertisement, because it may carry
+    /// the term and the deadline of a leader.
     fn update_route(&self, set: &mut RouteSet, prefix: IpNetwork) {
         let vip = Vip::new(prefix.ip());
         match self.applied.get(&vip) {

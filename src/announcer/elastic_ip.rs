@@ -1,15 +1,24 @@
 //! The Elastic IP backend: assigns addresses to this node's device while it holds the lease, and releases them
 //! afterwards.
+//!
+//! The provider reports no changes, so the task works in *rounds*: it looks up the assignments, corrects them as
+//! [`super::eip`] decides, and pauses. A change of the desired assignments cancels the round and starts a new one.
+
+mod api;
+mod backend;
+mod guard;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::backend::{Backend, Directives};
+pub use self::api::{ApiFailure, Assignments, ElasticIpApi};
+pub(crate) use self::backend::ElasticIpBackend;
+pub use self::backend::{ElasticIpStatus, ElasticIpStatuses};
+use self::guard::{DesiredAssignments, RequestGuard, RoundError};
+use super::backend::Directives;
 use super::eip::{Assignee, AssignmentHistory, AssignmentStep, DesiredAssignment};
-use crate::base::clock::{Timer, now, sleep_until};
-use crate::base::observed::BackendStatus;
+use crate::base::clock::{Timer, now};
 use crate::base::publish;
 use crate::base::time::{Instant, LogThrottle};
 use crate::base::vip::Vip;
@@ -25,57 +34,6 @@ const CANCEL_DELAY: Duration = Duration::from_millis(200);
 /// A move takes at most two steps: unassign and assign.
 const MAX_STEPS: usize = 2;
 
-/// A failed API request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ApiFailure {
-    /// The operation and cause; follows "failed to ".
-    pub text: String,
-    /// When to try again.
-    pub wait: Duration,
-    /// Whether the provider requested the delay. Otherwise a leadership change ends it early.
-    pub is_ordered: bool,
-}
-
-/// The assignment of each address, or the lookup error.
-pub type Assignments = BTreeMap<IpAddr, Result<Assignee, String>>;
-
-/// A provider's Elastic IP API. A cancelled call may still take effect.
-pub trait ElasticIpApi: Send + 'static {
-    /// Looks up the assignments of these addresses.
-    fn look(&mut self, addresses: &[IpAddr]) -> impl Future<Output = Result<Assignments, ApiFailure>> + Send;
-    /// Assigns an unassigned address to this device.
-    fn attach(&mut self, address: IpAddr) -> impl Future<Output = Result<(), ApiFailure>> + Send;
-    /// Removes an assignment. An unknown ID counts as success.
-    fn detach(&mut self, id: &str) -> impl Future<Output = Result<(), ApiFailure>> + Send;
-}
-
-/// The observed state of one address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ElasticIpStatus {
-    /// Whether it is assigned to this node's device; `None`: not known.
-    pub here: Option<bool>,
-    /// The term in which the assignment was observed. It is valid for that term only.
-    pub seen_in: Option<u64>,
-    /// The last error.
-    pub failure: Option<String>,
-}
-
-impl ElasticIpStatus {
-    /// Whether the assignment to this device was confirmed in this term.
-    #[must_use]
-    pub fn is_here_in(&self, term: u64) -> bool {
-        self.here == Some(true) && self.seen_in == Some(term)
-    }
-
-    fn new(is_here: bool, term: Option<u64>) -> Self {
-        let seen_in = if is_here { term } else { None };
-        Self { here: Some(is_here), seen_in, failure: None }
-    }
-}
-
-/// The observed state of all addresses.
-pub type ElasticIpStatuses = BTreeMap<Vip, ElasticIpStatus>;
-
 /// The provider could not look up an address. The text follows "failed to ".
 #[derive(Debug, thiserror::Error)]
 #[error("find the Elastic IP {address}: {reason}")]
@@ -85,47 +43,6 @@ struct LookupError {
 }
 
 type Lookup = Result<Assignee, LookupError>;
-
-/// Why a round was not finished.
-enum RoundError {
-    /// The desired assignment changed.
-    Changed,
-    Failed(ApiFailure),
-}
-
-/// The desired assignment of each address.
-type DesiredAssignments = BTreeMap<Vip, DesiredAssignment>;
-
-/// The announcer's handle to the Elastic IP task.
-#[derive(Debug)]
-pub(crate) struct ElasticIpBackend {
-    directives: publish::Sender<Directives>,
-    moves: publish::Receiver<ElasticIpStatuses>,
-}
-
-impl Backend for ElasticIpBackend {
-    fn apply(&mut self, directives: &Directives) {
-        self.directives.set(directives.clone());
-    }
-
-    /// Nothing is reported as outstanding, because the next leader reassigns the address without waiting for a release.
-    fn status(&mut self) -> Option<BackendStatus> {
-        let mut status = BackendStatus::default();
-        let addresses = self.moves.get_and_update();
-        for (vip, address) in addresses.iter() {
-            if address.here == Some(true)
-                && let Some(term) = address.seen_in
-            {
-                status.advertised.insert(*vip, term);
-            }
-        }
-        Some(status)
-    }
-
-    async fn changed(&mut self) -> bool {
-        self.moves.changed().await.is_ok()
-    }
-}
 
 /// The task that reconciles Elastic IP assignments.
 #[derive(Debug)]
@@ -137,12 +54,14 @@ pub(crate) struct ElasticIpSync<C> {
     /// Addresses that this process may have assigned and has not released.
     touched: BTreeSet<Vip>,
     /// The desired assignments at the last reconciliation.
-    last: DesiredAssignments,
+    last_desired: DesiredAssignments,
     /// Whether the API has responded once. It is tested at startup, so that errors show before a failover.
     has_responded: bool,
+    /// When the next round is due.
     check_at: Instant,
     /// The end of the delay that the provider requested.
     retry_after: Instant,
+    /// The pause after the next successful round.
     verify_interval: Duration,
     log_throttle: LogThrottle,
 }
@@ -161,14 +80,14 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             state,
             histories: BTreeMap::new(),
             touched: BTreeSet::new(),
-            last: DesiredAssignments::new(),
+            last_desired: DesiredAssignments::new(),
             has_responded: false,
             check_at: at,
             retry_after: at,
             verify_interval: MIN_VERIFY_INTERVAL,
             log_throttle: LogThrottle::default(),
         };
-        (sync, ElasticIpBackend { directives, moves: known.clone() }, known)
+        (sync, ElasticIpBackend { directives, statuses: known.clone() }, known)
     }
 
     /// Runs until the backend is dropped.
@@ -189,13 +108,13 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Reconciles the assignments and returns the next deadline.
     async fn reconcile(&mut self) -> Option<Instant> {
         let desired = self.desired();
-        let has_changed = desired.len() != self.last.len()
-            || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last.get(vip)));
+        let has_changed = desired.len() != self.last_desired.len()
+            || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last_desired.get(vip)));
         if has_changed {
             self.check_at = now();
             self.verify_interval = MIN_VERIFY_INTERVAL;
         }
-        self.last.clone_from(&desired);
+        self.last_desired.clone_from(&desired);
 
         let mut due = desired.clone();
         due.retain(|vip, assignment| self.is_due(vip, *assignment));
@@ -213,7 +132,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         // With nothing due, the round only tests the API.
         let is_read_only = due.is_empty();
         let subjects = if is_read_only { desired } else { due };
-        let pause = self.round(subjects, is_read_only).await;
+        let pause = self.run_round(subjects, is_read_only).await;
         self.check_at = now() + pause;
         Some(self.check_at.max(self.retry_after))
     }
@@ -242,7 +161,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     }
 
     /// Reads the assignments and, unless `is_read_only`, corrects them. Returns the delay before the next round.
-    async fn round(&mut self, desired: DesiredAssignments, is_read_only: bool) -> Duration {
+    async fn run_round(&mut self, desired: DesiredAssignments, is_read_only: bool) -> Duration {
         let vips: BTreeSet<Vip> = desired.keys().copied().collect();
         let guard = RequestGuard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
         let result =
@@ -260,7 +179,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                     self.retry_after = now() + wait;
                 }
                 for vip in vips {
-                    self.fail(vip, &text);
+                    self.record_failure(vip, &text);
                 }
                 wait
             }
@@ -269,8 +188,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         pause
     }
 
-    fn fail(&self, vip: Vip, text: &str) {
-        self.publish(|state| state.entry(vip).or_default().failure = Some(text.to_owned()));
+    fn record_failure(&self, vip: Vip, text: &str) {
+        self.state.update(|state| state.entry(vip).or_default().failure = Some(text.to_owned()));
     }
 
     /// Logs the current errors, rate-limited.
@@ -287,13 +206,13 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// Reads the assignments without changing them.
     async fn read_all(&mut self, vips: &BTreeSet<Vip>, mut guard: RequestGuard) -> Result<Duration, RoundError> {
-        for (vip, found) in self.look_up(vips, &mut guard).await? {
-            match found {
+        for (vip, lookup) in self.look_up(vips, &mut guard).await? {
+            match lookup {
                 Ok(assignee) => {
                     let here = matches!(assignee, Assignee::Here { .. });
-                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, None));
+                    self.state.update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(here, None));
                 }
-                Err(error) => self.fail(vip, &error.to_string()),
+                Err(error) => self.record_failure(vip, &error.to_string()),
             }
         }
         Ok(MAX_VERIFY_INTERVAL)
@@ -325,7 +244,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             let assignee = match lookup {
                 Ok(assignee) => assignee,
                 Err(error) => {
-                    self.fail(vip, &error.to_string());
+                    self.record_failure(vip, &error.to_string());
                     continue;
                 }
             };
@@ -335,7 +254,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 Ok(Some(recheck)) => pause = pause.min(recheck),
                 // One address's failure must not delay the others.
                 Err(RoundError::Failed(ApiFailure { text, wait, is_ordered: false })) => {
-                    self.fail(vip, &text);
+                    self.record_failure(vip, &text);
                     pause = pause.min(wait);
                 }
                 Err(error) => return Err(error),
@@ -379,13 +298,14 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 AssignmentStep::Attach => {
                     // Recorded first, because a failed or cancelled request may still take effect.
                     self.touched.insert(vip);
-                    self.publish(|state| state.entry(vip).or_default().here = None);
+                    self.state.update(|state| state.entry(vip).or_default().here = None);
                     guard.call(&subject, self.api.attach(vip.address())).await?;
 
                     let from = from.take();
                     tracing::info!(%vip, from, event = "elastic_ip_assigned", "Elastic IP assigned to this device");
                     self.histories.entry(vip).or_default().record_assigned(desired);
-                    self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(true, desired.term()));
+                    self.state
+                        .update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(true, desired.term()));
                     return Ok(None);
                 }
             }
@@ -400,7 +320,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         if !is_here {
             self.touched.remove(&vip);
         }
-        self.publish(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(is_here, desired.term()));
+        self.state.update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(is_here, desired.term()));
     }
 
     /// Records that the address is not on this device, and warns if it was before.
@@ -414,52 +334,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 "Elastic IP was unassigned from this device by another client"
             );
         }
-        self.publish(|state| state.entry(vip).or_default().here = Some(false));
-    }
-
-    fn publish(&self, change: impl FnOnce(&mut ElasticIpStatuses)) {
-        self.state.update(change);
-    }
-}
-
-/// Cancels API requests when the desired assignment changes or ownership expires.
-struct RequestGuard {
-    directives: publish::Receiver<Directives>,
-    /// The desired assignments at the start of the round.
-    desired: DesiredAssignments,
-    touched: BTreeSet<Vip>,
-}
-
-impl RequestGuard {
-    /// The current desired assignment, including the latest renewal.
-    fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
-        let directives = self.directives.get_and_update();
-        let desired =
-            DesiredAssignment::of(directives.vips.get(&vip), &directives.deadlines, now(), self.touched.contains(&vip));
-        if desired.differs_from(self.desired.get(&vip)) { Err(RoundError::Changed) } else { Ok(desired) }
-    }
-
-    /// Runs a request that concerns these addresses.
-    async fn call<T>(
-        &mut self,
-        vips: &BTreeSet<Vip>,
-        call: impl Future<Output = Result<T, ApiFailure>>,
-    ) -> Result<T, RoundError> {
-        tokio::pin!(call);
-        loop {
-            let mut end = None;
-            for vip in vips {
-                let desired = self.desired(*vip)?;
-                end = desired.end().into_iter().chain(end).min();
-            }
-
-            // After a change or an expiry, the next iteration cancels the request unless the lease was just renewed.
-            tokio::select! {
-                result = &mut call => return result.map_err(RoundError::Failed),
-                Ok(()) = self.directives.changed() => {}
-                () = expiry(end) => {}
-            }
-        }
+        self.state.update(|state| state.entry(vip).or_default().here = Some(false));
     }
 }
 
@@ -468,13 +343,6 @@ fn device(assignee: &Assignee) -> Option<&str> {
     match assignee {
         Assignee::Elsewhere { device, .. } => Some(device),
         Assignee::Nobody | Assignee::Here { .. } => None,
-    }
-}
-
-async fn expiry(until: Option<Instant>) {
-    match until {
-        Some(until) => sleep_until(until).await,
-        None => std::future::pending().await,
     }
 }
 

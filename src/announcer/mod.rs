@@ -1,4 +1,7 @@
 //! Binds and advertises the desired VIPs: bind → verify → advertise, and withdraw → confirm delivery → unbind.
+//!
+//! The pure [`reconciler`] decides, and [`task`] runs it against the kernel and the backends. A [`Backend`] attracts
+//! traffic by one mechanism: BGP, ARP and NDP, a routing table, or an Elastic IP. See docs/design/addresses.md.
 
 pub(crate) mod arp;
 mod arp_backend;

@@ -1,4 +1,7 @@
 //! Decides when the routes after a Graceful Restart are complete, so that routers may remove the remaining stale ones.
+//!
+//! Routers keep the previous process's routes until they receive End-of-RIB (RFC 4724 §4.2). Sent too early, it would
+//! withdraw the Services that this process has not loaded yet. A *declared* peer is one from a MetalLB BGPPeer object.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -36,8 +39,8 @@ pub(crate) fn enable(
         return speaker;
     }
     let (complete, loading) = publish::channel(Loading::Incomplete);
-    let search = Search { ignores_flags: !config.bgp.is_on, resume_at: None };
-    let deferral = await_routes(search, facts.clone(), announcer.clone(), routes.clone(), complete);
+    let check = CompletenessCheck { has_only_named_routes: !config.bgp.is_on, resume_at: None };
+    let deferral = await_routes(check, facts.clone(), announcer.clone(), routes.clone(), complete);
     tasks.spawn("End-of-RIB deferral", deferral);
 
     if is_for_declared {
@@ -52,14 +55,14 @@ pub(crate) fn enable(
 
 /// Sets `loading` to complete once, and then does nothing.
 async fn await_routes(
-    mut search: Search,
+    mut check: CompletenessCheck,
     mut facts: publish::Receiver<Facts>,
     mut announcer: publish::Receiver<AnnouncerState>,
     mut routes: publish::Receiver<RouteSet>,
     loading: publish::Sender<Loading>,
 ) -> Infallible {
     loop {
-        if search.is_complete(&facts.get_and_update(), &announcer.get_and_update(), &routes.get_and_update(), now()) {
+        if check.is_complete(&facts.get_and_update(), &announcer.get_and_update(), &routes.get_and_update(), now()) {
             loading.send(Loading::Complete);
             tracing::info!(event = "graceful_restart_complete", "all Services are loaded; sending End-of-RIB");
             return std::future::pending().await;
@@ -76,18 +79,18 @@ async fn await_routes(
 
 /// Searches for an address that keeps the route set incomplete.
 #[derive(Debug, Default)]
-struct Search {
-    /// Whether the VIPs that follow the flags get no routes.
-    ignores_flags: bool,
+struct CompletenessCheck {
+    /// Whether the flags leave BGP off, so that only the routes that BGPAdvertisements name are advertised.
+    has_only_named_routes: bool,
     /// The Service address at which the last search stopped. Resuming there avoids a full pass for each route that
     /// loads.
     resume_at: Option<Vip>,
 }
 
-impl Search {
+impl CompletenessCheck {
     /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
     fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, set: &RouteSet, now: Instant) -> bool {
-        let needs_host_routes = !self.ignores_flags;
+        let needs_host_routes = !self.has_only_named_routes;
         let is_pending = |vip: Vip| {
             is_undecided(facts, vip)
                 || (needs_host_routes && lacks_host_route(facts, announcer, vip, set, now))
@@ -102,6 +105,7 @@ impl Search {
 
     /// Whether any address is pending. Visits all of them before it reports that none is.
     fn has_pending(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
+        // The search resumes where it stopped, and then starts over.
         let rest = self.resume_at.into_iter().flat_map(|from| services.range(from..));
         self.resume_at = rest.chain(services).map(|(vip, _)| *vip).find(|vip| is_pending(*vip));
         self.resume_at.is_some()
@@ -158,7 +162,7 @@ mod tests {
             let failure = |vip: &Vip| (*vip, BindFailure { text: "bind".to_owned(), is_everywhere: false });
             let announcer =
                 AnnouncerState { failures: failed.iter().map(failure).collect(), ..AnnouncerState::default() };
-            Search::default().is_complete(&facts, &announcer, &routes, now())
+            CompletenessCheck::default().is_complete(&facts, &announcer, &routes, now())
         };
         let until = Until::Forever;
         let preference = Preference::default();
@@ -178,18 +182,18 @@ mod tests {
             (0..2000_u32).map(|number| Vip::new((0x0a40_0000 + number).to_be_bytes().into())).collect();
         let services: ServiceClaims = vips.iter().map(|vip| (*vip, Arc::from([]))).collect();
         let mut pending: BTreeSet<Vip> = vips.iter().copied().collect();
-        let mut search = Search::default();
+        let mut check = CompletenessCheck::default();
         for vip in &vips {
             let visits = Cell::new(0);
             let is_pending = |vip| {
                 visits.set(visits.get() + 1);
                 pending.contains(&vip)
             };
-            assert!(search.has_pending(&services, is_pending));
+            assert!(check.has_pending(&services, is_pending));
             assert!(visits.get() <= 2, "{} addresses were visited", visits.get());
             pending.remove(vip);
         }
-        assert!(search.has_pending(&services, |vip| vip == vips[5]));
-        assert!(!search.has_pending(&services, |_| false));
+        assert!(check.has_pending(&services, |vip| vip == vips[5]));
+        assert!(!check.has_pending(&services, |_| false));
     }
 }

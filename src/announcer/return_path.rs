@@ -1,4 +1,7 @@
 //! `--symmetricReturnPath`: sends replies from a VIP out of the network on which the request arrived.
+//!
+//! This task follows the VIPs, the links and the BGP peers, lets [`plan`] choose a gateway for each interface, and
+//! keeps the kernel's policy rules in line with that. It repairs them if another program removes them.
 
 mod plan;
 mod vips;
@@ -16,7 +19,7 @@ use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::return_path::{Network, ReturnPath, default_routes};
 use crate::host::net::{Links, MarkMask};
 use crate::protocols::bgp::{PeerKey, PeerStatus};
-use plan::Demand;
+use plan::Topology;
 use vips::Vips;
 
 /// How often gateways are read and the kernel state is verified, for changes that cause no notification.
@@ -49,14 +52,14 @@ impl Handle {
 }
 
 /// Starts the task. `interface` is the default interface of VIPs.
-pub(crate) fn start(tasks: &mut Tasks, node: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
+pub(crate) fn start(tasks: &mut Tasks, inputs: Subscriptions, interface: &str, fwmark_mask: u32) -> Handle {
     let (stop, stopped) = publish::channel(());
-    tasks.spawn("return path", run(node, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
+    tasks.spawn("return path", run(inputs, interface.to_owned(), MarkMask::new(fwmark_mask), stopped));
     Handle(stop)
 }
 
 async fn run(
-    mut node: Subscriptions,
+    mut inputs: Subscriptions,
     interface: String,
     mask: MarkMask,
     mut stop: publish::Receiver<()>,
@@ -69,41 +72,43 @@ async fn run(
     let mut resync_at = now();
 
     loop {
-        let demand = demand(&mut node, &mut vips);
-        if applied.as_ref() != Some(&demand) || now() >= resync_at {
-            reconciler.reconcile(&demand).await?;
-            applied = Some(demand);
+        let topology = read_topology(&mut inputs, &mut vips);
+        if applied.as_ref() != Some(&topology) || now() >= resync_at {
+            reconciler.reconcile(&topology).await?;
+            applied = Some(topology);
             let pause = if reconciler.problems.is_empty() { RESYNC_INTERVAL } else { RETRY_INTERVAL };
             resync_at = now() + pause;
         }
         tokio::select! {
             biased;
             // Applying an empty plan removes the kernel state.
-            _ = stop.changed() => return reconciler.apply(Vec::new(), &Demand::default(), BTreeSet::new()).await,
+            _ = stop.changed() => return reconciler.apply(Vec::new(), &Topology::default(), BTreeSet::new()).await,
             () = sleep_until(resync_at) => {}
             () = monitor.changed() => resync_at = now(),
-            Ok(()) = node.facts.changed() => {}
-            Ok(()) = node.announcer.changed() => {}
-            Ok(()) = node.links.changed() => {}
-            Ok(()) = node.peers.changed() => {}
+            Ok(()) = inputs.facts.changed() => {}
+            Ok(()) = inputs.announcer.changed() => {}
+            Ok(()) = inputs.links.changed() => {}
+            Ok(()) = inputs.peers.changed() => {}
         }
     }
 }
 
-fn demand(node: &mut Subscriptions, vips: &mut Vips) -> Demand {
-    vips.update(&node.facts.get_and_update(), &node.announcer.get_and_update());
-    let routers = plan::routers(&node.peers.get_and_update());
-    Demand::new(vips, &routers, &node.links.get_and_update())
+fn read_topology(inputs: &mut Subscriptions, vips: &mut Vips) -> Topology {
+    vips.update(&inputs.facts.get_and_update(), &inputs.announcer.get_and_update());
+    let routers = plan::routers(&inputs.peers.get_and_update());
+    Topology::new(vips, &routers, &inputs.links.get_and_update())
 }
 
 /// The kernel state and what was last logged about it.
 struct Reconciler {
     mask: MarkMask,
     kernel: ReturnPath,
+    /// The networks whose return path is installed.
     active: Vec<Network>,
     problems: BTreeSet<Problem>,
 }
 
+/// Why a return path is missing.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Problem {
     NoGateway(plan::MissingGateway),
@@ -112,11 +117,12 @@ enum Problem {
 }
 
 impl Reconciler {
-    async fn reconcile(&mut self, demand: &Demand) -> io::Result<()> {
+    /// Plans with the current default routes, and applies the result.
+    async fn reconcile(&mut self, topology: &Topology) -> io::Result<()> {
         match default_routes().await {
             Ok(defaults) => {
-                let (networks, missing) = demand.plan(&defaults);
-                self.apply(networks, demand, missing.into_iter().map(Problem::NoGateway).collect()).await
+                let (networks, missing) = topology.plan(&defaults);
+                self.apply(networks, topology, missing.into_iter().map(Problem::NoGateway).collect()).await
             }
             Err(error) => {
                 self.report([Problem::Kernel(error.to_string())].into());
@@ -125,16 +131,17 @@ impl Reconciler {
         }
     }
 
+    /// Installs the return paths of `networks`, and reports its own errors together with `problems`.
     async fn apply(
         &mut self,
         networks: Vec<Network>,
-        demand: &Demand,
+        topology: &Topology,
         mut problems: BTreeSet<Problem>,
     ) -> io::Result<()> {
         // The requests block, so the kernel state moves to a thread and back.
         let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
         let wanted = networks.clone();
-        let vips = demand.vips.iter().copied().collect();
+        let vips = topology.vips.iter().copied().collect();
         let task = tokio::task::spawn_blocking(move || {
             let errors = kernel.apply(&wanted, &vips);
             (kernel, errors)

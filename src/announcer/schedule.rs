@@ -1,4 +1,7 @@
-//! Computes what to advertise, bind and unbind from the desired and observed state. Performs no I/O.
+//! The rules for what to advertise, bind and unbind, given the desired and the observed state. Performs no I/O.
+//!
+//! The reconciler applies [`directive`] to one VIP at a time. [`plan_directives`] and [`steps`] evaluate all VIPs at
+//! once, for the released Rust API and as the reference in the reconciler's property test.
 
 use super::backend::{Directive, Directives};
 use crate::base::keyed::{Map, Set};
@@ -62,18 +65,20 @@ pub(super) fn directive(
 ) -> Option<Directive> {
     if facts.claims_of(vip).next().is_none() {
         // An unclaimed leftover may belong to a Service that is not listed yet.
-        return (facts.is_incomplete && address.is_leftover).then_some(Directive::KeepLeftover);
+        let may_be_claimed = facts.is_incomplete && address.is_leftover;
+        return may_be_claimed.then_some(Directive::KeepLeftover);
     }
 
-    let any_claim_says = |leftovers| facts.claims_of(vip).any(|claim| facts.leftovers(claim) == leftovers);
+    let has_leftover_policy = |leftovers| facts.claims_of(vip).any(|claim| facts.leftovers(claim) == leftovers);
     match wanted {
         Some(desired @ DesiredVip::Announce(announcement)) if !desired.is_bound() || address.is_ours() => {
             Some(Directive::Announce(announcement.clone()))
         }
+        // The VIP has yet to be bound, or is bound only for bootstrap.
         Some(DesiredVip::Announce(_) | DesiredVip::Bind { .. }) => Some(Directive::HandsOff),
         // Of two claims for one VIP, the less disruptive directive wins.
-        None if any_claim_says(Leftovers::Foreign) => Some(Directive::HandsOff),
-        None if any_claim_says(Leftovers::Keep) => Some(Directive::KeepLeftover),
+        None if has_leftover_policy(Leftovers::Foreign) => Some(Directive::HandsOff),
+        None if has_leftover_policy(Leftovers::Keep) => Some(Directive::KeepLeftover),
         None => None,
     }
 }

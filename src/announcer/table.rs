@@ -2,33 +2,26 @@
 //!
 //! Routes are changed in a separate task, so that a slow kernel does not block the announcer.
 
+mod installer;
 mod managed;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::time::Duration;
 
-use self::managed::ManagedRoutes;
+pub(crate) use self::installer::RouteInstaller;
 use super::backend::{Backend, Directives};
-use super::job::{KERNEL_TIMEOUT, with_timeout};
-use crate::base::clock::{Timer, now};
 use crate::base::keyed::{Map, Set};
 use crate::base::observed::{BackendStatus, Recipient};
 use crate::base::publish;
-use crate::base::time::{Instant, LogThrottle};
+use crate::base::time::Instant;
 use crate::base::vip::{Facts, Vip};
-use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::{self, Addresses};
-
-/// How often the routes are verified.
-const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay before a failed operation is retried.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The announcer's handle to the routing table task.
 #[derive(Debug)]
 pub(crate) struct TableBackend {
+    /// The name of the table in the status.
     name: String,
+    /// The VIPs that should have a route.
     wanted: publish::Sender<Set<Vip>>,
     routes: publish::Receiver<InstalledRoutes>,
     /// The directives as last applied.
@@ -49,38 +42,6 @@ struct InstalledRoutes {
     failure: Option<String>,
 }
 
-/// The routes that a reconciliation considers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
-    /// Those that have changed since the last one. The table is not listed.
-    Changed,
-    All,
-}
-
-/// The VIPs in a [`Scope`].
-struct Survey {
-    vips: BTreeSet<Vip>,
-    /// Those that have a route.
-    present: BTreeSet<Vip>,
-}
-
-/// The task that adds and removes routes.
-#[derive(Debug)]
-pub(crate) struct RouteInstaller {
-    table: net::Table,
-    host: Addresses,
-    /// Whether every route of our protocol is ours.
-    clean: bool,
-    /// Used to postpone cleaning until all claims are known.
-    facts: publish::Receiver<Facts>,
-    managed: ManagedRoutes,
-    /// VIPs that have a route with our protocol, but are not wanted and were left in place.
-    strays: BTreeSet<Vip>,
-    wanted: publish::Receiver<Set<Vip>>,
-    routes: publish::Sender<InstalledRoutes>,
-    log_throttle: LogThrottle,
-}
-
 impl TableBackend {
     /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
     pub(crate) fn new(
@@ -94,17 +55,7 @@ impl TableBackend {
         let (routes, routes_rx) = publish::channel(InstalledRoutes::default());
         let backend = Self::with_channels(table.id, wanted, routes_rx);
 
-        let installer = RouteInstaller {
-            table,
-            host,
-            clean,
-            facts,
-            managed: ManagedRoutes::new(vips),
-            strays: BTreeSet::new(),
-            wanted: wanted_rx,
-            routes,
-            log_throttle: LogThrottle::default(),
-        };
+        let installer = RouteInstaller::new(table, clean, host, vips, facts, wanted_rx, routes);
         (backend, installer)
     }
 
@@ -120,7 +71,7 @@ impl TableBackend {
     }
 
     /// Updates the status of one VIP.
-    fn report(&mut self, vip: Vip) {
+    fn update_status(&mut self, vip: Vip) {
         let announcement = self.applied.announcement(&vip);
         let since = self.known.installed.get(&vip);
         // The task may be adding the route right now.
@@ -144,7 +95,7 @@ impl Backend for TableBackend {
         let mut wanted = Set::clone(&self.wanted.get());
         for &vip in directives.vips.changed_keys(&previous.vips) {
             wanted.put(vip, directives.announcement(&vip).is_some());
-            self.report(vip);
+            self.update_status(vip);
         }
         self.wanted.set(wanted);
     }
@@ -158,7 +109,7 @@ impl Backend for TableBackend {
             changed.extend(self.applied.vips.keys());
         }
         for vip in changed {
-            self.report(vip);
+            self.update_status(vip);
         }
         Some(self.status.clone())
     }
@@ -168,145 +119,10 @@ impl Backend for TableBackend {
     }
 }
 
-impl RouteInstaller {
-    /// Runs until the announcer has gone.
-    ///
-    /// # Errors
-    /// If a timer cannot be created.
-    pub(crate) async fn run(mut self) -> std::io::Result<()> {
-        let mut timer = Timer::new()?;
-        let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
-        let mut verify_at = now();
-        loop {
-            let wanted = Set::clone(&self.wanted.get_and_update());
-            self.managed.extend(wanted.changed_keys(&self.routes.get().wanted));
-
-            let is_verified = now() < verify_at && self.routes.get().failure.is_none();
-            let mut scope = if is_verified { Scope::Changed } else { Scope::All };
-            let mut failure = self.attempt(&wanted, scope).await;
-            // Another program may have changed the table since it was listed.
-            if failure.is_some() && scope == Scope::Changed {
-                scope = Scope::All;
-                failure = self.attempt(&wanted, scope).await;
-            }
-
-            if let Some(reason) = &failure
-                && self.log_throttle.should_log(now(), reason)
-            {
-                tracing::warn!(
-                    table = self.table.id,
-                    reason,
-                    event = "kernel_route_failed",
-                    "failed to update VIP routes; retrying"
-                );
-            }
-
-            if scope == Scope::All {
-                let interval = if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
-                verify_at = now() + interval;
-            }
-            self.routes.update(|routes| {
-                routes.wanted = wanted;
-                routes.failure = failure;
-            });
-
-            tokio::select! {
-                changed = self.wanted.changed() => if changed.is_err() { return Ok(()) },
-                () = monitor.changed() => verify_at = now(),
-                () = timer.until(Some(verify_at)) => {}
-            }
-        }
-    }
-
-    /// Returns the failure, as a fragment that fits after "failed to ".
-    async fn attempt(&mut self, wanted: &Set<Vip>, scope: Scope) -> Option<String> {
-        match with_timeout(KERNEL_TIMEOUT, self.reconcile(wanted, scope)).await {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(timeout) => {
-                // The kernel may still add a route, even after a later listing has shown none.
-                self.managed.keep_all();
-                Some(timeout.to_string())
-            }
-        }
-    }
-
-    /// Whether cleaning removes the route of a VIP that this process does not manage.
-    fn is_orphan(&self, vip: Vip) -> bool {
-        let facts = self.facts.get();
-        // Until all claims are known, any route may belong to a Service that is not listed yet.
-        self.clean && !facts.is_incomplete && facts.desired(vip, now()).is_none()
-    }
-
-    /// The VIPs in this scope, and those of them that have a route.
-    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
-        let last = self.routes.get();
-        if scope == Scope::All {
-            let present = self.installed().await?;
-            let vips = present.iter().chain(wanted).chain(last.installed.keys()).copied().collect();
-            return Ok(Survey { vips, present });
-        }
-
-        let vips: BTreeSet<Vip> = wanted.changed_keys(&last.wanted).chain(&self.strays).copied().collect();
-        let has_route = |vip: &Vip| last.installed.contains_key(vip) || self.strays.contains(vip);
-        let present = vips.iter().copied().filter(has_route).collect();
-        Ok(Survey { vips, present })
-    }
-
-    async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
-        let Survey { vips, present } = self.survey(wanted, scope).await?;
-        if scope == Scope::All {
-            self.managed.forget_finished(wanted, &present);
-        }
-
-        // The wanted routes count as installed unless adding them fails below.
-        let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            vips.iter().partition(|vip| wanted.contains(*vip));
-        // Another program may use the same protocol number, so not every unwanted route is removed.
-        let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            unwanted.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
-        self.strays = strays;
-        let removed = addresses(removed.iter());
-        let mut added = addresses(installed.difference(&present));
-
-        self.table.remove(&self.host, &removed).await?;
-        let outcome = self.table.add(&self.host, &added).await;
-        // After an error, only the kernel knows which routes were added.
-        if outcome.is_err() {
-            let in_kernel = self.installed().await?;
-            installed.retain(|vip| in_kernel.contains(vip));
-        }
-        added.retain(|address| installed.contains(&Vip::new(*address)));
-
-        for address in &removed {
-            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route removed");
-        }
-        for address in &added {
-            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route added");
-        }
-
-        let now = now();
-        self.routes.update(|routes| {
-            for vip in vips {
-                let since = routes.installed.get(&vip).copied().unwrap_or(now);
-                routes.installed.put(vip, installed.contains(&vip).then_some(since));
-            }
-        });
-        outcome
-    }
-
-    /// The VIPs that have a route with our protocol.
-    async fn installed(&self) -> Result<BTreeSet<Vip>, net::Error> {
-        Ok(self.table.list(&self.host).await?.into_iter().map(Vip::new).collect())
-    }
-}
-
-fn addresses<'a>(vips: impl Iterator<Item = &'a Vip>) -> Vec<IpAddr> {
-    vips.map(|vip| vip.address()).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;

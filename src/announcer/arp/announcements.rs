@@ -1,5 +1,9 @@
 //! Decides which VIP is announced next on one interface, and what is reported about each. Performs no I/O.
 //!
+//! A VIP is *contested* from another host's claim until this node announces it again. During a handover or in holdover
+//! this node does not, so the VIP stays contested, and the reconciler gives it up. The same happens if the link fails,
+//! because the claim could then not be received.
+//!
 //! A call visits only the VIPs that it concerns. Only a change of the link concerns all.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +47,7 @@ enum LinkState {
 /// The announcement state of one VIP.
 #[derive(Clone, Debug)]
 struct AnnouncedVip {
+    /// The leadership term in which this node owns the VIP.
     term: Option<u64>,
     deadline: Deadline,
     tenure: Tenure,
@@ -180,7 +185,7 @@ impl Announcements {
             self.taken_over.insert(vip, now + HANDOVER_GRACE);
             self.timers.insert((now + HANDOVER_GRACE, vip));
         }
-        self.report(vip);
+        self.update_status(vip);
     }
 
     pub(crate) fn set_deadlines(&mut self, deadlines: &Deadlines) {
@@ -241,7 +246,7 @@ impl Announcements {
             self.timers.insert((conflict.end(), vip));
         }
         announced.conflict = Some(conflict.clone());
-        self.report(vip);
+        self.update_status(vip);
         Some(conflict)
     }
 
@@ -354,7 +359,7 @@ impl Announcements {
                 self.timers.insert((end, vip));
             }
         }
-        self.report(vip);
+        self.update_status(vip);
     }
 
     /// Changes an announced VIP, and keeps its turns and its status in step.
@@ -367,7 +372,7 @@ impl Announcements {
                 self.queue.insert(turn);
             }
         }
-        self.report(vip);
+        self.update_status(vip);
     }
 
     /// Updates the turns and the status of all VIPs, after a change of the link.
@@ -391,7 +396,7 @@ impl Announcements {
     }
 
     /// Updates the status of one VIP.
-    fn report(&mut self, vip: Vip) {
+    fn update_status(&mut self, vip: Vip) {
         let announced = self.announced.get(&vip);
         let failure = announced.and_then(|announced| announced.failure.as_ref());
         if failure.is_some() {
@@ -402,14 +407,14 @@ impl Announcements {
 
         // A link fault takes precedence over a send error. It is always a warning, but a LAN error only if the health
         // check does not report it already.
-        let mut error = failure;
-        let mut lan_error = failure;
-        if let LinkState::Down { fault, .. } = &self.link
-            && announced.is_some()
-        {
-            error = Some(&fault.reason);
-            lan_error = if fault.is_covered_by_health { None } else { error };
-        }
+        let link_fault = match &self.link {
+            LinkState::Down { fault, .. } if announced.is_some() => Some(fault),
+            LinkState::Down { .. } | LinkState::Up => None,
+        };
+        let error = link_fault.map(|fault| &fault.reason).or(failure);
+        let is_covered_by_health = link_fault.is_some_and(|fault| fault.is_covered_by_health);
+        let lan_error = if is_covered_by_health { None } else { error };
+
         let conflict = announced.and_then(|announced| announced.conflict.as_ref());
         let warning = match error {
             Some(error) => Some(format!("cannot announce by ARP/NDP: {error}")),
@@ -417,12 +422,12 @@ impl Announcements {
         };
 
         let is_contested = announced.is_some_and(|announced| announced.is_contested || self.is_cut_off(announced));
-        let begun = announced.filter(|announced| announced.cadence.has_begun());
-        let delivered = if error.is_none() { begun } else { None };
+        let sent_once = announced.filter(|announced| announced.cadence.has_begun());
+        let delivered = if error.is_none() { sent_once } else { None };
         let recipient = |announced: &AnnouncedVip| Recipient { name: self.recipient.clone(), since: announced.since };
 
         self.status.outstanding.put(vip, self.taken_over.contains_key(&vip));
-        self.status.advertised.put(vip, begun.and_then(|announced| announced.term));
+        self.status.advertised.put(vip, sent_once.and_then(|announced| announced.term));
         self.status.contested.put(vip, is_contested);
         self.status.recipients.put(vip, delivered.map(|announced| vec![recipient(announced)]));
         self.status.lan_errors.put(vip, lan_error.cloned());

@@ -1,4 +1,7 @@
 //! Decides when each VIP is announced on a LAN, and in which order. Performs no I/O.
+//!
+//! The [`Cadence`] of a VIP says when it is due: at once, a few more times in quick succession, and then periodically.
+//! Each due announcement is a [`Turn`]. Switches rate-limit ARP, so the turns of an interface wait in one [`Queue`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +45,28 @@ pub(crate) struct Turn {
     pub(crate) vip: Vip,
 }
 
+impl Turn {
+    const fn lane(self) -> Lane {
+        Lane { reason: self.reason, is_service: self.is_service }
+    }
+}
+
+/// A group of turns that are equally urgent, and are therefore sent in the order of their times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Lane {
+    reason: Reason,
+    is_service: bool,
+}
+
+/// Orders the turns that are due. The fields are compared in this order, and the lowest value is sent first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    reason: Reason,
+    /// Lets the control plane and the Services alternate in periodic announcements.
+    had_last_turn: bool,
+    is_service: bool,
+}
+
 /// The announcement schedule of one VIP.
 #[derive(Clone, Debug)]
 pub(crate) struct Cadence {
@@ -49,6 +74,7 @@ pub(crate) struct Cadence {
     count: usize,
     next_reason: Reason,
     next_at: Instant,
+    /// When the next defense is due, and when the last one was sent.
     defend_at: Option<Instant>,
     defended_at: Option<Instant>,
 }
@@ -88,7 +114,9 @@ impl Cadence {
         self.count = self.count.saturating_add(1);
 
         // Any announcement defends the address, but only a defense that was due counts towards the rate limit.
-        if self.defend_at.take().is_some_and(|at| at <= now) {
+        let was_defense_due = self.defend_at.is_some_and(|at| at <= now);
+        self.defend_at = None;
+        if was_defense_due {
             self.defended_at = Some(now);
         }
     }
@@ -104,8 +132,7 @@ impl Cadence {
 /// Orders the announcements of one interface, and spaces the periodic ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
-    /// The turns by reason, and by whether they are for a Service.
-    lanes: BTreeMap<(Reason, bool), BTreeSet<Turn>>,
+    lanes: BTreeMap<Lane, BTreeSet<Turn>>,
     /// The earliest time for the next periodic announcement.
     periodic_at: Instant,
     /// Whether the last periodic announcement was for a Service. Control-plane VIPs take at most every other turn
@@ -119,31 +146,32 @@ impl Queue {
     }
 
     pub(crate) fn insert(&mut self, turn: Turn) {
-        self.lanes.entry((turn.reason, turn.is_service)).or_default().insert(turn);
+        self.lanes.entry(turn.lane()).or_default().insert(turn);
     }
 
     /// Returns whether the turn was waiting.
     pub(crate) fn remove(&mut self, turn: &Turn) -> bool {
-        self.lanes.entry((turn.reason, turn.is_service)).or_default().remove(turn)
+        self.lanes.entry(turn.lane()).or_default().remove(turn)
     }
 
     /// The number of Services that wait for their first announcement.
     pub(crate) fn unannounced_services(&self) -> usize {
-        self.lanes.get(&(Reason::First, true)).map_or(0, BTreeSet::len)
+        self.lanes.get(&Lane { reason: Reason::First, is_service: true }).map_or(0, BTreeSet::len)
     }
 
     /// The most urgent turn that is due.
     pub(crate) fn due(&self, now: Instant) -> Option<Turn> {
-        let urgency = |turn: &Turn| {
-            let had_last_turn = turn.reason == Reason::Periodic && turn.is_service == self.was_service;
-            (turn.reason, had_last_turn, turn.is_service)
-        };
-        self.heads().filter(|turn| self.start(turn) <= now).min_by_key(urgency)
+        self.heads().filter(|turn| self.due_at(turn) <= now).min_by_key(|turn| self.priority(turn))
+    }
+
+    fn priority(&self, turn: &Turn) -> Priority {
+        let had_last_turn = turn.reason == Reason::Periodic && turn.is_service == self.was_service;
+        Priority { reason: turn.reason, had_last_turn, is_service: turn.is_service }
     }
 
     /// When the earliest turn is due.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.heads().map(|turn| self.start(&turn)).min()
+        self.heads().map(|turn| self.due_at(&turn)).min()
     }
 
     /// The earliest turn of each lane.
@@ -159,7 +187,7 @@ impl Queue {
         }
     }
 
-    fn start(&self, turn: &Turn) -> Instant {
+    fn due_at(&self, turn: &Turn) -> Instant {
         if turn.reason == Reason::Periodic { turn.at.max(self.periodic_at) } else { turn.at }
     }
 }

@@ -1,4 +1,8 @@
 //! Derives from the peers' status which VIPs are advertised, and which may still attract traffic.
+//!
+//! A VIP is *advertised* once every established peer that can receive its route has it in the current leadership term.
+//! A handover waits for that. It is *outstanding* while any peer may still have the route, and is not unbound until
+//! then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +17,7 @@ use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus, RouteSet};
 /// The delivery state of all routes. An update evaluates only the routes that it affects.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
+    /// The inputs of the last update.
     set: RouteSet,
     peers: BTreeMap<PeerKey, PeerRoutes>,
     /// The number of delivered advertisements in each term.
@@ -160,6 +165,7 @@ impl Delivery {
         self.advertised.put(vip, is_advertised.then_some(term));
     }
 
+    /// How far the route of this term has come.
     fn progress(&self, prefix: IpNetwork, term: u64) -> Progress {
         let Some(route) = self.set.routes.get(&prefix) else { return Progress::Pending };
         let mut progress = Progress::Pending;

@@ -1,4 +1,8 @@
 //! Finds the VIPs that a change or the end of a grant affects.
+//!
+//! A grant says what this node may do with all VIPs of one lease or role, and until when. It is renewed often,
+//! and may cover thousands of VIPs. The index tells a renewal, which only moves a deadline, from a change that needs
+//! those VIPs to be evaluated again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +13,7 @@ use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Rol
 /// The claimed VIPs by grant, and the deadlines of those grants.
 #[derive(Debug, Default)]
 pub(super) struct GrantIndex {
-    groups: BTreeMap<GrantKey, Group>,
+    groups: BTreeMap<GrantKey, GrantGroup>,
     /// The groups whose grant or members have changed since the last refresh.
     stale: BTreeSet<GrantKey>,
     /// When each active grant ends.
@@ -19,24 +23,24 @@ pub(super) struct GrantIndex {
 
 /// The VIPs that have a claim under one grant.
 #[derive(Debug, Default)]
-struct Group {
+struct GrantGroup {
     vips: BTreeSet<Vip>,
     /// Those with a claim under another grant too. The grant that expires later wins, so a renewal affects them.
     contended: BTreeSet<Vip>,
     /// `None` until the first refresh.
-    terms: Option<Terms>,
+    summary: Option<GrantSummary>,
     /// The entry in `ends`.
     end: Option<Instant>,
 }
 
 /// Everything about a grant that its VIPs depend on. A renewal leaves it unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Terms {
+struct GrantSummary {
     grant: RoleGrant,
     is_active: bool,
 }
 
-impl Terms {
+impl GrantSummary {
     fn new(mut grant: RoleGrant, is_active: bool) -> Self {
         match &mut grant {
             // An advertisement only refers to its grant's deadline, so any fixed value can stand for it.
@@ -89,7 +93,7 @@ impl GrantIndex {
             if is_contended {
                 group.contended.insert(vip);
             }
-            if group.terms.is_none() {
+            if group.summary.is_none() {
                 self.stale.insert(key);
             }
         }
@@ -130,20 +134,20 @@ impl GrantIndex {
         }
 
         let grant = grant_of(facts, key);
-        // The assignment does not affect when a grant ends.
-        let sample = grant.of(&Assignment::passive(Role::Idle));
-        let is_active = sample.is_active(now);
-        if is_active && let Some(end) = sample.end() {
+        // A role's grant is resolved for one address. The end is the same for all, so any assignment will do.
+        let resolved = grant.of(&Assignment::passive(Role::Idle));
+        let is_active = resolved.is_active(now);
+        if is_active && let Some(end) = resolved.end() {
             group.end = Some(end);
             self.ends.insert((end, key.clone()));
         }
 
-        let terms = Terms::new(grant, is_active);
-        let is_renewal = group.terms == Some(terms);
-        group.terms = Some(terms);
+        let summary = GrantSummary::new(grant, is_active);
+        let is_renewal = group.summary == Some(summary);
+        group.summary = Some(summary);
         affected.extend(if is_renewal { &group.contended } else { &group.vips });
 
-        match sample {
+        match resolved {
             Grant::Advertise { until, .. } => Some(until),
             Grant::Bind { .. } | Grant::Withdraw(_) => None,
         }

@@ -1,4 +1,8 @@
 //! Decides which interfaces need a return path, and through which gateways. Performs no I/O.
+//!
+//! Without one, a reply follows the main table's default route, whichever interface the request arrived on. The gateway
+//! of an interface is that of a default route through it, or else a directly connected BGP peer. See "Return path" in
+//! docs/design/egress.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,35 +28,40 @@ pub(super) struct Router {
 
 /// The peers, those with an established session first.
 pub(super) fn routers(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Router> {
-    let (up, down): (Vec<_>, Vec<_>) = peers.iter().partition(|(_, status)| status.established());
-    let routers = up.into_iter().chain(down).filter_map(|(key, status)| match &key.host {
+    let (established, down): (Vec<_>, Vec<_>) = peers.iter().partition(|(_, status)| status.established());
+    established.into_iter().chain(down).filter_map(|(key, status)| router(key, status)).collect()
+}
+
+/// `None` for an unnumbered peer whose link-local address has not been discovered.
+fn router(key: &PeerKey, status: &PeerStatus) -> Option<Router> {
+    match &key.host {
         PeerHost::Address(address) => Some(Router { address: *address, interface: None }),
         PeerHost::Interface(name) => Some(Router { address: status.found?.into(), interface: Some(name.clone()) }),
-    });
-    routers.collect()
+    }
 }
 
 /// Everything that the plan depends on, except the default routes. The links of pods are left out, so that it does not
 /// change when they do.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Demand {
+pub(super) struct Topology {
     pub(super) vips: Set<IpAddr>,
-    ports: BTreeMap<u32, Port>,
+    /// By interface index.
+    uplinks: BTreeMap<u32, Uplink>,
 }
 
 /// An interface on which requests may arrive.
 #[derive(Debug, PartialEq, Eq)]
-struct Port {
+struct Uplink {
     name: String,
     /// A change can mean that the kernel has removed the routes through this interface.
     subnets: Vec<IpNetwork>,
-    /// The IP versions in which a VIP is announced on this link.
-    expects: BTreeSet<IpVersion>,
+    /// The IP versions in which requests for a VIP are expected on this link.
+    request_versions: BTreeSet<IpVersion>,
     /// The preferred BGP peer on this link.
     routers: BTreeMap<IpVersion, IpAddr>,
 }
 
-impl Port {
+impl Uplink {
     fn new(link: &Link) -> Self {
         let mut subnets = link.addresses();
         // kube-proxy's IPVS mode binds Service addresses as host addresses, which are not subnets.
@@ -61,14 +70,14 @@ impl Port {
             let is_host = *subnet == IpNetwork::from(subnet.ip());
             !is_link_local && !is_host
         });
-        Self { name: link.name.clone(), subnets, expects: BTreeSet::new(), routers: BTreeMap::new() }
+        Self { name: link.name.clone(), subnets, request_versions: BTreeSet::new(), routers: BTreeMap::new() }
     }
 
     fn expect_vips_in_subnets(&mut self, vips: &Set<IpAddr>) {
         for subnet in &self.subnets {
             let lowest = vips.range(subnet.network()..).next();
             if lowest.is_some_and(|vip| subnet.contains(*vip)) {
-                self.expects.insert(IpVersion::of(subnet.ip()));
+                self.request_versions.insert(IpVersion::of(subnet.ip()));
             }
         }
     }
@@ -97,26 +106,27 @@ pub(super) struct MissingGateway {
     pub(super) version: IpVersion,
 }
 
-impl Demand {
+impl Topology {
     pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
         let versions = versions(vips.addresses());
-        let mut ports = BTreeMap::new();
+        let mut uplinks = BTreeMap::new();
         for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
-            let mut port = Port::new(link);
-            port.expect_vips_in_subnets(vips.addresses());
+            let mut uplink = Uplink::new(link);
+            uplink.expect_vips_in_subnets(vips.addresses());
             let of_link = vips.interfaces().filter(|(name, _)| link.is_named(name));
-            port.expects.extend(of_link.map(|(_, version)| *version));
+            uplink.request_versions.extend(of_link.map(|(_, version)| *version));
             for router in routers {
                 // A peer on this link receives the routes of all VIPs, so requests of any version may arrive here.
-                if port.add_router(link, router) {
-                    port.expects.extend(&versions);
+                let is_on_link = uplink.add_router(link, router);
+                if is_on_link {
+                    uplink.request_versions.extend(&versions);
                 }
             }
-            if !port.subnets.is_empty() || !port.expects.is_empty() {
-                ports.insert(*index, port);
+            if !uplink.subnets.is_empty() || !uplink.request_versions.is_empty() {
+                uplinks.insert(*index, uplink);
             }
         }
-        Self { vips: vips.addresses().clone(), ports }
+        Self { vips: vips.addresses().clone(), uplinks }
     }
 
     /// The networks that need policy routing, and those that lack a gateway for it.
@@ -124,20 +134,20 @@ impl Demand {
         let versions = versions(&self.vips);
         let mut networks = Vec::new();
         let mut missing = Vec::new();
-        for (&index, port) in &self.ports {
+        for (&index, uplink) in &self.uplinks {
             let mut gateways = BTreeMap::new();
             for &version in versions.iter().filter(|version| !is_only_uplink(defaults, **version, index)) {
-                let is_expected = port.expects.contains(&version);
+                let is_expected = uplink.request_versions.contains(&version);
                 if let Some(route) = best_default_route(defaults, version, index, is_expected) {
                     gateways.insert(version, route.gateway);
-                } else if let Some(router) = port.routers.get(&version) {
+                } else if let Some(router) = uplink.routers.get(&version) {
                     gateways.insert(version, Some(*router));
                 } else if is_expected {
-                    missing.push(MissingGateway { interface: port.name.clone(), version });
+                    missing.push(MissingGateway { interface: uplink.name.clone(), version });
                 }
             }
             if !gateways.is_empty() {
-                networks.push(Network { index, name: port.name.clone(), gateways });
+                networks.push(Network { index, name: uplink.name.clone(), gateways });
             }
         }
         (networks, missing)
@@ -206,7 +216,7 @@ mod tests {
         };
         let routers: Vec<_> = routers.iter().map(router).collect();
         let defaults = [&[default(2, "10.0.0.1", true, 100), default(2, "fe80::1", true, 100)], more].concat();
-        let (networks, missing) = Demand::new(&known, &routers, &links.into()).plan(&defaults);
+        let (networks, missing) = Topology::new(&known, &routers, &links.into()).plan(&defaults);
         let mut lines = Vec::new();
         for Network { name, gateways, .. } in networks {
             lines.extend(gateways.iter().map(|(version, gateway)| format!("{name} {version} {}", gateway.unwrap())));

@@ -162,7 +162,7 @@ fn the_queue_and_the_status_agree_with_a_pass_over_all_addresses() {
         }
         assert_eq!(queue.next(), None, "step {step}");
         let status = std::mem::take(&mut arp.status);
-        (0..4).for_each(|number| arp.report(vip(number)));
+        (0..4).for_each(|number| arp.update_status(vip(number)));
         assert_eq!(status, arp.status, "step {step}");
     }
 }

@@ -1,0 +1,127 @@
+//! Compares the negotiated hold times with the lease duration.
+//!
+//! A router keeps the route of an unreachable leader until its hold timer expires. If another node can take the lease
+//! before that, the router has both routes, and only their attributes make it choose the new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::base::publish;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, LeaseConfig, ROUTER_SLACK};
+
+/// The minimum hold time, in seconds (RFC 4271 §4.2).
+const MIN_HOLD_TIME: u64 = 3;
+
+/// Logs once per peer if its hold time outlasts the lease, so that failover depends on the router comparing MED.
+///
+/// With the default lease that is true of every hold time, so it is a warning only if routes never expire
+/// (hold time 0).
+pub(crate) fn warn_of_long_holds(
+    status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    lease: LeaseConfig,
+    config: &Config,
+) -> impl Future<Output = ()> + Send + use<> {
+    let has_path_fence = config.bgp.as_path_fence.is_some();
+    warn_of_holds(status, move |hold_time| {
+        // With the AS-path fence, failover does not depend on MED.
+        if has_path_fence && hold_time.is_some() {
+            return None;
+        }
+        hold_time_warning(hold_time, &lease)
+    })
+}
+
+async fn warn_of_holds(
+    mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    warning: impl Fn(Option<Duration>) -> Option<String> + Send,
+) {
+    let mut warned: BTreeSet<PeerKey> = BTreeSet::new();
+    loop {
+        let hold_times = hold_times(&status.get_and_update());
+        warned.retain(|peer| status.get().contains_key(peer));
+        for (peer, hold_time) in hold_times {
+            if warned.contains(&peer) {
+                continue;
+            }
+            let Some(text) = warning(hold_time) else { continue };
+            warned.insert(peer.clone());
+            if hold_time.is_some() {
+                tracing::info!(%peer, event = "hold_time_long", "{text}");
+            } else {
+                tracing::warn!(%peer, event = "hold_time_long", "{text}");
+            }
+        }
+        if status.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// The negotiated hold time of each established session.
+fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Option<Duration>> {
+    statuses.iter().filter_map(|(peer, status)| Some((peer.clone(), status.session()?.hold_time))).collect()
+}
+
+/// Explains why routes can outlast the lease with this hold time, if they can.
+fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
+    let takeover = lease.duration.saturating_sub(lease.retry_period);
+    let Some(hold) = hold_time else {
+        return Some(
+            "hold time 0 was negotiated, so this router never removes the route of an unreachable leader and \
+             failover depends on MED; set a hold time of at least 3 s on both sides"
+                .to_owned(),
+        );
+    };
+    let bound = hold * ROUTER_SLACK;
+    if bound <= takeover {
+        return None;
+    }
+
+    let max_hold_seconds = (takeover / ROUTER_SLACK).as_secs();
+    let remedy = if max_hold_seconds < MIN_HOLD_TIME {
+        "increase --leaseDuration (vip_leaseduration)".to_owned()
+    } else {
+        format!("set --bgpHoldTimer (bgp_hold_time) to {max_hold_seconds} or less")
+    };
+    Some(format!(
+        "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
+             can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
+        hold.as_secs(),
+        bound.as_secs(),
+        hold.as_secs(),
+        takeover.as_secs(),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lease() -> LeaseConfig {
+        LeaseConfig {
+            name: "plndr-cp-lock".to_owned(),
+            namespace: "kube-system".to_owned(),
+            duration: Duration::from_secs(5),
+            renew_deadline: Duration::from_secs(3),
+            retry_period: Duration::from_secs(1),
+        }
+    }
+
+    #[test]
+    fn a_hold_time_that_outlasts_the_lease_is_reported_with_a_remedy() {
+        let long = LeaseConfig { duration: Duration::from_secs(15), ..lease() };
+        assert_eq!(hold_time_warning(Some(Duration::from_secs(7)), &long), None);
+        assert_eq!(
+            hold_time_warning(Some(Duration::from_secs(9)), &long).as_deref(),
+            Some(
+                "this router keeps the route of an unreachable leader for 9 to 18 s (hold time 9 s), but another node \
+             can take the lease after 14 s, so failover depends on MED; set --bgpHoldTimer (bgp_hold_time) to 7 or less \
+             if this router does not compare MED"
+            )
+        );
+        let short = hold_time_warning(Some(Duration::from_secs(3)), &lease());
+        assert!(short.is_some_and(|text| text.contains("increase --leaseDuration (vip_leaseduration)")));
+        assert!(hold_time_warning(None, &lease()).is_some_and(|text| text.starts_with("hold time 0")));
+    }
+}

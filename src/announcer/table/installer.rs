@@ -1,0 +1,217 @@
+//! The task that adds and removes the routes.
+//!
+//! A change of the VIPs touches only their routes. The whole table is listed periodically, after a failure, and when
+//! another program changes one of the routes.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::InstalledRoutes;
+use super::managed::ManagedRoutes;
+use crate::announcer::job::{KERNEL_TIMEOUT, with_timeout};
+use crate::base::clock::{Timer, now};
+use crate::base::keyed::Set;
+use crate::base::publish;
+use crate::base::time::LogThrottle;
+use crate::base::vip::{Facts, Vip};
+use crate::host::net::monitor::{Monitor, Subject};
+use crate::host::net::{self, Addresses};
+
+/// How often the routes are verified.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// The delay before a failed operation is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The routes that a reconciliation considers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scope {
+    /// Those that have changed since the last one. The table is not listed.
+    Changed,
+    /// All routes. The table is listed, which finds the changes of other programs.
+    All,
+}
+
+/// The VIPs in a [`Scope`].
+struct Survey {
+    vips: BTreeSet<Vip>,
+    /// Those that have a route.
+    present: BTreeSet<Vip>,
+}
+
+/// The task that adds and removes routes.
+#[derive(Debug)]
+pub(crate) struct RouteInstaller {
+    table: net::Table,
+    host: Addresses,
+    /// Whether every route with our protocol number counts as ours (`--cleanRoutingTable`).
+    clean: bool,
+    /// Used to postpone cleaning until all claims are known.
+    facts: publish::Receiver<Facts>,
+    managed: ManagedRoutes,
+    /// VIPs that have a route with our protocol, but are not wanted and were left in place.
+    strays: BTreeSet<Vip>,
+    wanted: publish::Receiver<Set<Vip>>,
+    routes: publish::Sender<InstalledRoutes>,
+    log_throttle: LogThrottle,
+}
+
+impl RouteInstaller {
+    pub(super) fn new(
+        table: net::Table,
+        clean: bool,
+        host: Addresses,
+        vips: &[Vip],
+        facts: publish::Receiver<Facts>,
+        wanted: publish::Receiver<Set<Vip>>,
+        routes: publish::Sender<InstalledRoutes>,
+    ) -> Self {
+        Self {
+            table,
+            host,
+            clean,
+            facts,
+            managed: ManagedRoutes::new(vips),
+            strays: BTreeSet::new(),
+            wanted,
+            routes,
+            log_throttle: LogThrottle::default(),
+        }
+    }
+
+    /// Runs until the announcer has gone.
+    ///
+    /// # Errors
+    /// If a timer cannot be created.
+    pub(crate) async fn run(mut self) -> std::io::Result<()> {
+        let mut timer = Timer::new()?;
+        let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
+        let mut verify_at = now();
+        loop {
+            let wanted = Set::clone(&self.wanted.get_and_update());
+            self.managed.extend(wanted.changed_keys(&self.routes.get().wanted));
+
+            let is_verified = now() < verify_at && self.routes.get().failure.is_none();
+            let mut scope = if is_verified { Scope::Changed } else { Scope::All };
+            let mut failure = self.attempt(&wanted, scope).await;
+            // Another program may have changed the table since it was listed.
+            if failure.is_some() && scope == Scope::Changed {
+                scope = Scope::All;
+                failure = self.attempt(&wanted, scope).await;
+            }
+
+            if let Some(reason) = &failure
+                && self.log_throttle.should_log(now(), reason)
+            {
+                tracing::warn!(
+                    table = self.table.id,
+                    reason,
+                    event = "kernel_route_failed",
+                    "failed to update VIP routes; retrying"
+                );
+            }
+
+            if scope == Scope::All {
+                let interval = if failure.is_some() { RETRY_INTERVAL } else { VERIFY_INTERVAL };
+                verify_at = now() + interval;
+            }
+            self.routes.update(|routes| {
+                routes.wanted = wanted;
+                routes.failure = failure;
+            });
+
+            tokio::select! {
+                changed = self.wanted.changed() => if changed.is_err() { return Ok(()) },
+                () = monitor.changed() => verify_at = now(),
+                () = timer.until(Some(verify_at)) => {}
+            }
+        }
+    }
+
+    /// Reconciles with a timeout. Returns the failure, as a fragment that fits after "failed to ".
+    async fn attempt(&mut self, wanted: &Set<Vip>, scope: Scope) -> Option<String> {
+        match with_timeout(KERNEL_TIMEOUT, self.reconcile(wanted, scope)).await {
+            Ok(Ok(())) => None,
+            Ok(Err(error)) => Some(error.to_string()),
+            Err(timeout) => {
+                // The kernel may still add a route, even after a later listing has shown none.
+                self.managed.keep_all();
+                Some(timeout.to_string())
+            }
+        }
+    }
+
+    /// Whether cleaning removes the route of a VIP that this process does not manage.
+    fn is_orphan(&self, vip: Vip) -> bool {
+        let facts = self.facts.get();
+        // Until all claims are known, any route may belong to a Service that is not listed yet.
+        self.clean && !facts.is_incomplete && facts.desired(vip, now()).is_none()
+    }
+
+    /// The VIPs in this scope, and those of them that have a route.
+    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
+        let last = self.routes.get();
+        if scope == Scope::All {
+            let present = self.installed().await?;
+            let vips = present.iter().chain(wanted).chain(last.installed.keys()).copied().collect();
+            return Ok(Survey { vips, present });
+        }
+
+        let vips: BTreeSet<Vip> = wanted.changed_keys(&last.wanted).chain(&self.strays).copied().collect();
+        let has_route = |vip: &Vip| last.installed.contains_key(vip) || self.strays.contains(vip);
+        let present = vips.iter().copied().filter(has_route).collect();
+        Ok(Survey { vips, present })
+    }
+
+    /// Adds and removes the routes in `scope`, and publishes which are installed.
+    async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
+        let Survey { vips, present } = self.survey(wanted, scope).await?;
+        if scope == Scope::All {
+            self.managed.forget_finished(wanted, &present);
+        }
+
+        // The wanted routes count as installed unless adding them fails below.
+        let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
+            vips.iter().partition(|vip| wanted.contains(*vip));
+        // Another program may use the same protocol number, so not every unwanted route is removed.
+        let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
+            unwanted.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
+        self.strays = strays;
+        let removed = addresses(removed.iter());
+        let mut added = addresses(installed.difference(&present));
+
+        self.table.remove(&self.host, &removed).await?;
+        let outcome = self.table.add(&self.host, &added).await;
+        // After an error, only the kernel knows which routes were added.
+        if outcome.is_err() {
+            let in_kernel = self.installed().await?;
+            installed.retain(|vip| in_kernel.contains(vip));
+        }
+        added.retain(|address| installed.contains(&Vip::new(*address)));
+
+        for address in &removed {
+            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route removed");
+        }
+        for address in &added {
+            tracing::info!(vip = %address, table = self.table.id, event = "kernel_route_changed", "route added");
+        }
+
+        let now = now();
+        self.routes.update(|routes| {
+            for vip in vips {
+                let since = routes.installed.get(&vip).copied().unwrap_or(now);
+                routes.installed.put(vip, installed.contains(&vip).then_some(since));
+            }
+        });
+        outcome
+    }
+
+    /// The VIPs that have a route with our protocol.
+    async fn installed(&self) -> Result<BTreeSet<Vip>, net::Error> {
+        Ok(self.table.list(&self.host).await?.into_iter().map(Vip::new).collect())
+    }
+}
+
+fn addresses<'a>(vips: impl Iterator<Item = &'a Vip>) -> Vec<IpAddr> {
+    vips.map(|vip| vip.address()).collect()
+}
