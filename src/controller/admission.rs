@@ -1,4 +1,11 @@
 //! Decides whether a Service may use an address, apart from port conflicts. Performs no I/O.
+//!
+//! A *refusal* is the reason why it may not, worded to follow the address in an Event. There are three sets of rules:
+//!
+//! - Addresses that would break the LAN or another load balancer are always refused.
+//! - A control-plane VIP may be shared only if that is enabled, and on other ports.
+//! - In *strict mode*, a key of the pool ConfigMap, an address must be in the pool of the Service's namespace, and is
+//!   shared across namespaces only with consent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -47,7 +54,8 @@ impl Admission {
         self.foreign.put(name, Vec::new())
     }
 
-    /// The subnets that have reserved addresses. Point-to-point subnets have none (RFC 3021, RFC 6164).
+    /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither (RFC 3021,
+    /// RFC 6164).
     fn lans(&self) -> impl Iterator<Item = &IpNetwork> {
         self.subnets.iter().filter(|subnet| {
             let point_to_point_prefix = if subnet.is_ipv4() { 31 } else { 127 };
@@ -74,17 +82,17 @@ impl Admission {
     pub(super) fn strict_refusal(
         &self,
         name: &ObjectName,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         address: IpAddr,
         users: &[&ObjectName],
     ) -> Option<String> {
         // An assigned address is not checked, so that an error in the ConfigMap cannot take a Service down.
-        if !self.pool.is_strict() || wanted.ingress.contains(&address) {
+        if !self.pool.is_strict() || request.ingress.contains(&address) {
             return None;
         }
 
         let (namespace, _) = name.parts();
-        if let Some(violation) = self.pool.violation(namespace, wanted, address) {
+        if let Some(violation) = self.pool.violation(namespace, request, address) {
             return Some(violation);
         }
         if users.iter().any(|user| self.shares_with(user, namespace)) {
@@ -102,12 +110,12 @@ impl Admission {
     }
 
     /// A warning for each address that a Service keeps although strict mode would no longer admit it.
-    pub(super) fn warnings(&self, name: &ObjectName, wanted: &ServiceRequest, accepted: &[IpAddr]) -> Vec<String> {
+    pub(super) fn warnings(&self, name: &ObjectName, request: &ServiceRequest, accepted: &[IpAddr]) -> Vec<String> {
         let (namespace, _) = name.parts();
         let remedy = "add it to the pool or choose a different address";
         let mut warnings = Vec::new();
         for &address in accepted {
-            if let Some(violation) = self.pool.violation(namespace, wanted, address) {
+            if let Some(violation) = self.pool.violation(namespace, request, address) {
                 warnings.push(format!("{address} {violation} but stays assigned; {remedy}"));
             }
         }
@@ -115,25 +123,25 @@ impl Admission {
     }
 
     /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
-    pub(super) fn control_plane_refusal(&self, wanted: &ServiceRequest) -> Option<String> {
+    pub(super) fn control_plane_refusal(&self, request: &ServiceRequest) -> Option<String> {
         let Some(taken) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
-        if wanted.is_local {
+        if request.is_local {
             return Some(
                 "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
             );
         }
-        let port = wanted.ports.iter().find(|port| port.protocol == "TCP" && taken.contains(&port.port))?;
+        let port = request.ports.iter().find(|port| port.protocol == "TCP" && taken.contains(&port.port))?;
         Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
     /// Why a Service cannot use an address, as a phrase that follows the address.
-    pub(super) fn refusal(&self, wanted: &ServiceRequest, address: IpAddr) -> Option<String> {
+    pub(super) fn refusal(&self, request: &ServiceRequest, address: IpAddr) -> Option<String> {
         if self.broadcasts().any(|broadcast| broadcast == address) {
             return Some("is the broadcast address of a node's subnet".to_owned());
         }
 
         // The remaining rules apply only to new addresses: a Service keeps one that is already in its status.
-        if wanted.ingress.contains(&address) {
+        if request.ingress.contains(&address) {
             return None;
         }
         if self.lans().any(|subnet| subnet.network() == address) {

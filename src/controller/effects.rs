@@ -1,4 +1,7 @@
-//! What egress, flushes and VLANs have done on this node, for the status, the log and Events.
+//! What egress, conntrack flushes and VLANs have done on this node, for the status, the log and Events.
+//!
+//! Each of these features has a task that changes the kernel. The tasks publish one [`Effects`] value between them,
+//! each through its own [`Reporter`].
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,6 +18,7 @@ use crate::integrations::kube::events::{Notice, Subject};
 /// The delay before a failed kernel change is retried.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The state of the three features on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Effects {
     pub(crate) egress: Vec<EgressState>,
@@ -22,6 +26,7 @@ pub(crate) struct Effects {
     pub(crate) vlans: Vec<String>,
     /// The number of conntrack entries deleted since startup.
     pub(crate) flushed: u64,
+    /// The current problems of each feature, as lines for the status.
     pub(crate) problems: BTreeMap<Feature, Vec<String>>,
 }
 
@@ -31,6 +36,7 @@ pub(crate) struct EgressState {
     pub(crate) service: ObjectName,
     /// `None` while the Service has no address of this family.
     pub(crate) address: Option<IpAddr>,
+    /// The node that announces the address.
     pub(crate) owner: Option<String>,
     pub(crate) treatment: Treatment,
     /// The number of pods whose connections this node handles.
@@ -40,10 +46,13 @@ pub(crate) struct EgressState {
 /// What this node does with the connections of a Service's pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Treatment {
+    /// They leave from this node with the Service's address.
     Translated,
+    /// They are sent through the tunnel to the owner.
     Forwarded,
     /// They are sent into the tunnel, but the owner does not answer.
     Blocked,
+    /// They are dropped, because they must not leave with another address than the Service's.
     Dropped,
     /// They leave as the CNI plugin decides.
     Untranslated,
@@ -61,6 +70,7 @@ impl Treatment {
     }
 }
 
+/// A feature that changes the kernel on behalf of Services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Feature {
     Egress,
@@ -68,6 +78,7 @@ pub(crate) enum Feature {
     Vlan,
 }
 
+/// Something that a feature cannot do on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Problem {
     /// The Service that gets an Event.
@@ -94,6 +105,7 @@ pub(super) struct Reporter {
     node: String,
     effects: publish::Sender<Effects>,
     notices: mpsc::Sender<Notice>,
+    /// The current problems, which are not logged again.
     reported: Vec<Problem>,
 }
 
@@ -102,14 +114,15 @@ impl Reporter {
         Self { node, effects, notices, reported: Vec::new() }
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Effects)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Effects)) {
         self.effects.update(change);
     }
 
-    pub(super) fn flushed(&self, count: usize) {
+    /// Logs and counts deleted conntrack entries.
+    pub(super) fn record_flush(&self, count: usize) {
         if count > 0 {
             tracing::info!(count, event = "conntrack_flushed", "deleted stale conntrack entries");
-            self.change(|effects| effects.flushed += count as u64);
+            self.update(|effects| effects.flushed += count as u64);
         }
     }
 
@@ -131,7 +144,7 @@ impl Reporter {
         }
 
         let lines = problems.iter().map(Problem::status_line).collect();
-        self.change(|effects| {
+        self.update(|effects| {
             effects.problems.insert(feature, lines);
         });
         self.reported = problems;

@@ -32,12 +32,15 @@ pub(super) const ANNOTATIONS: [&str; 7] =
 /// The egress annotations of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct EgressRequest {
+    /// Whether pods on other nodes than the owner are forwarded to it ([`ALL_NODES`]).
     pub(super) covers_all_nodes: bool,
     /// Whether the only translated family is IPv6; `None` for both.
     only_v6: Option<bool>,
+    /// The destination networks and ports that select the connections to translate.
     allowed: BTreeSet<IpNetwork>,
     denied: BTreeSet<IpNetwork>,
     ports: Ports,
+    /// Whether connections within the cluster are translated too.
     includes_cluster: bool,
 }
 
@@ -94,11 +97,12 @@ impl EgressRequest {
         }
     }
 
+    /// Whether egress applies to an IP family.
     pub(super) fn covers(&self, is_v6: bool) -> bool {
         self.only_v6.is_none_or(|only| only == is_v6)
     }
 
-    /// A warning if the annotations exclude every family of a Service.
+    /// A warning if the annotations exclude every family of a Service. In `families`, `true` stands for IPv6.
     pub(super) fn family_refusal(&self, families: &BTreeSet<bool>) -> Option<String> {
         let only = self.only_v6?;
         if families.is_empty() || families.contains(&only) {

@@ -18,54 +18,72 @@ use crate::host::net::{Allowed, Firewall};
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the nftables port filter in sync with the Services.
-pub(super) async fn guard(
+pub(super) async fn run(
     mut desired: publish::Receiver<DesiredServices>,
     mut reconciled: publish::Receiver<Reconciled>,
     mut announcer: publish::Receiver<AnnouncerState>,
 ) {
-    let mut firewall = None;
     let mut ports = OpenPorts::default();
-    let mut applied = Set::new();
-    let mut accepts_replies = false;
-    let mut is_reported = false;
+    let mut filter = PortFilter::default();
     loop {
         ports.update(&desired.get_and_update(), &announcer.get_and_update().bound);
-        let wanted = ports.allowed().clone();
-        // Replies to egress connections do not arrive on a Service's port, so the filter has to accept them too.
-        let lacks_egress = reconciled.get().needs.egress.is_empty();
-        let needs_replies = !wanted.is_empty() && !lacks_egress;
+        let has_egress = uses_egress(&reconciled.get());
+        let allowed = ports.allowed().clone();
+        let rules = Rules { accepts_replies: has_egress && !allowed.is_empty(), allowed };
 
         let mut needs_retry = false;
-        if wanted != applied || needs_replies != accepts_replies {
-            let ports: BTreeSet<Allowed> = wanted.iter().copied().collect();
-            let result;
-            (firewall, result) =
-                Firewall::change(firewall, move |table| table.filter_ports(&ports, needs_replies)).await;
-            match result {
-                Ok(()) => {
-                    applied = wanted;
-                    accepts_replies = needs_replies;
-                    is_reported = false;
-                }
-                Err(error) => {
-                    if !is_reported {
-                        tracing::error!(
-                            reason = %error,
-                            event = "service_firewall_failed",
-                            "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); \
-                             retrying"
-                        );
-                    }
-                    needs_retry = true;
-                    is_reported = true;
-                }
-            }
+        if rules != filter.applied {
+            filter.apply(rules).await;
+            needs_retry = filter.is_failing;
         }
         tokio::select! {
-            more = desired.changed() => if more.is_err() { return },
-            Ok(_) = reconciled.wait_for(|current| current.needs.egress.is_empty() != lacks_egress) => {}
-            more = announcer.changed() => if more.is_err() { return },
+            changed = desired.changed() => if changed.is_err() { return },
+            Ok(_) = reconciled.wait_for(|current| uses_egress(current) != has_egress) => {}
+            changed = announcer.changed() => if changed.is_err() { return },
             () = sleep_until(now() + RETRY_INTERVAL), if needs_retry => {}
         }
+    }
+}
+
+fn uses_egress(reconciled: &Reconciled) -> bool {
+    !reconciled.needs.egress.is_empty()
+}
+
+/// What the filter accepts.
+#[derive(Default, PartialEq)]
+struct Rules {
+    allowed: Set<Allowed>,
+    /// Replies to egress connections do not arrive on a Service's port, so they need a rule of their own.
+    accepts_replies: bool,
+}
+
+/// The filter in the kernel.
+#[derive(Default)]
+struct PortFilter {
+    /// `None` until it has been opened.
+    firewall: Option<Firewall>,
+    applied: Rules,
+    /// Whether the last update failed. Only the first failure of a series is logged.
+    is_failing: bool,
+}
+
+impl PortFilter {
+    async fn apply(&mut self, rules: Rules) {
+        let ports: BTreeSet<Allowed> = rules.allowed.iter().copied().collect();
+        let accepts_replies = rules.accepts_replies;
+        let (firewall, result) =
+            Firewall::change(self.firewall.take(), move |table| table.filter_ports(&ports, accepts_replies)).await;
+        self.firewall = firewall;
+
+        match &result {
+            Ok(()) => self.applied = rules,
+            Err(_) if self.is_failing => {}
+            Err(error) => tracing::error!(
+                reason = %error,
+                event = "service_firewall_failed",
+                "failed to apply --onlyAllowTrafficServicePorts (requires CAP_NET_ADMIN and Linux 5.12); retrying"
+            ),
+        }
+        self.is_failing = result.is_err();
     }
 }

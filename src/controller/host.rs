@@ -1,17 +1,18 @@
 //! Publishes the state of this host that reconciliation reads, including the addresses that Services must not use.
 
+mod conflicts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use self::conflicts::Conflicts;
 use super::{HostState, ReservedBy};
 use crate::base::clock::{now, sleep_until};
 use crate::base::keyed::Map;
-use crate::base::observed::{AnnouncerState, BindFailure};
+use crate::base::observed::AnnouncerState;
 use crate::base::publish;
-use crate::base::time::Instant;
-use crate::base::vip::{PeerHost, Vip};
-use crate::controller::schedule::Schedule;
+use crate::base::vip::PeerHost;
 use crate::host::net::{Link, Links, gateways};
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::nodes::NodeAddresses;
@@ -20,9 +21,8 @@ use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// Interval between reads of the default routes.
 const GATEWAY_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// An address conflict that lasts this long is not caused by a handover.
-const CONFLICT_GRACE: Duration = Duration::from_secs(5);
 
+/// The task that publishes the [`HostState`], and its inputs.
 pub(super) struct HostWatch {
     pub(super) api: Endpoints,
     pub(super) nodes: publish::Receiver<NodeAddresses>,
@@ -39,25 +39,25 @@ impl HostWatch {
     pub(super) async fn run(mut self, node: String, host: publish::Sender<HostState>) {
         let mut state = HostState { node, ..HostState::default() };
         let mut conflicts = Conflicts::default();
-        let mut routes = BTreeSet::new();
+        let mut known_gateways = BTreeSet::new();
         let mut poll_at = now();
         self.read_links(&mut state);
         self.read_nodes(&mut state);
         loop {
             if now() >= poll_at {
                 // If the gateways cannot be read, they are not reserved.
-                routes = gateways().await.unwrap_or_default();
+                known_gateways = gateways().await.unwrap_or_default();
                 poll_at = now() + GATEWAY_POLL_INTERVAL;
             }
 
             state.peers = self.peers.get_and_update().keys().map(|key| key.host.clone()).collect();
-            state.reserved = self.reserved(&state.peers, &routes);
+            state.reserved = self.reserved(&state.peers, &known_gateways);
             state.bound = self.announcer.get_and_update().bound.clone();
             conflicts.update(now(), &self.announcer.get().failures, &self.placements.get_and_update().conflicts);
             state.answered_elsewhere = conflicts.lasting.clone();
             host.set(state.clone());
 
-            let wake_at = conflicts.in_grace.next().map_or(poll_at, |at| at.min(poll_at));
+            let wake_at = conflicts.next_deadline().map_or(poll_at, |at| at.min(poll_at));
             let result = tokio::select! {
                 result = self.links.changed() => {
                     self.read_links(&mut state);
@@ -104,71 +104,5 @@ impl HostWatch {
         reserved.extend(routers.map(|router| (router, ReservedBy::Router)));
         reserved.extend(self.vips.get_and_update().iter().map(|vip| (*vip, ReservedBy::ControlPlane)));
         reserved
-    }
-}
-
-/// The addresses for which another host answers.
-#[derive(Debug, Default)]
-struct Conflicts {
-    /// This node's failures to bind.
-    local: Map<Vip, BindFailure>,
-    /// The conflicts that other nodes have detected.
-    remote: Map<IpAddr, String>,
-    /// When each recent conflict becomes a lasting one.
-    in_grace: Schedule<IpAddr>,
-    lasting: Map<IpAddr, String>,
-}
-
-impl Conflicts {
-    fn update(&mut self, now: Instant, local: &Map<Vip, BindFailure>, remote: &Map<IpAddr, String>) {
-        let mut changed: BTreeSet<IpAddr> = remote.changed_keys(&self.remote).copied().collect();
-        changed.extend(local.changed_keys(&self.local).map(|vip| vip.address()));
-        self.local = local.clone();
-        self.remote = remote.clone();
-
-        for address in changed {
-            let message = self.message(address);
-            // Only a new conflict waits for the grace period. Its end, or a new message for it, applies at once.
-            if message.is_none() || self.lasting.contains_key(&address) {
-                self.in_grace.remove(&address);
-                self.lasting.put(address, message);
-            } else if self.in_grace.get(&address).is_none() {
-                self.in_grace.insert(address, now + CONFLICT_GRACE);
-            }
-        }
-        while let Some(address) = self.in_grace.pop_due(now) {
-            self.lasting.put(address, self.message(address));
-        }
-    }
-
-    /// Describes the conflict at an address, if there is one. This node's own observation takes precedence.
-    fn message(&self, address: IpAddr) -> Option<String> {
-        match self.local.get(&Vip::new(address)) {
-            Some(failure) if failure.is_everywhere => Some(format!("failed to {failure}")),
-            Some(_) | None => self.remote.get(&address).cloned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_conflict_counts_once_it_has_lasted_whoever_reports_it() {
-        let address = IpAddr::from([10, 0, 0, 1]);
-        let local = Map::from([(Vip::new(address), BindFailure { text: "bind".to_owned(), is_everywhere: true })]);
-        let remote = Map::from([(address, "remote".to_owned())]);
-        let mut conflicts = Conflicts::default();
-        let mut lasting = |second, local: &Map<_, _>, remote: &Map<_, _>| {
-            conflicts.update(Instant::from_boot(Duration::from_secs(second)), local, remote);
-            conflicts.lasting.get(&address).cloned()
-        };
-        assert_eq!(lasting(0, &local, &Map::new()), None);
-        assert_eq!(lasting(4, &Map::new(), &remote), None);
-        assert_eq!(lasting(5, &Map::new(), &remote).as_deref(), Some("remote"));
-        assert_eq!(lasting(6, &local, &remote).as_deref(), Some("failed to bind"));
-        assert_eq!(lasting(7, &Map::new(), &Map::new()), None);
-        assert_eq!(lasting(8, &local, &Map::new()), None);
     }
 }

@@ -7,8 +7,11 @@
 
 pub(crate) mod access;
 mod advertisements;
+mod bfd;
+mod communities;
 mod crds;
 mod object;
+mod parent;
 mod peers;
 mod pools;
 mod report;

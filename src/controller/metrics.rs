@@ -18,7 +18,7 @@ const MAX_SERIES: usize = 1000;
 /// kube-vip's `reason` label for a misconfigured Service.
 const INVALID: &str = "invalid_config";
 
-/// The counters.
+/// The registered metrics, and what is needed to remove the series of deleted Services.
 pub(super) struct Metrics {
     events: CounterVec,
     durations: HistogramVec,
@@ -70,8 +70,8 @@ impl Metrics {
     }
 
     /// Counts a watch event.
-    pub(super) fn count_event(&mut self, seen: &WatchUpdate<WatchedService>) {
-        let (kind, service) = match seen {
+    pub(super) fn count_event(&mut self, update: &WatchUpdate<WatchedService>) {
+        let (kind, service) = match update {
             WatchUpdate::All { .. } => return,
             WatchUpdate::New(service) => ("ADDED", service),
             WatchUpdate::Changed(service) => ("MODIFIED", service),
@@ -82,7 +82,7 @@ impl Metrics {
     }
 
     /// Records a reconciliation that changed the desired state from `before` to `desired`.
-    pub(super) fn reconciled(&mut self, before: &DesiredServices, desired: &DesiredServices) {
+    pub(super) fn record_reconciliation(&mut self, before: &DesiredServices, desired: &DesiredServices) {
         for Change { old, new, .. } in desired.verdicts.changes_since(&before.verdicts) {
             match (old, new) {
                 (Some(old), Some(new)) if old.age() == new.age() => {
@@ -91,7 +91,7 @@ impl Metrics {
                     }
                 }
                 // Created, deleted or recreated. Adding first keeps the histogram of a recreated Service's namespace.
-                _ => {
+                (Some(_) | None, Some(_) | None) => {
                     if let Some(new) = new {
                         self.add(new);
                     }
@@ -120,7 +120,7 @@ impl Metrics {
         }
     }
 
-    /// A new Service has no series until [`Self::reconciled`] finds room for it.
+    /// A new Service has no series until [`Self::record_reconciliation`] finds room for it.
     fn add(&mut self, verdict: &ServiceVerdict) {
         let (namespace, _) = verdict.name.parts();
         *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
@@ -176,7 +176,7 @@ mod tests {
         let mut services = services(Election::One, &objects, &[("good", &["n1"]), ("wrong", &["n1"])]);
         for _ in 0..2 {
             let now = services.reconcile(&host()).desired;
-            metrics.reconciled(&desired, &now);
+            metrics.record_reconciliation(&desired, &now);
             desired = now;
         }
         let samples = || {
@@ -197,7 +197,7 @@ mod tests {
         ];
         assert_eq!(samples(), expected);
         services.remove(&name("good"));
-        metrics.reconciled(&desired, &services.reconcile(&host()).desired);
+        metrics.record_reconciliation(&desired, &services.reconcile(&host()).desired);
         assert_eq!(samples(), expected.into_iter().filter(|line| !line.contains(good)).collect::<Vec<_>>());
         let documents = include_str!("../../docs/monitoring.md");
         for family in registry.gather() {

@@ -1,9 +1,12 @@
-//! The controller for Services of type LoadBalancer. The model below performs no I/O.
+//! The controller for Services of type LoadBalancer: finds their addresses, and which of them this node announces.
 //!
 //! ```text
 //! Service ─► read ─► ServiceRequest ─┐
 //! EndpointSlice ─► Readiness ────────┴─► ServiceCache::reconcile ─► claims, leases, demands ─► placement
 //! ```
+//!
+//! These steps perform no I/O. The modules that need the `daemon` feature watch the API and act on the result, and
+//! `task` connects them. See docs/design/services.md.
 
 mod admission;
 mod annotations;
@@ -23,6 +26,8 @@ mod host;
 mod index;
 pub(crate) mod ipam;
 #[cfg(feature = "daemon")]
+mod locator;
+#[cfg(feature = "daemon")]
 pub(crate) mod metallb;
 #[cfg(feature = "daemon")]
 mod metrics;
@@ -32,19 +37,23 @@ mod names;
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon watches endpoints"))]
 mod needs;
 #[cfg(feature = "daemon")]
+mod neighbours;
+#[cfg(feature = "daemon")]
 mod objects;
 #[cfg(feature = "daemon")]
 mod owners;
-#[cfg(feature = "daemon")]
-mod ownership;
 #[cfg(feature = "daemon")]
 pub(crate) mod placement;
 mod readiness;
 mod reconcile;
 pub(crate) mod reconciled;
+#[cfg(feature = "daemon")]
+mod reporting;
 mod request;
 #[cfg(feature = "daemon")]
 mod schedule;
+#[cfg(feature = "daemon")]
+mod service_api;
 #[cfg(feature = "daemon")]
 mod status;
 #[cfg(feature = "daemon")]
@@ -56,6 +65,8 @@ pub(crate) mod usage;
 mod vlan;
 #[cfg(feature = "daemon")]
 mod writer;
+#[cfg(feature = "daemon")]
+mod writer_watch;
 
 #[cfg(feature = "daemon")]
 use objects::{Service, object};
@@ -70,7 +81,8 @@ pub use request::{
 };
 #[cfg(feature = "daemon")]
 pub(crate) use {
-    follow::{run_reconciler, watch_pool},
-    ipam::{Allocator, DhcpLeaser},
-    writer::{Reporting, ServiceWriter},
+    follow::run_reconciler,
+    ipam::{Allocator, DhcpLeaser, source::watch_pool},
+    reporting::Reporting,
+    writer::ServiceWriter,
 };

@@ -1,6 +1,8 @@
 //! The pools and advertisements that Services are served from, whichever objects declare them. Performs no I/O.
 
 pub(crate) mod pool;
+#[cfg(feature = "daemon")]
+mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -3,14 +3,17 @@
 //! Every node resolves the names, and their caches expire at different times. The Service's status keeps them in
 //! agreement: a node keeps an address that is in the status while the name has it, and adopts a new one from there.
 
+mod answer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use self::answer::{Answer, LookupState};
 use super::request::{ADDRESSES, MAX_ADDRESSES, ServiceObject};
 use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
-use crate::settings::{is_dns_subdomain, is_valid_vip, listed, shortened};
+use crate::settings::{is_dns_subdomain, listed, shortened};
 
 /// The maximum number of names in all Services. Each is checked every 3 s.
 const MAX_NAMES: usize = 256;
@@ -20,26 +23,20 @@ const ADOPTION_TIME: Duration = Duration::from_secs(35);
 /// The result of one lookup.
 pub(super) type Lookup = std::io::Result<Vec<IpAddr>>;
 
+/// The Services that request DNS names, and the answers for those names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    services: BTreeMap<ObjectName, (ServiceObject, Adoption)>,
+    services: BTreeMap<ObjectName, NamedService>,
     /// An entry for each name that is being resolved.
     answers: BTreeMap<String, Answer>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Answer {
-    /// The last known addresses of each family, in ascending order.
-    addresses: BTreeSet<IpAddr>,
-    state: LookupState,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum LookupState {
-    #[default]
-    Pending,
-    Resolved,
-    Failed(String),
+/// A Service that requests at least one name.
+#[derive(Clone, Debug)]
+struct NamedService {
+    /// As the API has it, with its names.
+    object: ServiceObject,
+    adoption: Adoption,
 }
 
 /// Whether the status has an address that this node's answers do not have yet.
@@ -63,11 +60,11 @@ impl Names {
             return None;
         }
         let adoption = match previous {
-            Some((before, adoption)) => self.next_adoption(&before, object, adoption),
+            Some(before) => self.next_adoption(&before.object, object, before.adoption),
             None => Adoption::None,
         };
 
-        self.services.insert(object.full_name(), (object.clone(), adoption));
+        self.services.insert(object.full_name(), NamedService { object: object.clone(), adoption });
         self.prune();
         for name in names(object) {
             if self.answers.len() < MAX_NAMES {
@@ -90,6 +87,7 @@ impl Names {
         if are_all_known { Adoption::None } else { Adoption::Started }
     }
 
+    /// Rewrites the annotation with one address per name and IP family. Returns a warning for each name that fails.
     fn resolve(&self, object: &ServiceObject, adoption: Adoption) -> (ServiceObject, Vec<String>) {
         let mut texts = Vec::new();
         let mut warnings = Vec::new();
@@ -104,8 +102,8 @@ impl Names {
                 continue;
             };
 
-            let refused = Answer::beyond_limit();
-            let answer = self.answers.get(&name).unwrap_or(&refused);
+            let beyond_limit = Answer::beyond_limit();
+            let answer = self.answers.get(&name).unwrap_or(&beyond_limit);
             let mut has_address = false;
             for is_v6 in families.iter().map(|family| *family == "IPv6") {
                 if let Some(chosen) = answer.choose(is_v6, &unused, adoption) {
@@ -139,7 +137,7 @@ impl Names {
 
     /// Forgets the answers for names that no Service has any more.
     fn prune(&mut self) {
-        let used: BTreeSet<String> = self.services.values().flat_map(|(object, _)| names(object)).collect();
+        let used: BTreeSet<String> = self.services.values().flat_map(|service| names(&service.object)).collect();
         self.answers.retain(|name, _| used.contains(name));
     }
 
@@ -153,13 +151,14 @@ impl Names {
         let mut changed = BTreeSet::new();
         for (name, lookup) in lookups {
             let Some(answer) = self.answers.get_mut(&name) else { continue };
-            if answer.update(lookup) {
+            let is_changed = answer.update(lookup);
+            if is_changed {
                 changed.insert(name);
             }
         }
 
         let mut outdated = Vec::new();
-        for (object, adoption) in self.services.values_mut() {
+        for NamedService { object, adoption } in self.services.values_mut() {
             let has_ended = adoption.advance(now);
             if has_ended || names(object).any(|name| changed.contains(&name)) {
                 outdated.push(object.clone());
@@ -187,45 +186,6 @@ impl Adoption {
             Self::Until(_) | Self::None => {}
         }
         false
-    }
-}
-
-impl Answer {
-    /// Stands for a name that is not resolved, because there are too many.
-    fn beyond_limit() -> Self {
-        let state = LookupState::Failed(format!("more than {MAX_NAMES} names are in use"));
-        Self { state, ..Self::default() }
-    }
-
-    /// The address of one family for this name. `in_status` are the addresses in the status that are not used yet.
-    fn choose(&self, is_v6: bool, in_status: &[IpAddr], adoption: Adoption) -> Option<IpAddr> {
-        let mut in_status = in_status.iter().copied().filter(|address| address.is_ipv6() == is_v6);
-        if let Some(address) = in_status.clone().find(|address| self.addresses.contains(address)) {
-            return Some(address);
-        }
-
-        // The node that wrote the status may have a newer answer than this one.
-        let follows_status = adoption != Adoption::None || self.state != LookupState::Resolved;
-        if follows_status && let Some(address) = in_status.next() {
-            return Some(address);
-        }
-        self.addresses.iter().copied().find(|address| address.is_ipv6() == is_v6)
-    }
-
-    /// Returns whether anything changed. A lookup succeeds if one of its two queries does, so a missing family keeps
-    /// its addresses.
-    fn update(&mut self, lookup: Lookup) -> bool {
-        let before = self.clone();
-        match lookup {
-            Ok(mut found) => {
-                found.retain(|address| is_valid_vip(*address));
-                self.addresses.retain(|known| found.iter().all(|address| address.is_ipv6() != known.is_ipv6()));
-                self.addresses.extend(found);
-                self.state = LookupState::Resolved;
-            }
-            Err(error) => self.state = LookupState::Failed(error.to_string()),
-        }
-        *self != before
     }
 }
 

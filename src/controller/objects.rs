@@ -1,21 +1,17 @@
-//! Partial Service, EndpointSlice and Endpoints types, and their conversion to the Service model.
+//! The parts of a Service that the watch deserializes, and their conversion to a [`ServiceObject`].
+//!
+//! A list holds all Services of a cluster at once, so the full types of `k8s-openapi` would take too much memory.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+pub(super) mod endpoints;
 
 use kube::api::ObjectMeta;
 use serde::Deserialize;
 
-use super::egress::Pods;
-use super::reconcile::SliceSummary;
 use super::request::or_default;
-use super::{Readiness, ServiceObject, ServiceSpec, ServiceStatus};
-use crate::base::vip::ObjectName;
+use super::{ServiceObject, ServiceSpec, ServiceStatus};
 use crate::integrations::kube::partial::{metadata, resource};
 use crate::ownership::placement::hints::Labels;
 
-/// The label of a slice that names its Service.
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// The finalizer that delays the deletion of a Service until a cloud provider has cleaned up.
 pub(super) const CLEANUP: &str = "service.kubernetes.io/load-balancer-cleanup";
 
@@ -30,61 +26,7 @@ pub struct Service {
     status: ServiceStatus,
 }
 
-/// An `EndpointSlice`.
-#[derive(Clone, Debug, Deserialize)]
-pub struct Slice {
-    #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
-    #[serde(default, rename = "addressType")]
-    address_type: String,
-    #[serde(default, deserialize_with = "or_default")]
-    endpoints: Vec<Endpoint>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Endpoint {
-    #[serde(default, deserialize_with = "or_default")]
-    addresses: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
-    conditions: Conditions,
-    node_name: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-struct Conditions {
-    ready: Option<bool>,
-    serving: Option<bool>,
-}
-
-/// An `Endpoints` object.
-#[derive(Clone, Debug, Deserialize)]
-pub struct Endpoints {
-    #[serde(deserialize_with = "metadata")]
-    metadata: ObjectMeta,
-    #[serde(default, deserialize_with = "or_default")]
-    subsets: Vec<Subset>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Subset {
-    /// The ready addresses.
-    #[serde(default, deserialize_with = "or_default")]
-    addresses: Vec<Address>,
-    #[serde(default, deserialize_with = "or_default", rename = "notReadyAddresses")]
-    not_ready: Vec<Address>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Address {
-    ip: String,
-    node_name: Option<String>,
-}
-
 resource!(Service, NamespaceResourceScope, "Service", "", "services");
-resource!(Slice, NamespaceResourceScope, "EndpointSlice", "discovery.k8s.io", "endpointslices");
-resource!(Endpoints, NamespaceResourceScope, "Endpoints", "", "endpoints");
 
 /// Converts a Service to the model.
 #[must_use]
@@ -92,7 +34,7 @@ pub fn object(Service { metadata, spec, status }: Service) -> ServiceObject {
     let is_deleted = metadata.deletion_timestamp.is_some();
     ServiceObject {
         is_deleted,
-        awaits_cleanup: is_deleted && metadata.finalizers.iter().flatten().any(|one| one == CLEANUP),
+        awaits_cleanup: is_deleted && metadata.finalizers.iter().flatten().any(|finalizer| finalizer == CLEANUP),
         name: metadata.name.unwrap_or_default(),
         namespace: metadata.namespace.unwrap_or_default(),
         uid: metadata.uid.unwrap_or_default(),
@@ -135,93 +77,6 @@ impl WatchedService {
     }
 }
 
-/// What reconciliation reads from an EndpointSlice or Endpoints object.
-pub(super) struct EndpointObject {
-    pub(super) service: ObjectName,
-    pub(super) summary: SliceSummary,
-    /// The address and the node of each endpoint.
-    pub(super) pods: Vec<(IpAddr, String)>,
-}
-
-impl EndpointObject {
-    pub(super) fn of_slice(slice: Slice) -> Option<Self> {
-        let (service, name, readiness) = slice_readiness(&slice)?;
-        let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready.unwrap_or(true));
-        let summary = summary(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
-        Some(Self { service, summary, pods: Vec::from_iter(pods_of_slice(&slice)) })
-    }
-
-    pub(super) fn of_endpoints(endpoints: Endpoints) -> Option<Self> {
-        let (service, name, readiness) = endpoints_readiness(&endpoints)?;
-        let pods = Vec::from_iter(pods_of_endpoints(&endpoints));
-        let ready = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
-        let summary = summary(name, &readiness, ready.filter_map(|address| address.node_name.as_ref()));
-        Some(Self { service, summary, pods })
-    }
-}
-
-/// `ready_nodes` has the node of each ready endpoint.
-fn summary<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator<Item = &'a String>) -> SliceSummary {
-    let mut counts = BTreeMap::<String, u32>::new();
-    for node in ready_nodes {
-        *counts.entry(node.to_lowercase()).or_default() += 1;
-    }
-    SliceSummary::counted(name, readiness, |node| counts.get(node).copied().unwrap_or_default())
-}
-
-/// The Service, name and readiness of a slice; `None` if it belongs to no Service.
-fn slice_readiness(slice: &Slice) -> Option<(ObjectName, String, Readiness)> {
-    let meta = &slice.metadata;
-    let service = meta.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
-    let mut readiness = Readiness { is_v6: Some(slice.address_type == "IPv6"), ..Readiness::default() };
-    for endpoint in &slice.endpoints {
-        // An unset condition counts as true (see EndpointConditions).
-        let ready = endpoint.conditions.ready.unwrap_or(true);
-        let serves = endpoint.conditions.serving.unwrap_or(ready);
-        readiness.add_endpoint(endpoint.node_name.as_deref(), ready, serves);
-    }
-    let service = ObjectName::new(meta.namespace.as_deref()?, service);
-    // This Service's endpoints are the API servers, whose addresses no Service may have.
-    if service.parts() == ("default", "kubernetes") {
-        let addresses = slice.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-        readiness.servers = addresses.filter_map(|address| address.parse().ok()).collect();
-    }
-    Some((service, meta.name.clone()?, readiness))
-}
-
-/// The Service, name and readiness of an Endpoints object.
-fn endpoints_readiness(endpoints: &Endpoints) -> Option<(ObjectName, String, Readiness)> {
-    let namespace = endpoints.metadata.namespace.as_deref()?;
-    let name = endpoints.metadata.name.as_deref()?;
-    let mut readiness = Readiness::default();
-    for address in endpoints.subsets.iter().flat_map(|subset| &subset.addresses) {
-        readiness.add_endpoint(address.node_name.as_deref(), true, true);
-        if let ("default", "kubernetes", Ok(ip)) = (namespace, name, address.ip.parse()) {
-            readiness.servers.insert(ip);
-        }
-    }
-    Some((ObjectName::new(namespace, name), name.to_owned(), readiness))
-}
-
-/// The endpoints of a slice that are on a node, ready or not.
-fn pods_of_slice(slice: &Slice) -> Pods {
-    slice
-        .endpoints
-        .iter()
-        .filter_map(|endpoint| pod(endpoint.addresses.first()?, endpoint.node_name.as_ref()))
-        .collect()
-}
-
-/// The same for an Endpoints object.
-fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
-    let all = endpoints.subsets.iter().flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready));
-    all.filter_map(|address| pod(&address.ip, address.node_name.as_ref())).collect()
-}
-
-fn pod(address: &str, node: Option<&String>) -> Option<(IpAddr, String)> {
-    Some((address.parse().ok()?, node?.to_lowercase()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -254,37 +109,8 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_yield_the_ready_nodes_and_the_api_servers() {
-        let text = r#"{"metadata": {"name": "kubernetes", "namespace": "default"}, "subsets": [{
-            "addresses": [{"ip": "10.0.0.1", "nodeName": "n1"}], "notReadyAddresses": [{"ip": "10.0.0.2", "nodeName": "n2"}]}]}"#;
-        let (.., readiness) = endpoints_readiness(&serde_json::from_str(text).unwrap()).unwrap();
-        assert_eq!(*readiness.nodes(), ["n1".to_owned()].into());
-        assert_eq!(readiness.servers, [[10, 0, 0, 1].into()].into());
-        assert_eq!(
-            pods_of_endpoints(&serde_json::from_str(text).unwrap()).into_values().collect::<Vec<_>>(),
-            ["n1", "n2"]
-        );
-    }
-
-    #[test]
-    fn the_endpoints_of_a_slice_are_of_one_family() {
-        let meta = r#"{"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
-        let family = |kind: &str| {
-            let text = format!(r#"{{"metadata": {meta}, "addressType": "{kind}", "endpoints": []}}"#);
-            slice_readiness(&serde_json::from_str(&text).unwrap()).unwrap().2.is_v6
-        };
-        assert_eq!([family("IPv4"), family("IPv6")], [Some(false), Some(true)]);
-    }
-
-    #[test]
     fn null_fields_are_read_as_empty() {
-        let meta = r#""metadata": {"name": "a", "namespace": "b", "labels": {"kubernetes.io/service-name": "web"}}"#;
-        let slice = |rest: &str| {
-            let slice: Slice = serde_json::from_str(&format!("{{{meta}, {rest}}}")).unwrap();
-            slice_readiness(&slice).unwrap().2.nodes().len()
-        };
-        assert_eq!(slice(r#""endpoints": null"#), 0);
-        assert_eq!(slice(r#""endpoints": [{"addresses": null, "conditions": null, "nodeName": "n1"}]"#), 1);
+        let meta = r#""metadata": {"name": "a", "namespace": "b"}"#;
         let nulls = r#""spec": {"type": "LoadBalancer", "ports": null, "ipFamilies": null, "loadBalancerIP": null},
                        "status": {"loadBalancer": {"ingress": null}, "conditions": null}"#;
         for rest in [nulls, r#""spec": null, "status": null"#, r#""status": {"loadBalancer": null}"#] {

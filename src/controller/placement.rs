@@ -1,4 +1,11 @@
-//! Connects the placement agent to the Services, this node's state and the announcer.
+//! Connects the placement agent to the Services, this node's state and the announcer. See docs/design/placement.md.
+//!
+//! ```text
+//! Services' demands ─────┐
+//! profile (this node) ───┼─► placer (agent) ─► output ─► claims, grants and verdicts
+//! local (what is bound) ─┘       ▲
+//!                                └─ driver: API requests and timers
+//! ```
 
 mod driver;
 mod local;
@@ -7,6 +14,7 @@ pub(crate) mod output;
 pub(crate) mod placer;
 pub(crate) mod profile;
 pub(crate) mod proxy;
+mod setup;
 
-pub(super) use driver::Channels;
-pub(crate) use driver::PlacementSetup;
+pub(super) use setup::Channels;
+pub(crate) use setup::PlacementSetup;

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 
 /// The maximum number of nodes that a message names.
 const MAX_NAMED_NODES: usize = 3;
+/// The namespace and name of the Service whose endpoints are the API servers.
+pub(super) const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 
 /// A summary of one EndpointSlice or Endpoints object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,11 +43,11 @@ impl Readiness {
     /// Merges several summaries.
     pub fn join<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
         let mut joined = Self::default();
-        for one in all {
-            joined.is_ready |= one.is_ready;
-            joined.is_serving |= one.is_serving;
-            joined.ready.extend(one.ready.iter().cloned());
-            joined.serving.extend(one.serving.iter().cloned());
+        for summary in all {
+            joined.is_ready |= summary.is_ready;
+            joined.is_serving |= summary.is_serving;
+            joined.ready.extend(summary.ready.iter().cloned());
+            joined.serving.extend(summary.serving.iter().cloned());
         }
         joined
     }

@@ -1,4 +1,7 @@
 //! The output of reconciliation. A copy of it is cheap.
+//!
+//! It has three readers. The announcer gets *claims*: the addresses that this node can serve. Placement gets *demands*:
+//! what each address requires of a node. The tasks that write statuses and Events get one *verdict* per Service.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -104,7 +107,7 @@ pub(crate) struct ServiceVerdict {
 
 impl ServiceVerdict {
     /// The addresses that no other Service may be given. If the status is their record, that includes refused ones.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
+    #[cfg(any(feature = "daemon", test))]
     pub(crate) fn assigned(&self) -> &[IpAddr] {
         if self.pool_request.is_some() { &self.request.ingress } else { &self.addresses }
     }

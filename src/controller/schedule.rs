@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::time::Instant;
 
+/// A priority queue by time, in which each key appears once and can be moved or removed.
 #[derive(Clone, Debug)]
 pub(super) struct Schedule<K> {
     times: BTreeMap<K, Instant>,

@@ -1,7 +1,13 @@
-//! Starts the tasks of the Service controller.
+//! Starts the tasks of the Service controller, and connects them.
+//!
+//! ```text
+//! watches ─► reconciler ─► placement ─┬─► facts, for the announcer
+//!                │                    └─► allocator, DHCP client, status and Event writers, port filter
+//!                └─► egress, conntrack flushes, VLANs
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,27 +17,29 @@ use crate::base::observed::AnnouncerState;
 use crate::base::peer::{DeclaredPeer, PeerProblems};
 use crate::base::publish;
 use crate::base::tasks::Tasks;
-use crate::base::vip::{Condition, Facts, Interface, NodeHealth, Nodes, ObjectName};
+use crate::base::vip::{Facts, Interface, Nodes, ObjectName};
 use crate::controller::effects::{Effects, Reporter};
 use crate::controller::follow::run_reconciler;
 use crate::controller::host::HostWatch;
 use crate::controller::ipam::pool::Pool;
-use crate::controller::ipam::source::PoolSource;
+use crate::controller::ipam::source::{PoolSource, watch_pool};
 use crate::controller::ipam::usage;
-use crate::controller::ownership::Ownership;
+use crate::controller::locator::Locator;
+use crate::controller::neighbours::watch_neighbours;
 use crate::controller::placement::{Channels, PlacementSetup};
 use crate::controller::reconciled::Reconciled;
-use crate::controller::unannounced::{Members, UnannouncedCheck};
-use crate::controller::writer::Reporting;
+use crate::controller::reporting::Reporting;
+use crate::controller::unannounced::UnannouncedCheck;
+use crate::controller::unannounced::members::Members;
 use crate::controller::{
     Allocator, DesiredServices, DhcpLeaser, HostState, ServiceCache, ServiceWriter, egress, firewall, flush, metallb,
-    owners, vlan, watch_pool,
+    owners, vlan,
 };
 use crate::host::net::Links;
 use crate::integrations::kube::Endpoints;
 use crate::integrations::kube::context::Kubernetes;
 use crate::integrations::kube::events::Notice;
-use crate::integrations::kube::nodes::{NodeAddresses, NodeWatch};
+use crate::integrations::kube::nodes::NodeWatch;
 use crate::ownership::election::OtherNode;
 use crate::ownership::election::groups::Leases;
 use crate::ownership::election::store::kubernetes::KubernetesStore;
@@ -40,7 +48,6 @@ use crate::ownership::election::store::{LeaseStore as _, SharedStore};
 use crate::ownership::liveness::Liveness;
 use crate::ownership::placement::Placements;
 use crate::ownership::placement::records::Records;
-use crate::ownership::status_page::status_page_at;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 use crate::settings::options::SERVICES_LEASE;
 use crate::settings::{Config, Election, LeaseConfig, LeaseStoreKind, ServicesConfig};
@@ -104,6 +111,7 @@ pub(crate) fn start(
     inputs: ControllerInputs,
     interface: &str,
 ) -> ControllerOutputs {
+    // The outputs exist even if Services are disabled, and then stay empty.
     let initial = DesiredServices {
         is_incomplete: config.services.is_some() && kubernetes.is_some(),
         ..DesiredServices::default()
@@ -139,9 +147,11 @@ pub(crate) fn start(
     let reporter = Reporter::new(config.node_name.clone(), effects, notices.clone());
     controller.spawn_feature_tasks(tasks, &reconciled, &outputs, reporter);
 
+    // Member Leases are named after the Services lease, even if no election uses it.
     let lease = services.lease.clone().or_else(|| config.services_lease.clone()).unwrap_or_else(default_lease);
     controller.spawn_writers(tasks, pool, notices, &reconciled, &outputs, &lease);
 
+    // Placement is only prepared here, because it needs the elections, which start later.
     let inventory = nodes.inventory(&api);
     let store = Arc::new(OwnedStore::new(Box::new(KubernetesStore::new(api.clone())), outputs.owners.clone()));
     let channels = Channels {
@@ -253,24 +263,23 @@ impl Controller<'_> {
     ) {
         let Self { config, services, api, nodes, inputs, .. } = *self;
         if services.closes_ports {
-            let filter = firewall::guard(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
+            let filter = firewall::run(outputs.desired.clone(), reconciled.clone(), inputs.announcer.clone());
             tasks.spawn("Service firewall", filter);
         }
 
         let facts = inputs.facts.subscribe();
-        let ownership =
-            Ownership::new(&config.node_name, reconciled, &outputs.placements, facts, inputs.announcer.clone());
+        let locator = Locator::new(&config.node_name, reconciled, &outputs.placements, facts, inputs.announcer.clone());
 
         // Installations on one host differ in the Services that they select, so that identifies their VLAN interfaces.
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let instance = selection.hash_with("");
-        let vlans = vlan::task::run(instance, ownership.clone(), inputs.links.clone(), reporter.clone());
+        let vlans = vlan::task::run(instance, locator.clone(), inputs.links.clone(), reporter.clone());
         tasks.spawn("VLANs", vlans);
-        tasks.spawn("conntrack flush", flush::task::run(ownership.clone(), reporter.clone()));
+        tasks.spawn("conntrack flush", flush::task::run(locator.clone(), reporter.clone()));
 
         let egress = egress::task::EgressTask {
             config: config.egress.clone(),
-            ownership,
+            locator,
             inventory: nodes.inventory(api),
             nodes: nodes.addresses(api),
             links: inputs.links.clone(),
@@ -365,27 +374,4 @@ fn default_lease() -> LeaseConfig {
         renew_deadline: Duration::from_secs(3),
         retry_period: Duration::from_secs(1),
     }
-}
-
-/// The other nodes with their status page URLs, assuming that they use the same port as this node.
-fn watch_neighbours(config: &Config, mut nodes: publish::Receiver<NodeAddresses>) -> publish::Receiver<Vec<OtherNode>> {
-    let (neighbours, neighbours_rx) = publish::channel(Vec::new());
-    let own = config.node_name.clone();
-    let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
-    tokio::spawn(async move {
-        while nodes.changed().await.is_ok() {
-            let others = Option::clone(&nodes.get_and_update()).unwrap_or_default();
-            let others = others.into_iter().filter(|(node, _)| *node != own);
-            neighbours.set(others.map(|(node, addresses)| neighbour(node, &addresses, port)).collect());
-        }
-    });
-    neighbours_rx
-}
-
-/// A node whose health is unknown. `port` is that of its status page.
-fn neighbour(node: String, addresses: &[IpAddr], port: Option<u16>) -> OtherNode {
-    let reason = "leader election is disabled; see the node's status page".to_owned();
-    let condition = Condition { health: NodeHealth::Unknown, reason, ..Condition::default() };
-    let page = addresses.first().zip(port).map(|(ip, port)| status_page_at(SocketAddr::new(*ip, port)));
-    OtherNode { node, condition, page }
 }

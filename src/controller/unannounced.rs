@@ -1,41 +1,42 @@
 //! Reports a Service that no node announces, for a reason that reconciliation cannot see.
 //!
-//! This is needed only without an election, where no coordinator knows the state of all nodes.
+//! This is needed only without an election, where no coordinator knows the state of all nodes. There are two checks:
+//!
+//! - No router receives the routes, because the only BGP peers are other nodes.
+//! - The Service has policy Local, and no node with one of its endpoints runs vipcast.
+
+pub(super) mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::Lease;
-
+use self::members::{Members, Presence};
+use super::events::notices::NOT_SERVED;
 use super::readiness::local_policy_reason;
 use super::reconciled::Reconciled;
+use super::reporting::Reporting;
 use super::schedule::Schedule;
-use super::writer::{Reporting, ServiceWriter};
-use crate::base::clock::{now, sleep_until, wall};
+use super::writer::ServiceWriter;
+use crate::base::clock::{now, sleep_until};
 use crate::base::publish;
-use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
 use crate::integrations::kube::events::Notice;
 use crate::integrations::kube::nodes::NodeAddresses;
-use crate::ownership::election::store::LeaseStore;
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::records::Records;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
 /// The time from a change to its check. Nodes and sessions may be starting, and one check covers all changes meanwhile.
 const CHECK_DELAY: Duration = Duration::from_secs(30);
 /// Events expire after 61 minutes, so a warning that still applies is recorded again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3700);
-/// A member Lease of this age has no running writer, even if the clocks differ by minutes.
-const ABANDONED_AFTER: Duration = Duration::from_secs(600);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of Events from one check.
 const MAX_EVENTS: usize = 100;
 
 const NO_ROUTER_REASON: &str = "no BGP session is established, and all peers are cluster nodes; peer with a router, \
     or set --bgpAttachIPToInterface to serve the address on the LAN as kube-vip did before v1.2.2";
 
+/// The task that runs both checks.
 pub(super) struct UnannouncedCheck {
     pub(super) writer: ServiceWriter,
     pub(super) reporting: Reporting,
@@ -82,6 +83,7 @@ impl UnannouncedCheck {
         }
     }
 
+    /// The warning for each Service that fails a check.
     async fn notices(&mut self, reconciled: &Reconciled, is_disconnected: bool) -> BTreeMap<ObjectName, Notice> {
         // If all nodes read each other's Leases, the load on the API would be quadratic.
         if !self.reporting.records_shared_events() {
@@ -108,7 +110,7 @@ impl UnannouncedCheck {
         let mut notices = BTreeMap::new();
         for (service, reason) in reasons {
             if let Some(verdict) = reconciled.desired.verdicts.get(service) {
-                notices.insert(service.clone(), Notice::warning(verdict.subject(), "NotServed", reason));
+                notices.insert(service.clone(), Notice::warning(verdict.subject(), NOT_SERVED, reason));
             }
         }
         notices
@@ -161,74 +163,6 @@ fn no_member_reason(nodes: &BTreeSet<String>) -> String {
     format!("{}, where no vipcast renews a member Lease; {remedy}", local_policy_reason(nodes))
 }
 
-/// Whether a node runs vipcast, according to its member Lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Presence {
-    Present,
-    Missing,
-    /// The Lease cannot be read.
-    Unknown,
-}
-
-impl Presence {
-    /// `now` is the time since 1970.
-    fn of(lease: Option<&Lease>, now: Duration) -> Self {
-        let Some(lease) = lease else { return Self::Missing };
-        let Some(renewed) = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref()) else { return Self::Unknown };
-        let renewed = Duration::from_secs(renewed.0.as_second().try_into().unwrap_or_default());
-        if now < renewed + ABANDONED_AFTER { Self::Present } else { Self::Missing }
-    }
-}
-
-/// Reads member Leases, and remembers the results.
-pub(super) struct Members {
-    store: Box<dyn LeaseStore>,
-    records: Records,
-    /// The last result of each node that was not missing, with the time until which it is used.
-    known: BTreeMap<String, (Presence, Instant)>,
-    /// The nodes that the current check has found missing.
-    missing: BTreeSet<String>,
-}
-
-impl Members {
-    pub(super) const fn new(store: Box<dyn LeaseStore>, records: Records) -> Self {
-        Self { store, records, known: BTreeMap::new(), missing: BTreeSet::new() }
-    }
-
-    async fn are_all_missing(&mut self, nodes: &BTreeSet<String>) -> bool {
-        for node in nodes {
-            if self.presence(node).await != Presence::Missing {
-                return false;
-            }
-        }
-        true
-    }
-
-    async fn presence(&mut self, node: &str) -> Presence {
-        if let Some((presence, _)) = self.known.get(node) {
-            return *presence;
-        }
-        if self.missing.contains(node) {
-            return Presence::Missing;
-        }
-
-        let lease = self.store.get(self.records.member(node), REQUEST_TIMEOUT).await;
-        let presence = lease.map_or(Presence::Unknown, |lease| Presence::of(lease.as_ref(), wall()));
-        if presence == Presence::Missing {
-            self.missing.insert(node.to_owned());
-        } else {
-            self.known.insert(node.to_owned(), (presence, now() + REPEAT_INTERVAL));
-        }
-        presence
-    }
-
-    /// Forgets the results that the next check has to read again.
-    fn expire(&mut self) {
-        self.missing.clear();
-        self.known.retain(|_, (_, until)| now() < *until);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -247,23 +181,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_missing_if_its_lease_is_absent_or_abandoned() {
-        let lease: Lease =
-            serde_json::from_str(r#"{"metadata": {}, "spec": {"renewTime": "1970-01-01T00:01:00.000000Z"}}"#).unwrap();
-        let renewed = Duration::from_secs(60);
-        assert_eq!(Presence::of(None, renewed), Presence::Missing);
-        assert_eq!(Presence::of(Some(&lease), renewed), Presence::Present);
-        assert_eq!(Presence::of(Some(&lease), renewed + ABANDONED_AFTER), Presence::Missing);
-    }
-
-    #[test]
-    fn a_router_among_the_peers_or_on_this_node_is_no_mistake() {
+    fn a_router_among_the_peers_or_on_this_node_is_not_reported() {
         let ip = |last| IpAddr::from([10, 0, 0, last]);
         let nodes = [("n1".to_owned(), vec![ip(1)]), ("n2".to_owned(), vec![ip(2)])].into();
-        let is_mistake = |peers: &[Option<IpAddr>]| are_other_nodes(peers, &nodes, "n1");
-        assert!(is_mistake(&[Some(ip(1)), Some(ip(2))]));
+        let is_reported = |peers: &[Option<IpAddr>]| are_other_nodes(peers, &nodes, "n1");
+        assert!(is_reported(&[Some(ip(1)), Some(ip(2))]));
         for peers in [&[][..], &[Some(ip(1))], &[Some(ip(2)), Some(ip(9))], &[Some(ip(2)), None]] {
-            assert!(!is_mistake(peers), "{peers:?}");
+            assert!(!is_reported(peers), "{peers:?}");
         }
     }
 }

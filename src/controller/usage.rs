@@ -10,6 +10,7 @@ use super::{HostState, Service, ServiceCache, object};
 use crate::base::keyed::Set;
 use crate::settings::ServicesConfig;
 
+/// The features that at least one Service requests.
 #[derive(Debug)]
 pub(crate) struct Usage {
     pub(crate) has_egress: bool,
@@ -25,6 +26,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    /// Lists the Services, and reads their annotations as the daemon would.
     pub(crate) async fn list(config: &ServicesConfig, client: Client) -> kube::Result<Self> {
         let api: Api<Service> = match &config.namespace {
             Some(namespace) => Api::namespaced(client, namespace),
@@ -52,7 +54,7 @@ impl Usage {
             has_egress: !needs.egress.is_empty(),
             forwards: needs.egress.iter().any(|assignment| assignment.request.covers_all_nodes),
             has_flush: !needs.flushes.is_empty(),
-            vlans: needs.vlans.iter().map(|(vlan, _)| (vlan.name().to_string(), vlan.parent.clone())).collect(),
+            vlans: needs.vlans.iter().map(|need| (need.vlan.name().to_string(), need.vlan.parent.clone())).collect(),
             names: services.names.all(),
             warnings,
         })

@@ -1,4 +1,8 @@
 //! Derives this node's egress state from the Services, their owners and the Nodes. Performs no I/O.
+//!
+//! Only the *owner*, the node that announces an address, can translate connections to it, because the replies arrive
+//! there. Pods on other nodes leave untranslated, unless their Service has [`ALL_NODES`]. Their nodes then *forward*
+//! the connections to the owner through a tunnel, and drop them while that is impossible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,8 +11,8 @@ use ipnetwork::IpNetwork;
 
 use super::{ALL_NODES, Assignment, Pods};
 use crate::controller::effects::{EgressState, Problem, Treatment};
+use crate::controller::locator::Location;
 use crate::controller::needs::{Holder, ServiceRef};
-use crate::controller::ownership::Location;
 use crate::host::net::egress::{Hop, Peer, Plan, Policy, Route};
 use crate::settings::EgressConfig;
 
@@ -25,7 +29,7 @@ pub(super) struct Cluster<'a> {
     /// The pod networks of the Nodes.
     pub(super) pod_networks: BTreeMap<String, Vec<IpNetwork>>,
     /// The addresses on this host.
-    pub(super) own: BTreeSet<IpAddr>,
+    pub(super) own_addresses: BTreeSet<IpAddr>,
     /// The API servers and the control-plane VIPs.
     pub(super) control_plane: BTreeSet<IpAddr>,
     /// Whether IPVS implements Services on this node.
@@ -34,6 +38,7 @@ pub(super) struct Cluster<'a> {
     pub(super) silent: BTreeSet<String>,
 }
 
+/// What the kernel is to do, and what is reported about it.
 #[derive(Debug, Default)]
 pub(super) struct EgressOutcome {
     pub(super) plan: Plan,
@@ -44,15 +49,17 @@ pub(super) struct EgressOutcome {
 }
 
 impl Cluster<'_> {
+    /// Plans for the `assignments`, which are ordered by the age of their Service.
     pub(super) fn plan(&self, assignments: &[Assignment], locations: &BTreeMap<IpAddr, Location>) -> EgressOutcome {
         let mut outcome = EgressOutcome::default();
         let nodes: BTreeSet<IpAddr> = self.nodes.values().flatten().copied().collect();
-        let hosts: BTreeSet<IpAddr> = nodes.iter().chain(&self.own).chain(&self.control_plane).copied().collect();
-        let claimed = forwarding_services(assignments);
+        let hosts: BTreeSet<IpAddr> =
+            nodes.iter().chain(&self.own_addresses).chain(&self.control_plane).copied().collect();
+        let forwarded_by = forwarding_services(assignments);
 
         for assignment in assignments {
             let mut warnings = BTreeSet::new();
-            let pods = self.usable_pods(assignment, &hosts, &claimed, &mut warnings);
+            let pods = self.usable_pods(assignment, &hosts, &forwarded_by, &mut warnings);
             // Replies must reach the node that translated the connection, which ECMP does not guarantee.
             let location = match locations.get(&assignment.target.address) {
                 Some(location) if assignment.target.holder != Holder::Several => location,
@@ -73,19 +80,23 @@ impl Cluster<'_> {
             }
         }
 
-        let plan = &mut outcome.plan;
         if assignments.iter().any(|assignment| assignment.request.covers_all_nodes) {
-            plan.tunnel_port = Some(self.config.tunnel_port);
-            plan.nodes = nodes;
+            outcome.plan.tunnel_port = Some(self.config.tunnel_port);
+            outcome.plan.nodes = nodes;
         }
-        if !plan.policies.is_empty() {
-            plan.has_ipvs = self.has_ipvs;
-            let unrouted = UNROUTED.iter().filter_map(|text| text.parse().ok());
-            plan.exempt = hosts.into_iter().map(IpNetwork::from).chain(unrouted).collect();
-            let configured = self.config.pod_networks.iter().chain(&self.config.service_networks);
-            plan.cluster = self.pod_networks.values().flatten().chain(configured).copied().collect();
+        if !outcome.plan.policies.is_empty() {
+            self.add_exemptions(&mut outcome.plan, hosts);
         }
         outcome
+    }
+
+    /// Adds the destinations that belong to the cluster or are not routed, which keep the pod's source address.
+    fn add_exemptions(&self, plan: &mut Plan, hosts: BTreeSet<IpAddr>) {
+        plan.has_ipvs = self.has_ipvs;
+        let unrouted = UNROUTED.iter().filter_map(|text| text.parse().ok());
+        plan.exempt = hosts.into_iter().map(IpNetwork::from).chain(unrouted).collect();
+        let configured = self.config.pod_networks.iter().chain(&self.config.service_networks);
+        plan.cluster = self.pod_networks.values().flatten().chain(configured).copied().collect();
     }
 
     /// The pods that can be translated. Each node warns only of its own pods.
@@ -93,14 +104,14 @@ impl Cluster<'_> {
         &self,
         assignment: &Assignment,
         hosts: &BTreeSet<IpAddr>,
-        claimed: &BTreeMap<IpAddr, &ServiceRef>,
+        forwarded_by: &BTreeMap<IpAddr, &ServiceRef>,
         warnings: &mut BTreeSet<String>,
     ) -> Pods {
         let mut usable = Pods::new();
         for (pod, node) in &assignment.pods {
             let obstacle = if hosts.contains(pod) {
                 Some("pods with hostNetwork get no egress address; use the pod network".to_owned())
-            } else if let Some(first) = claimed.get(pod)
+            } else if let Some(first) = forwarded_by.get(pod)
                 && **first != assignment.target.service
             {
                 Some(format!("some pods already leave by {}, which has {ALL_NODES}; change a selector", first.name))
@@ -127,6 +138,7 @@ impl Cluster<'_> {
         Some("the pod network is unknown, so connections between pods may be translated; set egress_podcidr".to_owned())
     }
 
+    /// The rules for the usable `pods` of one assignment.
     fn policy(
         &self,
         assignment: &Assignment,
@@ -147,6 +159,7 @@ impl Cluster<'_> {
             Location::Nowhere => Route::Nowhere,
         };
 
+        // The owner also translates what other nodes forward, and needs a way back for the replies.
         let mut remote_pods = BTreeMap::new();
         if request.covers_all_nodes && route == Route::Here {
             for (pod, node) in pods.iter().filter(|(_, node)| *node != self.node) {
@@ -168,6 +181,7 @@ impl Cluster<'_> {
         }
     }
 
+    /// The tunnel endpoints for another node. Adds a warning if there are none, or if they do not work.
     fn hop_or_warn(&self, node: &str, warnings: &mut BTreeSet<String>) -> Option<Hop> {
         let hop = self.hop(node);
         if hop.is_none() {
@@ -202,7 +216,7 @@ impl Cluster<'_> {
     /// The first address of the other Node for which this one has a source address. Receivers accept only the addresses
     /// of Nodes.
     fn hop(&self, node: &str) -> Option<Hop> {
-        let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own.contains(address));
+        let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own_addresses.contains(address));
         for &to in self.nodes.get(node)? {
             if let Some(&from) = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()) {
                 return Some(Hop { from, to });
@@ -211,6 +225,7 @@ impl Cluster<'_> {
         None
     }
 
+    /// Describes a policy for the status.
     fn state(&self, Assignment { target, .. }: &Assignment, policy: &Policy, location: &Location) -> EgressState {
         let is_owner_silent = matches!(location, Location::On(owner) if self.silent.contains(owner));
         EgressState {
@@ -249,7 +264,7 @@ fn forwarding_services(oldest_first: &[Assignment]) -> BTreeMap<IpAddr, &Service
 /// A warning if the pods of another Service hold a shared address on a node where this Service has none.
 fn sharing_warning(assignment: &Assignment, all: &[Assignment], location: &Location) -> Option<String> {
     let Location::On(owner) = location else { return None };
-    let is_on_owner = |one: &Assignment| one.pods.values().any(|node| node == owner);
+    let is_on_owner = |candidate: &Assignment| candidate.pods.values().any(|node| node == owner);
     if assignment.request.covers_all_nodes || is_on_owner(assignment) {
         return None;
     }
@@ -300,7 +315,7 @@ mod tests {
             config: &EgressConfig::default(),
             nodes: nodes.map(|(node, all)| (node.to_owned(), all.into_iter().map(ip).collect())).into(),
             pod_networks: [("n1".to_owned(), vec!["10.244.1.0/24".parse().unwrap()])].into(),
-            own: [ip("10.0.0.1")].into(),
+            own_addresses: [ip("10.0.0.1")].into(),
             control_plane: BTreeSet::new(),
             has_ipvs: false,
             silent: silent.iter().map(|node| (*node).to_owned()).collect(),

@@ -1,6 +1,8 @@
 //! Keeps the kernel's egress state in line with the Services and their owners.
+//!
+//! Each iteration makes a [`Plan`], probes the tunnel if there is one, applies the plan, and reports the result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +15,9 @@ use crate::base::clock::now;
 use crate::base::publish;
 use crate::base::time::Instant;
 use crate::controller::effects::{EgressState, Feature, Problem, RETRY_INTERVAL, Reporter};
+use crate::controller::locator::Locator;
 use crate::controller::needs::Needs;
-use crate::controller::ownership::Ownership;
-use crate::host::net::egress::{Egress, Plan, REFRESH_INTERVAL};
+use crate::host::net::egress::{Egress, Peer, Plan, REFRESH_INTERVAL};
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::{Link, Links, MarkMask, StepError, is_routable};
 use crate::integrations::kube::inventory::Inventory;
@@ -25,9 +27,10 @@ use crate::settings::EgressConfig;
 /// The delay before a new tunnel is configured again, because udev applies the host's sysctl settings to it.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
+/// The task and its inputs.
 pub(in crate::controller) struct EgressTask {
     pub(in crate::controller) config: EgressConfig,
-    pub(in crate::controller) ownership: Ownership,
+    pub(in crate::controller) locator: Locator,
     pub(in crate::controller) nodes: publish::Receiver<NodeAddresses>,
     pub(in crate::controller) inventory: publish::Receiver<Option<Arc<Inventory>>>,
     pub(in crate::controller) links: publish::Receiver<Links>,
@@ -39,57 +42,38 @@ impl EgressTask {
     pub(in crate::controller) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
-        let mut applied = Plan::default();
-        let mut errors = Vec::new();
-        let mut refresh_at = None;
-        let mut monitor = Monitor::default();
+        let mut installed = Installed::default();
+        let mut probes = Probes::default();
         let mut logged = Vec::new();
-        let mut reachability = Reachability::default();
-        let mut probe_at = None;
         loop {
-            let needs = self.ownership.needs().await;
-            let EgressOutcome { plan, states, mut problems, peers } =
-                self.plan(&needs, reachability.silent_nodes(now()));
+            let needs = self.locator.needs().await;
+            let silent = probes.reachability.silent_nodes(now());
+            let EgressOutcome { plan, states, mut problems, peers } = self.plan(&needs, silent);
+            let is_new_plan = plan != installed.plan;
 
             if peers.is_empty() {
-                reachability = Reachability::default();
-                probe_at = None;
-            } else if plan != applied || probe_at.is_none_or(|at| now() >= at) {
-                // This precedes a change of the table, which forgets the senders.
-                let results;
-                (results, kernel) = spawn_blocking(move || (kernel.probe(&peers), kernel)).await?;
-                reachability.record(now(), results);
-                probe_at = Some(now() + PROBE_INTERVAL);
+                probes = Probes::default();
+            } else if is_new_plan || probes.is_due() {
+                // The table records which peers have sent packets, and a new plan replaces it, so this comes first.
+                kernel = probes.run(kernel, peers).await?;
+            }
+            if is_new_plan || installed.needs_refresh() {
+                kernel = installed.apply(kernel, plan, &self.reporter).await?;
             }
 
-            if plan != applied || refresh_at.is_some_and(|at| now() >= at) {
-                let has_tunnel = plan.tunnel_port.is_some();
-                let had_tunnel = applied.tunnel_port.is_some();
-                // Without a tunnel there is only the owned table, which no other program can change.
-                monitor.watch(has_tunnel.then_some(Subject::Egress));
-                let result;
-                (result, kernel, applied) = spawn_blocking(move || (kernel.apply(&plan), kernel, plan)).await?;
-                self.reporter.flushed(result.flushed);
-                errors = result.errors;
-
-                let delay =
-                    if errors.is_empty() { tunnel_refresh_delay(&applied, had_tunnel) } else { Some(RETRY_INTERVAL) };
-                refresh_at = next_refresh(delay, refresh_at);
-            }
-
-            problems.extend(errors.iter().flat_map(|error| failures(&needs, error)));
+            problems.extend(installed.errors.iter().flat_map(|error| failures(&needs, error)));
             self.reporter.set_problems(Feature::Egress, problems);
-            if errors.is_empty() && states != logged {
+            if installed.errors.is_empty() && states != logged {
                 log_changes(&states, &logged);
                 logged.clone_from(&states);
             }
-            self.reporter.change(|effects| effects.egress = states);
+            self.reporter.update(|effects| effects.egress = states);
 
             let is_used = !needs.egress.is_empty();
-            let wake_at = refresh_at.into_iter().chain(probe_at).min();
+            let wake_at = installed.refresh_at.into_iter().chain(probes.next_at).min();
             tokio::select! {
-                () = self.ownership.changed(wake_at) => {}
-                () = monitor.changed() => refresh_at = Some(now()),
+                () = self.locator.changed(wake_at) => {}
+                () = installed.monitor.changed() => installed.refresh_at = Some(now()),
                 Ok(()) = self.nodes.changed(), if is_used => {}
                 Ok(()) = self.inventory.changed(), if is_used => {}
                 Ok(()) = self.links.changed(), if is_used => {}
@@ -99,7 +83,7 @@ impl EgressTask {
 
     /// Removes what earlier processes left, once it is known that no Service needs it.
     async fn clean_up(&mut self) -> io::Result<()> {
-        let needs = self.ownership.needs().await;
+        let needs = self.locator.needs().await;
         if needs.egress.iter().all(|assignment| !assignment.request.covers_all_nodes)
             && let Err(error) = spawn_blocking(Egress::remove_leftovers).await?
         {
@@ -115,28 +99,86 @@ impl EgressTask {
         Ok(())
     }
 
+    /// Plans with the current inputs. `silent` are the nodes whose tunnel packets do not arrive.
     fn plan(&mut self, needs: &Needs, silent: BTreeSet<String>) -> EgressOutcome {
-        // This also selects the addresses that `Ownership::changed` follows, so it is needed even without any.
-        let locations = self.ownership.locate(needs.egress.iter().map(|assignment| &assignment.target));
+        // This also selects the addresses that `Locator::changed` follows, so it is needed even without any.
+        let locations = self.locator.locate(needs.egress.iter().map(|assignment| &assignment.target));
         if needs.egress.is_empty() {
             return EgressOutcome::default();
         }
         let inventory = Option::clone(&self.inventory.get_and_update()).unwrap_or_default();
         let nodes = Option::clone(&self.nodes.get_and_update()).unwrap_or_default();
-        let own = self.links.get_and_update().values().flat_map(Link::own).filter(is_routable).collect();
+        let own_addresses = self.links.get_and_update().values().flat_map(Link::own).filter(is_routable).collect();
         let has_ipvs = self.links.get().values().any(Link::is_for_ipvs);
 
         let cluster = Cluster {
-            node: self.ownership.node(),
+            node: self.locator.node(),
             config: &self.config,
             nodes,
             pod_networks: inventory.iter().map(|(name, node)| (name.clone(), node.pod_networks.clone())).collect(),
-            own,
+            own_addresses,
             has_ipvs,
             silent,
-            control_plane: self.ownership.control_plane().clone(),
+            control_plane: self.locator.control_plane().clone(),
         };
         cluster.plan(&needs.egress, &locations)
+    }
+}
+
+/// The probes of the tunnel.
+#[derive(Default)]
+struct Probes {
+    reachability: Reachability,
+    /// `None` before the first round.
+    next_at: Option<Instant>,
+}
+
+impl Probes {
+    fn is_due(&self) -> bool {
+        self.next_at.is_none_or(|at| now() >= at)
+    }
+
+    /// Runs one round. The requests block, so `kernel` moves to a thread and back.
+    async fn run(&mut self, kernel: Egress, peers: BTreeMap<String, Peer>) -> io::Result<Egress> {
+        let (results, kernel) = spawn_blocking(move || (kernel.probe(&peers), kernel)).await?;
+        self.reachability.record(now(), results);
+        self.next_at = Some(now() + PROBE_INTERVAL);
+        Ok(kernel)
+    }
+}
+
+/// The plan that was last given to the kernel.
+#[derive(Default)]
+struct Installed {
+    plan: Plan,
+    /// The steps of it that failed.
+    errors: Vec<StepError>,
+    /// When it is applied again although it has not changed.
+    refresh_at: Option<Instant>,
+    /// Reports changes that other programs make.
+    monitor: Monitor,
+}
+
+impl Installed {
+    fn needs_refresh(&self) -> bool {
+        self.refresh_at.is_some_and(|at| now() >= at)
+    }
+
+    /// Applies a plan. The requests block, so `kernel` moves to a thread and back.
+    async fn apply(&mut self, mut kernel: Egress, plan: Plan, reporter: &Reporter) -> io::Result<Egress> {
+        let had_tunnel = self.plan.tunnel_port.is_some();
+        // Without a tunnel there is only the owned table, which no other program can change.
+        self.monitor.watch(plan.tunnel_port.map(|_| Subject::Egress));
+
+        self.plan = plan.clone();
+        let (result, kernel) = spawn_blocking(move || (kernel.apply(&plan), kernel)).await?;
+        reporter.record_flush(result.flushed);
+        self.errors = result.errors;
+
+        let delay =
+            if self.errors.is_empty() { tunnel_refresh_delay(&self.plan, had_tunnel) } else { Some(RETRY_INTERVAL) };
+        self.refresh_at = next_refresh(delay, self.refresh_at);
+        Ok(kernel)
     }
 }
 

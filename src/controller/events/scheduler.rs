@@ -1,12 +1,18 @@
 //! Decides when the notices about Services are recorded. Performs no I/O.
+//!
+//! The name of an Event is a hash of its notice, so the API merges the copies from several nodes. The notice's
+//! `occasion` is part of that hash, and keeps a recurrence apart from the earlier Event. It is the term in which the
+//! Service is announced, if there is one, plus the minute in which the state changed.
+//!
+//! A notice without a term may come from many nodes at once. Such notices are *paced*: one is recorded per
+//! [`MIN_INTERVAL`], for the oldest waiting Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{REFUSED, SERVED, notices_of};
+use super::notices::{REFUSED, SERVED, notices_of};
 use crate::base::time::Instant;
 use crate::base::vip::{Nodes, ObjectName};
-use crate::controller::ServiceVerdict;
 use crate::controller::schedule::Schedule;
 use crate::controller::writer::view::View;
 use crate::integrations::kube::events::Notice;
@@ -30,6 +36,7 @@ struct Due {
 /// A notice that applies to a Service.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
+    /// The [`Notice::id`].
     id: u64,
     /// `None` once the Event is recorded.
     due: Option<Due>,
@@ -45,9 +52,12 @@ pub(super) struct Round<'a> {
     pub(super) records_shared: bool,
 }
 
+/// Remembers which notices have been recorded, and when the others are due.
 #[derive(Debug, Default)]
 pub(super) struct EventScheduler {
+    /// The notices that apply to each Service.
     entries: BTreeMap<ObjectName, Box<[Entry]>>,
+    /// When the next notice of each Service is due.
     due: Schedule<ObjectName>,
     /// The Services with a notice that is due and waits for `paced_until`.
     waiting: BTreeSet<Age>,
@@ -71,13 +81,13 @@ impl EventScheduler {
 
         let mut notices = Vec::new();
         for service in &changed {
-            self.visit(round, service, Turn::Queued, &mut notices);
+            self.update_service(round, service, Turn::Queued, &mut notices);
         }
         // Paced notices have only been queued so far. The oldest Service records the next one.
         while self.paced_until.is_none_or(|until| until <= now)
             && let Some(Age { service, .. }) = self.waiting.pop_first()
         {
-            self.visit(round, &service, Turn::First, &mut notices);
+            self.update_service(round, &service, Turn::Granted, &mut notices);
         }
 
         self.was_announcing = !view.desired.is_incomplete && view.terms.contains_key(&Nodes::All);
@@ -93,7 +103,7 @@ impl EventScheduler {
     }
 
     /// Replaces the entries of one Service, and adds its due notices to `notices`.
-    fn visit(&mut self, round: &Round<'_>, service: &ObjectName, mut turn: Turn, notices: &mut Vec<Notice>) {
+    fn update_service(&mut self, round: &Round<'_>, service: &ObjectName, mut turn: Turn, notices: &mut Vec<Notice>) {
         let Round { now, minute, view, records_shared } = *round;
         let before = self.entries.remove(service).unwrap_or_default();
         self.due.remove(service);
@@ -110,18 +120,27 @@ impl EventScheduler {
         for notice in notices_of(verdict, &view.terms, &view.node, &view.placements) {
             let id = notice.id();
             let known = before.iter().find(|entry| entry.id == id);
-            let mut due = match known {
+            let due = match known {
                 Some(entry) => entry.due,
                 None => first_due(&notice, now, observed_in),
             };
-            if let Some(Due { at, occasion }) = due
-                && at <= now
-                && self.admit(now, verdict, &notice, &mut turn)
-            {
-                due = notice.is_warning.then_some(Due { at: now + REPEAT_INTERVAL, occasion: 0 });
-                notices.push(Notice { occasion: notice.occasion + occasion, ..notice });
+            let Some(Due { occasion, .. }) = due.filter(|due| due.at <= now) else {
+                entries.push(Entry { id, due });
+                continue;
+            };
+
+            if is_paced(&notice) {
+                if turn == Turn::Queued {
+                    self.waiting.insert(verdict.age());
+                    entries.push(Entry { id, due });
+                    continue;
+                }
+                turn = Turn::Queued;
+                self.paced_until = Some(now + MIN_INTERVAL);
             }
-            entries.push(Entry { id, due });
+            let repeat = if notice.is_warning { Some(Due { at: now + REPEAT_INTERVAL, occasion: 0 }) } else { None };
+            entries.push(Entry { id, due: repeat });
+            notices.push(Notice { occasion: notice.occasion + occasion, ..notice });
         }
 
         // A notice that is still due is waiting in the queue.
@@ -133,29 +152,18 @@ impl EventScheduler {
             self.entries.insert(service.clone(), entries.into());
         }
     }
+}
 
-    /// Whether a due notice may be recorded now. Otherwise its Service joins the queue.
-    /// A paced notice uses up the `turn`, and delays the next one by [`MIN_INTERVAL`].
-    fn admit(&mut self, now: Instant, verdict: &ServiceVerdict, notice: &Notice, turn: &mut Turn) -> bool {
-        // Only a notice without a term may come from every node.
-        if notice.occasion != 0 || notice.reason == REFUSED {
-            return true;
-        }
-        if *turn == Turn::Queued {
-            self.waiting.insert(verdict.age());
-            return false;
-        }
-        *turn = Turn::Queued;
-        self.paced_until = Some(now + MIN_INTERVAL);
-        true
-    }
+/// Whether a notice may come from every node. One with a term has a single author, and errors are not delayed.
+fn is_paced(notice: &Notice) -> bool {
+    notice.occasion == 0 && notice.reason != REFUSED
 }
 
 /// Whether a Service may record one of the notices that are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     /// It has left the queue, and may record one.
-    First,
+    Granted,
     /// It has to wait in the queue.
     Queued,
 }
@@ -169,6 +177,7 @@ fn first_due(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<
         // Other nodes have already reported a Service that they announced before this node started.
         SERVED if observed_in.is_none() && notice.occasion == 0 => None,
         SERVED => Some(Due { at: now, occasion: minute }),
+        // The remaining reasons are warnings about a state that may be transient.
         _ => Some(Due { at: now + WARNING_DELAY, occasion: minute }),
     }
 }

@@ -9,8 +9,10 @@ use crate::controller::index::Index;
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::host::net::Allowed;
 
+/// The accepted ports of each address. An address without any is not filtered.
 #[derive(Debug, Default)]
 pub(super) struct OpenPorts {
+    /// The inputs of the last update.
     desired: DesiredServices,
     bound: Set<Vip>,
     /// The Services that this node may serve at each address.
@@ -43,6 +45,7 @@ impl OpenPorts {
         }
     }
 
+    /// Replaces the accepted ports of one address.
     fn update_address(&mut self, address: IpAddr) {
         let verdicts = self.by_address.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
         let ports = verdicts.clone().flat_map(|verdict| &verdict.request.ports);

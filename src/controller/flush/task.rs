@@ -10,23 +10,23 @@ use super::Flush;
 use crate::base::clock::now;
 use crate::controller::annotations::Ports;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
-use crate::controller::needs::{Holder, Needs, Target};
-use crate::controller::ownership::{Location, Ownership};
+use crate::controller::locator::{Location, Locator};
+use crate::controller::needs::{FlushNeed, Holder, Needs};
 use crate::host::net::conntrack::{self, Flow};
 
 /// Runs until the process exits.
-pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: Reporter) -> io::Result<()> {
-    let mut needs = ownership.needs().await;
+pub(in crate::controller) async fn run(mut locator: Locator, mut reporter: Reporter) -> io::Result<()> {
+    let mut needs = locator.needs().await;
     // The addresses that have not left this node since they were flushed. A restart is no takeover.
-    let mut flushed = held_by(ownership.node(), &needs);
+    let mut flushed = held_by(locator.node(), &needs);
     loop {
-        let locations = ownership.locate(needs.flushes.iter().map(|(target, _)| target));
+        let locations = locator.locate(needs.flushes.iter().map(|need| &need.target));
         // An address that is announced nowhere has not moved to another node, so its return is no takeover either.
         flushed.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
 
         let mut due = needs.flushes.clone();
-        due.retain(|(target, _)| locations.get(&target.address) == Some(&Location::Here));
-        due.retain(|(target, _)| !flushed.contains(&target.address));
+        due.retain(|need| locations.get(&need.target.address) == Some(&Location::Here));
+        due.retain(|need| !flushed.contains(&need.target.address));
 
         let mut problems = Vec::new();
         if !due.is_empty() {
@@ -35,11 +35,11 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
                 tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow)));
             match deletion.await? {
                 Ok(count) => {
-                    flushed.extend(due.iter().map(|(target, _)| target.address));
-                    reporter.flushed(count);
+                    flushed.extend(due.iter().map(|need| need.target.address));
+                    reporter.record_flush(count);
                 }
                 Err(error) => {
-                    for (target, _) in &due {
+                    for FlushNeed { target, .. } in &due {
                         problems.push(Problem::failure(&target.service, &error));
                     }
                 }
@@ -48,20 +48,20 @@ pub(in crate::controller) async fn run(mut ownership: Ownership, mut reporter: R
 
         let retry_at = if problems.is_empty() { None } else { Some(now() + RETRY_INTERVAL) };
         reporter.set_problems(Feature::Flush, problems);
-        ownership.changed(retry_at).await;
-        needs = ownership.needs().await;
+        locator.changed(retry_at).await;
+        needs = locator.needs().await;
     }
 }
 
 /// The addresses to flush whose Service names this node as their owner.
 fn held_by(node: &str, needs: &Needs) -> BTreeSet<IpAddr> {
     let holder = Holder::Elected(Some(node.to_owned()));
-    let held = needs.flushes.iter().filter(|(target, _)| target.holder == holder);
-    held.map(|(target, _)| target.address).collect()
+    let held = needs.flushes.iter().filter(|need| need.target.holder == holder);
+    held.map(|need| need.target.address).collect()
 }
 
-fn is_stale(flushes: &[(Target, Flush)], flow: &Flow) -> bool {
-    flushes.iter().any(|(target, flush)| flush.selects(target.address, flow))
+fn is_stale(flushes: &[FlushNeed], flow: &Flow) -> bool {
+    flushes.iter().any(|need| need.flush.selects(need.target.address, flow))
 }
 
 impl Flush {

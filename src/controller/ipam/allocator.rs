@@ -1,8 +1,12 @@
 //! Allocates pool addresses to Services. Only the lease holder allocates, so no address is assigned twice.
+//!
+//! The [`Ledger`] decides which Service gets which address, and a [`Recording`] writes that to the Service. The watch
+//! may not show the last writes of the previous holder, so each term begins with a list of all Services from the API.
+
+mod events;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
@@ -19,10 +23,9 @@ use crate::base::keyed::Map;
 use crate::base::time::{Instant, LogThrottle, Until};
 use crate::base::vip::{Facts, Grant, Nodes, ObjectName, Tenure};
 use crate::controller::request::pooled;
-use crate::controller::status::REQUEST_TIMEOUT;
+use crate::controller::service_api::REQUEST_TIMEOUT;
 use crate::controller::writer::ServiceWriter;
-use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, ServiceVerdict, object, read};
-use crate::integrations::kube::events::Notice;
+use crate::controller::{DesiredServices, Service, ServiceObject, ServiceRequest, object, read};
 use crate::integrations::kube::follow::list_all;
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::election::record::RESUMED;
@@ -51,71 +54,100 @@ pub(crate) struct Allocator {
     pub(crate) refused: BTreeMap<ObjectName, String>,
 }
 
+/// What the allocator keeps between rounds.
+struct AllocatorState {
+    route: Route,
+    ledger: Ledger,
+    /// `None` until they are known.
+    pools: Option<Pools>,
+    /// This node's term, if it holds the lease.
+    term: Option<u64>,
+    /// Whether this process has held the lease before.
+    has_led: bool,
+    /// When the predecessor's last write has completed.
+    ready_at: Instant,
+    /// The term in which the Services were last listed.
+    listed_in_term: Option<u64>,
+}
+
 impl Allocator {
     /// Assigns addresses for as long as the process runs, while this node holds the lease.
     ///
     /// # Errors
     /// If a timer cannot be created.
     pub(crate) async fn run(mut self) -> io::Result<()> {
-        let mut route = self.writer.api.route("addresses for Services");
         let mut timer = Timer::new()?;
         let nodes = Nodes::Holder(self.lease.clone());
-        let mut ledger = Ledger::default();
-        let mut logged = LogThrottle::default();
-        let mut last_term = None;
-        let mut ready_at = now();
-        let mut has_led = false;
-        // The watch may not show a predecessor's last writes, so the Services are listed once in each term.
-        let mut listed_in_term = None;
+        let mut state = AllocatorState {
+            route: self.writer.api.route("addresses for Services"),
+            ledger: Ledger::default(),
+            pools: self.source.get_and_update(),
+            term: None,
+            has_led: false,
+            ready_at: now(),
+            listed_in_term: None,
+        };
+        let mut log_throttle = LogThrottle::default();
         let mut verdicts = Map::new();
-        let mut pools = self.source.get_and_update();
         loop {
             let term = entitled_term(&self.writer.facts.get(), &nodes);
-            if last_term != term {
-                last_term = term;
-                ledger.retry_all();
-                ready_at = now() + TAKEOVER_DELAY;
-                if !has_led && self.is_first_holder(&mut route, &nodes).await {
-                    ready_at = now();
-                }
-                has_led = true;
+            if term != state.term {
+                self.change_term(&mut state, term, &nodes).await;
             }
 
             let desired = self.writer.desired.get_and_update();
             self.forget_refusals(&desired, &verdicts);
             verdicts = desired.verdicts.clone();
-            ledger.update(now(), &desired);
+            state.ledger.update(now(), &desired);
 
-            let mut outcome = Ok(());
-            if let Some(term) = term
-                && ledger.has_due()
-            {
-                if listed_in_term != Some(term) {
-                    sleep_until(ready_at).await;
-                    outcome = self.list_reservations(&mut route, &mut ledger).await;
-                    ledger.update(now(), &desired);
-                }
-                // The pools may have changed meanwhile.
-                self.update_pools(&mut pools, &mut ledger);
-                if outcome.is_ok()
-                    && let Some(pools) = &pools
-                {
-                    listed_in_term = Some(term);
-                    outcome = self.assign(&mut route, term, pools, &mut ledger).await;
-                }
-            }
-
+            let outcome = match term {
+                Some(term) if state.ledger.has_due() => self.run_round(&mut state, term, &desired).await,
+                Some(_) | None => Ok(()),
+            };
             let wake_at = match outcome {
-                Ok(()) => ledger.next_expiry(),
-                Err(error) => Some(retry_time(&error, &mut logged)),
+                Ok(()) => state.ledger.next_expiry(),
+                Err(error) => Some(retry_time(&error, &mut log_throttle)),
             };
             tokio::select! {
                 Ok(()) = self.writer.desired.changed() => {}
                 Ok(_) = self.writer.facts.wait_for(|facts| entitled_term(facts, &nodes) != term) => {}
-                Ok(()) = self.source.changed() => self.update_pools(&mut pools, &mut ledger),
+                Ok(()) = self.source.changed() => self.update_pools(&mut state.pools, &mut state.ledger),
                 () = timer.until(wake_at) => {}
             }
         }
+    }
+
+    /// Follows the gain or the loss of the lease.
+    async fn change_term(&self, state: &mut AllocatorState, term: Option<u64>, nodes: &Nodes) {
+        state.term = term;
+        state.ledger.retry_all();
+        state.ready_at = now() + TAKEOVER_DELAY;
+        if !state.has_led && self.is_first_holder(&mut state.route, nodes).await {
+            state.ready_at = now();
+        }
+        state.has_led = true;
+    }
+
+    /// Serves the Services that are due. The first round of a term waits for the predecessor, and lists its writes.
+    async fn run_round(
+        &mut self,
+        state: &mut AllocatorState,
+        term: u64,
+        desired: &DesiredServices,
+    ) -> Result<(), CallError> {
+        let mut listing = Ok(());
+        if state.listed_in_term != Some(term) {
+            sleep_until(state.ready_at).await;
+            listing = self.list_reservations(&mut state.route, &mut state.ledger).await;
+            state.ledger.update(now(), desired);
+        }
+        // The pools may have changed meanwhile.
+        self.update_pools(&mut state.pools, &mut state.ledger);
+        listing?;
+
+        let Some(pools) = &state.pools else { return Ok(()) };
+        state.listed_in_term = Some(term);
+        self.assign(&mut state.route, term, pools, &mut state.ledger).await
     }
 
     /// Reads the pools. If they have changed, every waiting Service is tried again.
@@ -142,18 +174,10 @@ impl Allocator {
             }
         });
         let Ok(lease) = lease.await else { return false };
+        // Resuming a Lease after a crash counts no transition, but the previous process may have been writing.
         let is_resumed = lease.metadata.annotations.is_some_and(|all| all.contains_key(RESUMED));
         let has_no_transitions = lease.spec.is_some_and(|spec| spec.lease_transitions.unwrap_or_default() == 0);
         !is_resumed && has_no_transitions
-    }
-
-    /// Forgets the errors of the Services that have stopped waiting since the `earlier` verdicts.
-    fn forget_refusals(&mut self, desired: &DesiredServices, earlier: &Map<ObjectName, Arc<ServiceVerdict>>) {
-        for change in desired.verdicts.changes_since(earlier) {
-            if change.new.is_none_or(|verdict| !verdict.needs_address) {
-                self.refused.remove(change.key);
-            }
-        }
     }
 
     /// Writes the missing and outdated allocations. A Service whose write fails stays due.
@@ -169,7 +193,7 @@ impl Allocator {
             let next = match ledger.next_write(pools, &verdict) {
                 Ok(next) => next,
                 Err(error) => {
-                    self.refuse(&verdict, error.to_string());
+                    self.report_refusal(&verdict, error.to_string());
                     None
                 }
             };
@@ -190,11 +214,12 @@ impl Allocator {
             let is_written = matches!(written, Ok(true));
             if is_written {
                 ledger.store(uid, allocation.addresses.clone());
-                self.report(&verdict, &allocation);
+                self.report_allocation(&verdict, &allocation);
             }
 
             // A write that was not rejected may have been applied.
-            if !matches!(written, Err(CallError::Answer(_) | CallError::Denied(_))) {
+            let is_rejected = matches!(written, Err(CallError::Answer(_) | CallError::Denied(_)));
+            if !is_rejected {
                 ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
             }
             match written {
@@ -220,40 +245,6 @@ impl Allocator {
         Some(remaining.min(WRITE_TIMEOUT))
     }
 
-    /// Reports the addresses that are new to the Service.
-    fn report(&self, verdict: &ServiceVerdict, allocation: &Allocation) {
-        let new = allocation.addresses.iter().filter(|address| !verdict.assigned().contains(address));
-        let names = new.map(ToString::to_string).collect::<Vec<_>>().join(",");
-        if !names.is_empty() {
-            tracing::info!(
-                service = %verdict.name,
-                addresses = names,
-                event = "ip_allocated",
-                "allocated addresses from the pool"
-            );
-            let text = format!("allocated {names} from the pool");
-            self.writer.notice(Notice::normal(verdict.subject(), "AddressAssigned", text));
-            self.report_pool_warnings(verdict);
-        }
-    }
-
-    /// Reports an allocation error once.
-    fn refuse(&mut self, verdict: &ServiceVerdict, why: String) {
-        if self.refused.get(&verdict.name) != Some(&why) {
-            self.refused.insert(verdict.name.clone(), why.clone());
-            self.writer.notice(Notice::warning(verdict.subject(), "NoAddress", why));
-            self.report_pool_warnings(verdict);
-        }
-    }
-
-    /// Reports the errors in the pool ConfigMap to a Service whose allocation they may have affected.
-    fn report_pool_warnings(&self, verdict: &ServiceVerdict) {
-        let PoolSource::ConfigMap(pool) = &self.source else { return };
-        for warning in pool.get().warnings() {
-            self.writer.notice(Notice::warning(verdict.subject(), "Refused", warning));
-        }
-    }
-
     /// Lists the existing allocations from the API, because the watch may lag.
     async fn list_reservations(&self, route: &mut Route, ledger: &mut Ledger) -> Result<(), CallError> {
         let listed = list_all::<Service>(route, REQUEST_TIMEOUT, |client| match &self.config.namespace {
@@ -263,16 +254,17 @@ impl Allocator {
         let objects = listed.await?.into_iter().map(object);
         ledger.forget_writes();
         for service in objects {
-            let Some(wanted) = self.read(&service).filter(|wanted| !wanted.addresses.is_empty()) else { continue };
+            let Some(request) = self.read(&service).filter(|request| !request.addresses.is_empty()) else { continue };
             if let Some(record) = Record::of(&service) {
                 ledger.store(&service.uid, record.addresses);
             }
-            let allocation = Allocation { addresses: wanted.addresses, interface: None };
+            let allocation = Allocation { addresses: request.addresses, interface: None };
             ledger.reserve(now(), &service.uid, Reservation { allocation, is_written: true, made_for: None });
         }
         Ok(())
     }
 
+    /// Parses a listed Service by the rules of the pool source.
     fn read(&self, object: &ServiceObject) -> Option<ServiceRequest> {
         match self.source {
             PoolSource::ConfigMap(_) => read(object, &self.config),
@@ -282,9 +274,9 @@ impl Allocator {
 }
 
 /// Logs a failed round, and returns when the next one is due.
-fn retry_time(error: &CallError, logged: &mut LogThrottle) -> Instant {
+fn retry_time(error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
     // A conflict means only that the Service has changed.
-    if *error != CallError::Answer(Rejection::Conflict) && logged.should_log(now(), &error.to_string()) {
+    if *error != CallError::Answer(Rejection::Conflict) && log_throttle.should_log(now(), &error.to_string()) {
         tracing::warn!(
             reason = %error,
             event = "ip_allocation_failed",

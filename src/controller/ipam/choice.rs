@@ -1,6 +1,7 @@
-//! Chooses the addresses of a Service from named pools. Performs no I/O.
+//! Chooses the addresses of a Service from MetalLB's IPAddressPools. Performs no I/O.
 //!
-//! A Service keeps its addresses until its owner asks for others. No edit of the pools renumbers it.
+//! A Service keeps its addresses until its owner asks for others. No edit of the pools renumbers it. An IP family is a
+//! `bool` here, as in [`ServiceRequest::families`]: `true` stands for IPv6.
 
 use std::net::IpAddr;
 
@@ -71,6 +72,7 @@ impl Applicant<'_> {
 /// The addresses that are in use.
 pub(super) struct Occupancy<'a> {
     pub(super) taken: &'a AddressUsers,
+    /// Looks up the `allow-shared-ip` annotation of a user of an address.
     pub(super) sharing_key: &'a dyn Fn(&ServiceRequest) -> Option<&'a str>,
 }
 
@@ -86,6 +88,7 @@ impl Occupancy<'_> {
         others.all(|other| self.may_share(applicant, other))
     }
 
+    /// Services share an address only if both ask for it with the same key.
     fn may_share(&self, applicant: Applicant<'_>, other: &ServiceRequest) -> bool {
         let Some(key) = applicant.pool_request.sharing_key.as_deref() else { return false };
         (self.sharing_key)(other) == Some(key) && applicant.request.can_share_with(other)
@@ -100,22 +103,26 @@ impl Occupancy<'_> {
 }
 
 /// The addresses that a Service should have.
-pub(super) fn choose(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Result<Vec<IpAddr>, PoolError> {
+pub(super) fn choose(
+    model: &Model,
+    applicant: Applicant<'_>,
+    occupancy: &Occupancy<'_>,
+) -> Result<Vec<IpAddr>, PoolError> {
     let mut kept = applicant.request.addresses.clone();
-    kept.retain(|address| !used.is_lost(applicant, *address));
-    let stays = !kept.is_empty() && !applicant.requests_other_pool(model);
+    kept.retain(|address| !occupancy.is_lost(applicant, *address));
+    let keeps_pool = !kept.is_empty() && !applicant.requests_other_pool(model);
 
     match &applicant.pool_request.addresses {
         RequestedAddresses::Invalid => Ok(applicant.request.ingress.clone()),
         RequestedAddresses::Exactly(requested) => {
-            if stays && kept.len() == requested.len() && applicant.has_exactly(requested) {
+            if keeps_pool && kept.len() == requested.len() && applicant.has_exactly(requested) {
                 return Ok(kept);
             }
-            check_request(model, applicant, used, requested, &kept)?;
+            check_request(model, applicant, occupancy, requested, &kept)?;
             Ok(requested.clone())
         }
-        RequestedAddresses::Any if stays => Ok(add_missing_families(model, applicant, used, kept)),
-        RequestedAddresses::Any => allocate(model, applicant, used),
+        RequestedAddresses::Any if keeps_pool => Ok(add_missing_families(model, applicant, occupancy, kept)),
+        RequestedAddresses::Any => allocate(model, applicant, occupancy),
     }
 }
 
@@ -123,7 +130,7 @@ pub(super) fn choose(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'
 fn check_request(
     model: &Model,
     applicant: Applicant<'_>,
-    used: &Occupancy<'_>,
+    occupancy: &Occupancy<'_>,
     requested: &[IpAddr],
     kept: &[IpAddr],
 ) -> Result<(), PoolError> {
@@ -140,7 +147,7 @@ fn check_request(
     check_admission(pool, applicant)?;
 
     let mut new = requested.iter().filter(|address| !kept.contains(address));
-    match new.find(|address| !used.is_available(applicant, **address)) {
+    match new.find(|address| !occupancy.is_available(applicant, **address)) {
         Some(address) => Err(PoolError::InUse { address: *address }),
         None => Ok(()),
     }
@@ -157,7 +164,7 @@ fn check_admission(pool: &AddressPool, applicant: Applicant<'_>) -> Result<(), P
 fn add_missing_families(
     model: &Model,
     applicant: Applicant<'_>,
-    used: &Occupancy<'_>,
+    occupancy: &Occupancy<'_>,
     mut kept: Vec<IpAddr>,
 ) -> Vec<IpAddr> {
     let Some(pool) = kept.first().and_then(|address| model.pool_of(*address)) else { return kept };
@@ -166,19 +173,20 @@ fn add_missing_families(
     }
     for &is_v6 in applicant.families() {
         if kept.iter().all(|address| address.is_ipv6() != is_v6) {
-            kept.extend(pool.find(is_v6, |address| used.is_available(applicant, address)));
+            kept.extend(pool.find(is_v6, |address| occupancy.is_available(applicant, address)));
         }
     }
     kept
 }
 
 /// New addresses, from the requested pool or else from the first that has any.
-fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Result<Vec<IpAddr>, PoolError> {
+fn allocate(model: &Model, applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> Result<Vec<IpAddr>, PoolError> {
     if let Some(name) = &applicant.pool_request.pool {
         let pool = model.pools.iter().find(|pool| pool.name == *name);
         let pool = pool.ok_or_else(|| PoolError::Unknown { named: name.to_string() })?;
         check_admission(pool, applicant)?;
-        return allocate_from(&[pool], applicant, used).ok_or_else(|| exhaustion_error(&[pool], applicant, used));
+        return allocate_from(&[pool], applicant, occupancy)
+            .ok_or_else(|| exhaustion_error(&[pool], applicant, occupancy));
     }
 
     let mut candidates: Vec<&AddressPool> = model.pools.iter().filter(|pool| pool.auto_assign).collect();
@@ -187,15 +195,17 @@ fn allocate(model: &Model, applicant: Applicant<'_>, used: &Occupancy<'_>) -> Re
     candidates.sort_by_key(|pool| rank(pool));
 
     // Unscoped pools are tried only if no scoped pool has an acceptable address, even of a single family.
-    let mut tiers = candidates.chunk_by(|one, other| one.scope.is_some() == other.scope.is_some());
-    let allocated = tiers.find_map(|tier| allocate_from(tier, applicant, used));
-    allocated.ok_or_else(|| exhaustion_error(&candidates, applicant, used))
+    let mut tiers = candidates.chunk_by(|first, second| first.scope.is_some() == second.scope.is_some());
+    let allocated = tiers.find_map(|tier| allocate_from(tier, applicant, occupancy));
+    allocated.ok_or_else(|| exhaustion_error(&candidates, applicant, occupancy))
 }
 
 /// The order in which pools are tried.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
+    /// The pool admits only some Services, and has a priority. The lowest comes first.
     Priority(u32),
+    /// The pool admits only some Services.
     Scoped,
     Unscoped,
 }
@@ -209,7 +219,7 @@ fn rank(pool: &AddressPool) -> Rank {
 
 /// All addresses of a Service come from one pool. One with both families is preferred, then one with the primary
 /// family.
-fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
+fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
     let families = applicant.families();
     let mut acceptable = vec![families];
     if applicant.request.one_is_enough && families.len() > 1 {
@@ -218,7 +228,7 @@ fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupa
 
     for families in acceptable {
         for pool in pools {
-            if let Some(mut addresses) = find_for_each_family(pool, families, applicant, used) {
+            if let Some(mut addresses) = find_for_each_family(pool, families, applicant, occupancy) {
                 // IPv4 comes first.
                 addresses.sort_unstable();
                 return Some(addresses);
@@ -233,18 +243,18 @@ fn find_for_each_family(
     pool: &AddressPool,
     families: &[bool],
     applicant: Applicant<'_>,
-    used: &Occupancy<'_>,
+    occupancy: &Occupancy<'_>,
 ) -> Option<Vec<IpAddr>> {
     let mut addresses = Vec::new();
     for &is_v6 in families {
-        let address = pool.find(is_v6, |address| used.is_available(applicant, address))?;
+        let address = pool.find(is_v6, |address| occupancy.is_available(applicant, address))?;
         addresses.push(address);
     }
     Some(addresses)
 }
 
 /// Why none of `pools` has addresses for a Service.
-fn exhaustion_error(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occupancy<'_>) -> PoolError {
+fn exhaustion_error(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> PoolError {
     let Some(pool) = pools.first() else { return PoolError::NoCandidate };
     let key = pool.name.to_string();
     for &is_v6 in applicant.families() {
@@ -252,7 +262,7 @@ fn exhaustion_error(pools: &[&AddressPool], applicant: Applicant<'_>, used: &Occ
         if !pool.has_family(is_v6) {
             return PoolError::NoRange { key, family };
         }
-        if pool.find(is_v6, |address| used.is_available(applicant, address)).is_none() {
+        if pool.find(is_v6, |address| occupancy.is_available(applicant, address)).is_none() {
             return PoolError::NoFreeAddress { key, family };
         }
     }

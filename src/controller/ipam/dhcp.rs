@@ -1,31 +1,23 @@
 //! Leases Service addresses by DHCP and records them in annotations. The node that allocates Service addresses
 //! maintains the leases. Without such a node, all nodes maintain them under the same client identity.
+//!
+//! This file starts and stops one [`lease`] task for each Service and IP family.
+
+mod lease;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
 
-use crate::base::clock::{now, sleep_until};
+use self::lease::{LeaseSpec, maintain_lease};
 use crate::base::keyed::Map;
 use crate::base::vip::{Interface, Nodes, ObjectName};
-use crate::controller::request::LEASED;
-use crate::controller::status::{Part, REQUEST_TIMEOUT, revise};
 use crate::controller::writer::ServiceWriter;
 use crate::controller::{DhcpRequest, ServiceVerdict};
-use crate::integrations::kube::events::{Notice, Subject};
-use crate::integrations::kube::{CallError, Rejection, Route};
-use crate::protocols::dhcp::DhcpClient;
-
-/// The retry delays after a failed Service update and after an update conflict.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Gives all nodes time to unbind an address before its lease is released.
-const RELEASE_DELAY: Duration = Duration::from_secs(10);
+use crate::integrations::kube::events::Subject;
 
 /// Maintains the DHCP leases of Services.
 #[derive(Debug)]
@@ -36,17 +28,6 @@ pub(crate) struct DhcpLeaser {
     pub(crate) interface: Arc<str>,
     /// Updates Services and records Events.
     pub(crate) writer: ServiceWriter,
-}
-
-/// The parameters of one lease.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct LeaseSpec {
-    service: ObjectName,
-    uid: String,
-    is_v6: bool,
-    host: String,
-    mac: Option<[u8; 6]>,
-    interface: Arc<str>,
 }
 
 /// What the task of a lease starts with. A change of it does not replace the task.
@@ -80,12 +61,12 @@ impl DhcpLeaser {
         let mut tasks: BTreeMap<LeaseSpec, LeaseTask> = BTreeMap::new();
         let mut terms = self.writer.watch_terms();
         let mut verdicts = Map::new();
-        let mut clients = BTreeMap::new();
-        // Whether `tasks` may differ from the leases that `clients` request.
+        let mut requesters = BTreeMap::new();
+        // Whether `tasks` may differ from the leases that `requesters` request.
         let mut is_stale = true;
         loop {
             let desired = self.writer.desired.get_and_update();
-            is_stale |= update_clients(&mut clients, &desired.verdicts, &verdicts);
+            is_stale |= update_requesters(&mut requesters, &desired.verdicts, &verdicts);
             verdicts = desired.verdicts.clone();
 
             if !terms.current().contains_key(&self.nodes) {
@@ -95,7 +76,7 @@ impl DhcpLeaser {
                 }
                 is_stale = true;
             } else if is_stale && !desired.is_incomplete {
-                self.update_tasks(&mut tasks, &clients);
+                self.update_tasks(&mut tasks, &requesters);
                 is_stale = false;
             }
 
@@ -111,10 +92,10 @@ impl DhcpLeaser {
     fn update_tasks(
         &self,
         tasks: &mut BTreeMap<LeaseSpec, LeaseTask>,
-        clients: &BTreeMap<ObjectName, Arc<ServiceVerdict>>,
+        requesters: &BTreeMap<ObjectName, Arc<ServiceVerdict>>,
     ) {
         let mut missing = BTreeMap::new();
-        for verdict in clients.values() {
+        for verdict in requesters.values() {
             for request in &verdict.request.by_dhcp {
                 let start = LeaseStart { known: request.known, subject: verdict.subject() };
                 missing.insert(self.spec(verdict, request), start);
@@ -161,122 +142,24 @@ impl DhcpLeaser {
 
 type Verdicts = Map<ObjectName, Arc<ServiceVerdict>>;
 
-/// Keeps `clients` to the Services that request DHCP. Returns whether one of them differs from its `earlier` verdict.
-fn update_clients(
-    clients: &mut BTreeMap<ObjectName, Arc<ServiceVerdict>>,
+/// Keeps `requesters` to the Services that request DHCP. Returns whether one of them differs from its `earlier`
+/// verdict.
+fn update_requesters(
+    requesters: &mut BTreeMap<ObjectName, Arc<ServiceVerdict>>,
     current: &Verdicts,
     earlier: &Verdicts,
 ) -> bool {
     let mut is_changed = false;
     for change in current.changes_since(earlier) {
-        if clients.remove(change.key).is_some() {
+        if requesters.remove(change.key).is_some() {
             is_changed = true;
         }
         if let Some(verdict) = change.new
             && !verdict.request.by_dhcp.is_empty()
         {
-            clients.insert(change.key.clone(), verdict.clone());
+            requesters.insert(change.key.clone(), verdict.clone());
             is_changed = true;
         }
     }
     is_changed
-}
-
-/// Maintains one lease until the sender of `removed` is dropped, then releases it.
-async fn maintain_lease(
-    spec: LeaseSpec,
-    known: Option<IpAddr>,
-    writer: ServiceWriter,
-    subject: Subject,
-    mut removed: oneshot::Receiver<()>,
-) {
-    let mut route = writer.api.route("DHCP address allocation");
-    // The UID distinguishes Services of the same name in other clusters on this LAN.
-    let name = format!("{} {}", spec.service, spec.uid);
-    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
-    let mut dhcp_client = dhcp_client.with_mac(spec.mac);
-    let mut last_error = None;
-    loop {
-        let mut retry_delay = None;
-        match dhcp_client.ensure_recorded_lease(|| recorded(&writer, &spec)).await {
-            Ok(address) => match write(&mut route, &spec, Some(address)).await {
-                Ok(is_changed) => {
-                    last_error = None;
-                    if is_changed {
-                        report_assignment(&writer, &spec, &subject, address);
-                    }
-                }
-                Err(error) => retry_delay = Some(write_retry_delay(&spec, address, &error)),
-            },
-            Err(error) => {
-                if error.revokes_address() {
-                    let _ = write(&mut route, &spec, None).await;
-                }
-                let text = format!("Failed to obtain or renew the DHCP lease: {error}");
-                if last_error.as_ref() != Some(&text) {
-                    writer.notice(Notice::warning(subject.clone(), "NoAddress", text.clone()));
-                    last_error = Some(text);
-                }
-            }
-        }
-
-        tokio::select! {
-            () = sleep_until(now() + retry_delay.unwrap_or_else(|| dhcp_client.next_attempt_in())) => {}
-            _ = &mut removed => break,
-        }
-    }
-
-    // If the Service still exists, it no longer requests DHCP.
-    let _ = write(&mut route, &spec, None).await;
-    sleep(RELEASE_DELAY).await;
-    dhcp_client.release().await;
-}
-
-fn report_assignment(writer: &ServiceWriter, spec: &LeaseSpec, subject: &Subject, address: IpAddr) {
-    tracing::info!(
-        service = %spec.service,
-        vip = %address,
-        event = "dhcp_assigned",
-        "assigned a DHCP address to the Service"
-    );
-    let text = format!("Assigned {address} from DHCP");
-    writer.notice(Notice::normal(subject.clone(), "AddressAssigned", text));
-}
-
-/// Logs a failed write unless it was a conflict, and returns the delay before the next one.
-fn write_retry_delay(spec: &LeaseSpec, address: IpAddr, error: &CallError) -> Duration {
-    if *error == CallError::Answer(Rejection::Conflict) {
-        return CONFLICT_RETRY_INTERVAL;
-    }
-    tracing::warn!(
-        service = %spec.service,
-        vip = %address,
-        reason = %error,
-        event = "dhcp_write_failed",
-        "failed to record the DHCP address in the Service; retrying"
-    );
-    RETRY_INTERVAL
-}
-
-/// The address in the Service's annotations, which another node may have written.
-fn recorded(writer: &ServiceWriter, spec: &LeaseSpec) -> Option<IpAddr> {
-    let desired = writer.desired.get();
-    let verdict = desired.verdicts.get(&spec.service).filter(|verdict| verdict.request.uid == spec.uid)?;
-    verdict.request.by_dhcp.iter().find(|family| family.is_v6 == spec.is_v6)?.known
-}
-
-/// Sets or removes the address annotation. Returns whether it changed.
-async fn write(route: &mut Route, spec: &LeaseSpec, address: Option<IpAddr>) -> Result<bool, CallError> {
-    let [v4, v6] = LEASED;
-    let key = if spec.is_v6 { v6 } else { v4 };
-    let text = address.map(|address| address.to_string());
-    revise(route, REQUEST_TIMEOUT, &spec.service, &spec.uid, Part::Object, move |service| {
-        let annotations = service.metadata.annotations.get_or_insert_default();
-        let before = match &text {
-            Some(text) => annotations.insert(key.to_owned(), text.clone()),
-            None => annotations.remove(key),
-        };
-        before != text
-    })
-    .await
 }

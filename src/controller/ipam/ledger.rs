@@ -1,4 +1,10 @@
 //! What the allocator knows about the use of addresses, and which Services it has to serve. Performs no I/O.
+//!
+//! An address is *taken* if a Service has it, if reconciliation excludes it, if another host was found to use it, or if
+//! it has a [`Reservation`]. A reservation covers the time from the write of an allocation until the watch shows it.
+//!
+//! A Service that needs an allocation is *waiting*. It is also *due* until an attempt leaves nothing to do, and again
+//! when it changes or an address becomes available. An exhausted pool thus costs nothing while other Services change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -44,18 +50,23 @@ impl Reservation {
     }
 }
 
+/// Follows the Services and the writes of the allocator. See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
+    /// The Services as of the last update.
     desired: DesiredServices,
     /// The name of each Service by its UID.
     names: BTreeMap<String, ObjectName>,
+    /// The Services that have each address.
     users: Index<IpAddr>,
     /// By Service UID.
     reservations: BTreeMap<String, Reservation>,
+    /// When each reservation expires, by Service UID.
     reservation_ends: Schedule<String>,
     /// The UIDs of the Services that have reserved each address.
     reserved_by: BTreeMap<IpAddr, BTreeSet<String>>,
-    /// The stored addresses by Service UID. They spare a request for each Service that still lacks its second family.
+    /// The addresses in the annotation of each waiting Service, by UID. One that still lacks its second family would
+    /// otherwise be written again with the same addresses.
     stored: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses that other hosts use, each with the time when it may be tried again.
     occupied: Schedule<IpAddr>,
@@ -97,7 +108,7 @@ impl Ledger {
             self.dirty_addresses.insert(address);
         }
         for uid in std::mem::take(&mut self.dirty_uids) {
-            self.check_service(&uid);
+            self.forget_observed_writes(&uid);
         }
 
         for address in std::mem::take(&mut self.dirty_addresses) {
@@ -134,6 +145,7 @@ impl Ledger {
     fn note_change(&mut self, now: Instant, verdict: &ServiceVerdict) {
         self.dirty_uids.insert(verdict.request.uid.clone());
         self.dirty_addresses.extend(verdict.assigned());
+        // A Service with addresses in its annotation needs another one if a host on the LAN uses one of them.
         if verdict.needs_address && verdict.request.origin == Origin::Words {
             for address in verdict.request.addresses.iter().filter(|address| !verdict.addresses.contains(address)) {
                 self.occupied.insert(*address, now + OCCUPIED_TTL);
@@ -148,7 +160,7 @@ impl Ledger {
     }
 
     /// Forgets the writes to a Service that the watch shows by now.
-    fn check_service(&mut self, uid: &String) {
+    fn forget_observed_writes(&mut self, uid: &String) {
         let verdict = self.verdict_of(uid).cloned();
         if verdict.as_ref().is_none_or(|verdict| !verdict.needs_address) {
             self.stored.remove(uid);
@@ -156,9 +168,9 @@ impl Ledger {
         let Some(verdict) = verdict else { return };
 
         // A DHCP pool allocates the unspecified address, which the watch shows as a DHCP request.
-        let wanted = &verdict.request;
+        let request = &verdict.request;
         let is_shown = |address: &IpAddr| {
-            wanted.addresses.contains(address) || (address.is_unspecified() && !wanted.by_dhcp.is_empty())
+            request.addresses.contains(address) || (address.is_unspecified() && !request.by_dhcp.is_empty())
         };
         let Some(reservation) = self.reservations.get(uid) else { return };
         if reservation.allocation.addresses.iter().all(is_shown) {
@@ -172,7 +184,8 @@ impl Ledger {
         uids.map(|uid| self.reservations.get(uid)?.request()).collect()
     }
 
-    /// Returns whether the address may now suit a Service that it did not suit before.
+    /// Updates the entry of an address in `taken`. Returns whether it may now suit a Service that it did not suit
+    /// before.
     fn update_taken(&mut self, address: IpAddr) -> bool {
         let requests = self.reserving_requests(address);
         let is_exclusive =
@@ -208,6 +221,7 @@ impl Ledger {
         self.dirty_uids.insert(uid.clone());
     }
 
+    /// Ends the reservation of the Service with this UID.
     fn release(&mut self, uid: &String) {
         self.reservation_ends.remove(uid);
         // The reservation kept its Service from another allocation.
@@ -221,9 +235,9 @@ impl Ledger {
         let Some(reservation) = self.reservations.remove(uid) else { return };
         for address in reservation.allocation.addresses {
             self.dirty_addresses.insert(address);
-            let holders = self.reserved_by.entry(address).or_default();
-            holders.remove(uid);
-            if holders.is_empty() {
+            let uids = self.reserved_by.entry(address).or_default();
+            uids.remove(uid);
+            if uids.is_empty() {
                 self.reserved_by.remove(&address);
             }
         }
@@ -305,12 +319,12 @@ impl Ledger {
     }
 
     fn allocate_from_config_map(&self, pool: &Pool, verdict: &ServiceVerdict) -> Result<Option<Allocation>, PoolError> {
-        let wanted = &verdict.request;
+        let request = &verdict.request;
         let (namespace, _) = verdict.name.parts();
         let is_in_namespace =
             |other: &ServiceRequest| self.names.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
-        let allocation = pool.allocate(namespace, wanted, &verdict.addresses, &self.taken, is_in_namespace)?;
-        let is_stored = wanted.origin == Origin::Words && self.stored.get(&wanted.uid) == Some(&allocation.addresses);
+        let allocation = pool.allocate(namespace, request, &verdict.addresses, &self.taken, is_in_namespace)?;
+        let is_stored = request.origin == Origin::Words && self.stored.get(&request.uid) == Some(&allocation.addresses);
         if is_stored {
             return Ok(None);
         }

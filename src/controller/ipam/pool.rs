@@ -4,6 +4,9 @@
 //! or addresses of either family. IPv4 addresses that end in 0 or 255 are never allocated, and
 //! `skip-end-ips-in-cidr` also excludes the first and last address of each CIDR.
 
+mod allocate;
+mod error;
+mod ranges;
 #[cfg(feature = "daemon")]
 mod spelling;
 
@@ -12,10 +15,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use crate::controller::model::pool::{address, number};
+pub(crate) use self::error::PoolError;
+use self::ranges::{entries, parse_cidr, parse_range};
 use crate::controller::model::{AddressPool, Range};
-use crate::controller::request::{Origin, ServiceRequest, family_name};
-use crate::settings::{listed, shortened};
+use crate::controller::request::ServiceRequest;
 
 /// The result of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,41 +34,6 @@ pub type AddressUsers = BTreeMap<IpAddr, Vec<Arc<ServiceRequest>>>;
 
 /// The pool `0.0.0.0/32`, with which each Service gets its address by DHCP.
 const BY_DHCP: Range = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-
-/// Why a pool cannot supply an address.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PoolError {
-    #[error("no address pool found; the pool ConfigMap must be readable and contain cidr-{namespace} or cidr-global")]
-    Missing { namespace: String },
-    #[error(
-        "pool {key}: {} is not a valid range; expected a value such as 10.0.0.0/24 or 10.0.0.10-10.0.0.20",
-        shortened(.entry)
-    )]
-    Invalid { key: String, entry: String },
-    #[error("pool {key} has no {family} range; add one")]
-    NoRange { key: String, family: &'static str },
-    #[error("pool {key} has no free {family} address; extend it")]
-    NoFreeAddress { key: String, family: &'static str },
-    #[error("pool {key} is exhausted; extend it")]
-    Exhausted { key: String },
-    #[error(
-        "no IPAddressPool assigns addresses to this Service automatically; add one, or request a pool with \
-         metallb.io/address-pool"
-    )]
-    NoCandidate,
-    #[error("pool {} does not exist; create it, or correct metallb.io/address-pool", shortened(.named))]
-    Unknown { named: String },
-    #[error("pool {key} does not admit this Service; change its serviceAllocation, or use another pool")]
-    NotAdmitted { key: String },
-    #[error("no pool contains {addresses}; extend a pool, or request other addresses")]
-    OutsidePools { addresses: String },
-    #[error("the requested address is in pool {key}, not in {}; correct metallb.io/address-pool", shortened(.named))]
-    OtherPool { key: String, named: String },
-    #[error(
-        "{address} is in use; request another address, or share it with metallb.io/allow-shared-ip and different ports"
-    )]
-    InUse { address: IpAddr },
-}
 
 /// An entry of a pool that is no CIDR, range or address.
 #[derive(Clone, PartialEq, Eq)]
@@ -89,81 +57,17 @@ impl Pool {
         Self(data)
     }
 
-    /// Chooses addresses for a Service that already has the addresses `held`. In strict mode, it shares an address only
-    /// with Services for which `is_in_namespace` is true.
-    pub(crate) fn allocate(
-        &self,
-        namespace: &str,
-        wanted: &ServiceRequest,
-        held: &[IpAddr],
-        taken: &AddressUsers,
-        is_in_namespace: impl Fn(&ServiceRequest) -> bool,
-    ) -> Result<Allocation, PoolError> {
-        // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
-        let is_update = wanted.origin == Origin::Words && !held.is_empty();
-        if is_update && held.len() >= wanted.families.len() {
-            return Ok(Allocation { addresses: held.to_vec(), interface: None });
-        }
-
-        let interface =
-            if is_update { None } else { self.setting(namespace, "interface").map(|(_, name)| name.to_owned()) };
-        let pool = self.for_namespace(namespace)?;
-        let is_v6_primary = wanted.families.first() == Some(&true);
-        if pool.ranges == [BY_DHCP] && !is_update && !is_v6_primary {
-            // A DHCP server assigns the address.
-            return Ok(Allocation { addresses: vec![BY_DHCP.0], interface });
-        }
-
-        // A Service that lists no family gets that of the pool's first range.
-        let families = match &wanted.families[..] {
-            [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
-            families => families.to_vec(),
-        };
-        let is_compatible =
-            |other: &ServiceRequest| wanted.can_share_with(other) && (!self.is_strict() || is_in_namespace(other));
-        let mut addresses = Vec::new();
-        for &is_v6 in &families {
-            let is_in_pool = |address: IpAddr| address.is_ipv6() == is_v6 && pool.spans(address);
-
-            // In order of preference: the held address, the one in the status, a shared one, and a free one.
-            let mut held = held.iter().copied().filter(|address| address.is_ipv6() == is_v6);
-            let mut chosen = held.find(|address| is_update || is_in_pool(*address));
-            chosen = chosen.or_else(|| find_in_status(wanted, taken, is_in_pool));
-            if self.may_share(namespace) {
-                chosen = chosen.or_else(|| find_shareable(is_compatible, taken, is_in_pool));
-            }
-            chosen = chosen.or_else(|| pool.find(is_v6, |address| !taken.contains_key(&address)));
-
-            let key = pool.name.to_string();
-            let family = family_name(is_v6);
-            match chosen {
-                Some(address) => addresses.push(address),
-                None if wanted.one_is_enough && families.len() > 1 => {}
-                None if !pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
-                None => return Err(PoolError::NoFreeAddress { key, family }),
-            }
-        }
-        if addresses.is_empty() {
-            return Err(PoolError::Exhausted { key: pool.name.to_string() });
-        }
-
-        // The first address selects the lease, so the families keep their order.
-        let position = |new: &IpAddr| wanted.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
-        addresses.sort_by_key(|address| position(address).unwrap_or(usize::MAX));
-        Ok(Allocation { addresses, interface })
-    }
-
     /// Whether strict mode is on. A misspelled value enables it rather than leaving the cluster unprotected.
     pub(crate) fn is_strict(&self) -> bool {
         self.get("strict").is_some_and(|(_, text)| !text.eq_ignore_ascii_case("false"))
     }
 
     /// Why strict mode forbids an address in a namespace, as a phrase that follows the address.
-    pub(crate) fn violation(&self, namespace: &str, wanted: &ServiceRequest, address: IpAddr) -> Option<String> {
+    pub(crate) fn violation(&self, namespace: &str, request: &ServiceRequest, address: IpAddr) -> Option<String> {
         if !self.is_strict() {
             return None;
         }
-        let is_leased = wanted.by_dhcp.iter().any(|lease| lease.known == Some(address));
+        let is_leased = request.by_dhcp.iter().any(|lease| lease.known == Some(address));
         match self.for_namespace(namespace) {
             Ok(pool) if pool.spans(address) || (is_leased && pool.ranges == [BY_DHCP]) => None,
             Ok(pool) => Some(format!("is outside pool {} (strict mode)", pool.name)),
@@ -199,6 +103,7 @@ impl Pool {
     }
 
     /// Every valid pool, apart from those that stand for DHCP.
+    #[cfg(feature = "daemon")]
     pub(crate) fn all(&self) -> Vec<AddressPool> {
         let entries = self.0.iter().filter(|(key, _)| is_pool_key(key));
         let pools = entries.filter_map(|(key, text)| self.pool(key, text).ok());
@@ -230,69 +135,10 @@ impl Pool {
 }
 
 /// Whether a key of the ConfigMap declares a pool.
+#[cfg(feature = "daemon")]
 pub(crate) fn is_pool_key(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     key.starts_with("cidr-") || key.starts_with("range-")
-}
-
-/// A free address in the status. The annotation may have been lost when the Service was replaced.
-fn find_in_status(
-    wanted: &ServiceRequest,
-    taken: &AddressUsers,
-    is_in_pool: impl Fn(IpAddr) -> bool,
-) -> Option<IpAddr> {
-    wanted.ingress.iter().copied().find(|address| is_in_pool(*address) && !taken.contains_key(address))
-}
-
-/// An address that the Service can share with others.
-fn find_shareable(
-    is_compatible: impl Fn(&ServiceRequest) -> bool,
-    taken: &AddressUsers,
-    is_in_pool: impl Fn(IpAddr) -> bool,
-) -> Option<IpAddr> {
-    let mut shareable = taken.iter().filter(|(address, users)| is_in_pool(**address) && !users.is_empty());
-    let (address, _) = shareable.find(|(_, users)| users.iter().all(|user| is_compatible(user)))?;
-    Some(*address)
-}
-
-/// Splits a pool at commas and whitespace, ignoring comments, list markers and spaces around the dash of a range.
-fn entries(text: &str) -> Vec<String> {
-    let mut entries = Vec::new();
-    for line in text.lines() {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        for item in listed(line.strip_prefix("- ").unwrap_or(line)) {
-            let item = item.split('-').map(str::trim).collect::<Vec<_>>().join("-");
-            entries.extend(item.split_whitespace().map(str::to_owned));
-        }
-    }
-    entries
-}
-
-/// Parses a CIDR. For IPv4, `skips_ends` excludes the first and the last address.
-fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
-    let (address_text, length) = text.split_once('/')?;
-    let base = address_text.parse::<IpAddr>().ok()?;
-    let length = length.parse::<u32>().ok()?;
-
-    let bits = if base.is_ipv6() { 128 } else { 32 };
-    let host_bits = u32::checked_sub(bits, length)?;
-    let mask = 1_u128.checked_shl(host_bits).map_or(u128::MAX, |size| size - 1);
-    let first = number(base) & !mask;
-    let last = number(base) | mask;
-
-    // Both addresses of a /31 are usable (RFC 3021).
-    let is_v6 = base.is_ipv6();
-    if skips_ends && !is_v6 && host_bits >= 2 {
-        return Some((address(first + 1, is_v6), address(last - 1, is_v6)));
-    }
-    Some((address(first, is_v6), address(last, is_v6)))
-}
-
-fn parse_range(text: &str) -> Option<Range> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let first: IpAddr = first.trim().parse().ok()?;
-    let last: IpAddr = last.trim().parse().ok()?;
-    (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
 }
 
 #[cfg(test)]

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::pool::Pool;
-use crate::controller::model::{AddressPool, Model};
+#[cfg(feature = "daemon")]
+use crate::controller::model::AddressPool;
+use crate::controller::model::Model;
 
 /// The declared pools.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,9 +17,9 @@ pub(crate) enum Pools {
     Objects(Arc<Model>),
 }
 
+#[cfg(feature = "daemon")]
 impl Pools {
     /// Every valid pool.
-    #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
     pub(crate) fn all(&self) -> Vec<AddressPool> {
         match self {
             Self::ConfigMap(pool) => pool.all(),

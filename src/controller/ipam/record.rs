@@ -58,14 +58,14 @@ impl Record {
     /// refused addresses, which is allowed only for one that is occupied on the LAN and was never announced or pinned.
     pub(crate) fn needs_update(
         &self,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         accepted: &[IpAddr],
         is_occupied: impl Fn(&IpAddr) -> bool,
     ) -> bool {
         let is_replaceable =
-            |address: &IpAddr| is_occupied(address) && wanted.vip_host.is_none() && self.pinned != Some(*address);
-        let is_outdated = self.addresses != accepted || accepted.len() < wanted.families.len();
-        is_outdated && wanted.addresses.iter().all(|address| accepted.contains(address) || is_replaceable(address))
+            |address: &IpAddr| is_occupied(address) && request.vip_host.is_none() && self.pinned != Some(*address);
+        let is_outdated = self.addresses != accepted || accepted.len() < request.families.len();
+        is_outdated && request.addresses.iter().all(|address| accepted.contains(address) || is_replaceable(address))
     }
 }
 

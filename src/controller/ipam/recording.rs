@@ -1,4 +1,8 @@
 //! Stores an allocation in its Service.
+//!
+//! An allocation from the ConfigMap goes into annotations, as kube-vip-cloud-provider writes them. One from an
+//! IPAddressPool goes into the status, as MetalLB writes it. The Service is read again first, and left alone if its
+//! request has changed since the allocation was made.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,7 +19,7 @@ use crate::controller::model::Model;
 use crate::controller::objects::WatchedService;
 use crate::controller::request::pooled::{self, PoolRequest};
 use crate::controller::request::{ADDRESSES, VIP_HOST};
-use crate::controller::status::{Part, revise};
+use crate::controller::service_api::{Part, edit_service};
 use crate::controller::{Origin, Service, ServiceRequest, ServiceVerdict, read};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::ownership::placement::hints::INTERFACE;
@@ -36,14 +40,14 @@ pub(super) struct Recording {
 
 impl Recording {
     /// Writes the addresses to the Service. Returns `false` if the Service changed concurrently.
-    pub(super) async fn write(self, route: &mut Route, limit: Duration) -> Result<bool, CallError> {
+    pub(super) async fn write(self, route: &mut Route, timeout: Duration) -> Result<bool, CallError> {
         let verdict = self.verdict.clone();
         let part = match self.pools {
             Pools::ConfigMap(_) => Part::Object,
             Pools::Objects(_) => Part::Status,
         };
         let written =
-            revise(route, limit, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
+            edit_service(route, timeout, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
         match written.await {
             Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
             outcome => outcome,

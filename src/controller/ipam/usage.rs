@@ -1,5 +1,6 @@
 //! Counts the addresses that Services have from each pool. Performs no I/O.
 
+mod metrics;
 pub(in crate::controller) mod task;
 
 use std::collections::BTreeMap;

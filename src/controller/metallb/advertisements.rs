@@ -1,24 +1,23 @@
-//! Translates L2Advertisements, BGPAdvertisements and Communities. Performs no I/O.
+//! Translates L2Advertisements and BGPAdvertisements. Performs no I/O.
+//!
+//! That takes two steps. `parse` validates an object, and its result is kept if a later edit is invalid. `resolve`
+//! applies its selectors to the current pools and nodes. An *aggregate* is a route that is shorter than a host route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::communities::{self, Aliases};
 use super::object::Object;
 use super::pools::has_block_of;
 use super::schema::{self, Invalid, invalid};
-use super::specs::{AliasSpec, BgpSpec, CommunitySpec, L2Spec, LabelSelector, any_of};
+use super::specs::{BgpSpec, L2Spec, LabelSelector, any_of};
 use crate::base::peer::PeerName;
 use crate::controller::model::{AddressPool, AnyOf, BgpAdvertisement, Coverage, L2Advertisement, PoolId, Range};
 use crate::ownership::placement::hints::{Labels, Selector};
-use crate::settings::shortened;
-use crate::wire::bgp::{Communities, Community};
 
 /// The prefix lengths of host routes.
 const HOST_V4: u8 = 32;
 const HOST_V6: u8 = 128;
-
-/// Communities by name.
-pub(super) type Aliases = BTreeMap<String, Community>;
 
 /// What selectors choose from.
 pub(super) struct Candidates<'a> {
@@ -50,7 +49,7 @@ impl Selection {
         })
     }
 
-    /// `None` if it covers every pool.
+    /// The pools that are named or selected. `None` if that is every pool.
     fn pools(&self, all: &BTreeMap<PoolId, Labels>) -> Option<BTreeSet<PoolId>> {
         if self.pool_selectors.0.is_empty() {
             return if self.pools.is_empty() { None } else { Some(self.pools.clone()) };
@@ -105,7 +104,7 @@ impl ParsedL2 {
 /// A valid BGPAdvertisement.
 pub(super) struct ParsedBgp {
     selection: Selection,
-    /// Its coverage is empty.
+    /// Without its coverage, which [`Self::resolve`] adds.
     advertisement: BgpAdvertisement,
 }
 
@@ -126,7 +125,7 @@ impl ParsedBgp {
             length_v4: aggregation_length("aggregationLength", spec.length_v4, HOST_V4)?,
             length_v6: aggregation_length("aggregationLengthV6", spec.length_v6, HOST_V6)?,
             peers: selected_peers(spec.peers),
-            communities: communities(&spec.communities, aliases)?,
+            communities: communities::resolve(&spec.communities, aliases)?,
             local_pref: (local_pref > 0).then_some(local_pref),
             prepend: spec.prepend,
         };
@@ -210,10 +209,12 @@ fn aggregation_length(field: &str, given: Option<i64>, host: u8) -> Result<u8, I
 /// The advertisements that give a route another LOCAL_PREF or AS path than an earlier one does, with a description.
 pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> Vec<(&'a String, String)> {
     let mut conflicts = Vec::new();
-    for (position, (name, one)) in names.iter().zip(all).enumerate() {
-        let differs = |other: &BgpAdvertisement| one.local_pref != other.local_pref || one.prepend != other.prepend;
+    for (position, (name, advertisement)) in names.iter().zip(all).enumerate() {
+        let differs = |other: &BgpAdvertisement| {
+            advertisement.local_pref != other.local_pref || advertisement.prepend != other.prepend
+        };
         let mut earlier = names.iter().zip(all).take(position);
-        if let Some((other, _)) = earlier.find(|(_, other)| differs(other) && share_routes(one, other)) {
+        if let Some((other, _)) = earlier.find(|(_, other)| differs(other) && share_routes(advertisement, other)) {
             let text = format!(
                 "localPref or asPathPrepend differs from BGPAdvertisement {other} for the same routes; the highest \
                  localPref and the fewest prepends apply"
@@ -225,64 +226,17 @@ pub(super) fn conflicts<'a>(names: &[&'a String], all: &[BgpAdvertisement]) -> V
 }
 
 /// Whether both certainly yield some route. With Service selectors, that depends on the Services.
-fn share_routes(one: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
-    one.length_v4 == other.length_v4
-        && one.length_v6 == other.length_v6
-        && one.coverage.services == other.coverage.services
-        && !one.coverage.nodes.is_disjoint(&other.coverage.nodes)
-        && intersect(one.coverage.pools.as_ref(), other.coverage.pools.as_ref())
-        && intersect(one.peers.as_deref(), other.peers.as_deref())
+fn share_routes(first: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
+    first.length_v4 == other.length_v4
+        && first.length_v6 == other.length_v6
+        && first.coverage.services == other.coverage.services
+        && !first.coverage.nodes.is_disjoint(&other.coverage.nodes)
+        && intersect(first.coverage.pools.as_ref(), other.coverage.pools.as_ref())
+        && intersect(first.peers.as_deref(), other.peers.as_deref())
 }
 
 /// Whether two selections have a name in common. `None` selects all names.
-fn intersect(one: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>) -> bool {
-    let (Some(one), Some(other)) = (one, other) else { return true };
-    !one.is_disjoint(other)
-}
-
-fn communities(texts: &[String], aliases: &Aliases) -> Result<Communities, Invalid> {
-    let resolve = |text: &String| {
-        let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
-        let found = aliases.get(text).copied().or_else(|| parse_community(text));
-        found.ok_or_else(|| invalid!("communities has the invalid entry {}; {expected}", shortened(text)))
-    };
-    let communities: Communities = texts.iter().map(resolve).collect::<Result<_, _>>()?;
-    if communities.encoded_len() > Communities::MAX_LEN {
-        return Err(invalid!("communities exceeds {} bytes in an UPDATE; remove some", Communities::MAX_LEN));
-    }
-    Ok(communities)
-}
-
-/// Parses `a:b` or `large:a:b:c`.
-fn parse_community(text: &str) -> Option<Community> {
-    let large = text.strip_prefix("large:");
-    match large.unwrap_or(text).parse().ok()? {
-        community @ Community::Large { .. } if large.is_some() => Some(community),
-        community @ Community::Standard(_) if large.is_none() && text.contains(':') => Some(community),
-        Community::Standard(_) | Community::Extended(_) | Community::Large { .. } => None,
-    }
-}
-
-/// Parses a Community object.
-pub(super) fn aliases(object: &Object, warnings: &mut Vec<String>) -> Result<Aliases, Invalid> {
-    let spec: CommunitySpec = schema::read(&object.spec, warnings)?;
-    let mut aliases = Aliases::new();
-    for AliasSpec { name, value } in spec.aliases {
-        let Some(community) = parse_community(&value) else {
-            return Err(invalid!("{} is not a community; expected 65000:1 or large:65000:1:2", shortened(&value)));
-        };
-        if aliases.contains_key(&name) {
-            return Err(invalid!("the name {} is defined twice", shortened(&name)));
-        }
-        aliases.insert(name, community);
-    }
-    Ok(aliases)
-}
-
-/// Describes a name that one of the `others` defines as well.
-pub(super) fn repeated_alias(aliases: &Aliases, others: &BTreeMap<String, Aliases>) -> Option<Invalid> {
-    others.iter().find_map(|(object, other)| {
-        let name = aliases.keys().find(|name| other.contains_key(*name))?;
-        Some(invalid!("the name {} is already defined by Community {object}", shortened(name)))
-    })
+fn intersect(first: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>) -> bool {
+    let (Some(first), Some(other)) = (first, other) else { return true };
+    !first.is_disjoint(other)
 }

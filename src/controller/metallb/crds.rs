@@ -6,23 +6,32 @@ use super::object::{GROUP, Kind};
 use super::schema::Schema as _;
 use super::specs::{BfdSpec, BgpSpec, BgpStatus, CommunitySpec, L2Spec, L2Status, PeerSpec, PoolSpec, PoolStatus};
 
-/// A column of `kubectl get`: its name, type and JSON path.
-type Column = [&'static str; 3];
+/// A column of `kubectl get`.
+struct Column {
+    name: &'static str,
+    /// The OpenAPI type.
+    kind: &'static str,
+    /// The JSON path of the value.
+    path: &'static str,
+}
 
 const POOL_COLUMNS: &[Column] = &[
-    ["Addresses", "string", ".spec.addresses"],
-    ["Auto Assign", "boolean", ".spec.autoAssign"],
-    ["Assigned IPv4", "integer", ".status.assignedIPv4"],
-    ["Available IPv4", "integer", ".status.availableIPv4"],
+    Column { name: "Addresses", kind: "string", path: ".spec.addresses" },
+    Column { name: "Auto Assign", kind: "boolean", path: ".spec.autoAssign" },
+    Column { name: "Assigned IPv4", kind: "integer", path: ".status.assignedIPv4" },
+    Column { name: "Available IPv4", kind: "integer", path: ".status.availableIPv4" },
 ];
-const POOLS: Column = ["Pools", "string", ".spec.ipAddressPools"];
-const L2_COLUMNS: &[Column] = &[POOLS, ["Interfaces", "string", ".spec.interfaces"]];
-const BGP_COLUMNS: &[Column] = &[POOLS, ["Peers", "string", ".spec.peers"]];
-const PEER_COLUMNS: &[Column] = &[["Address", "string", ".spec.peerAddress"], ["ASN", "integer", ".spec.peerASN"]];
+const POOLS: Column = Column { name: "Pools", kind: "string", path: ".spec.ipAddressPools" };
+const L2_COLUMNS: &[Column] = &[POOLS, Column { name: "Interfaces", kind: "string", path: ".spec.interfaces" }];
+const BGP_COLUMNS: &[Column] = &[POOLS, Column { name: "Peers", kind: "string", path: ".spec.peers" }];
+const PEER_COLUMNS: &[Column] = &[
+    Column { name: "Address", kind: "string", path: ".spec.peerAddress" },
+    Column { name: "ASN", kind: "integer", path: ".spec.peerASN" },
+];
 const STATUS_COLUMNS: &[Column] = &[
-    ["Node", "string", ".status.node"],
-    ["Service Name", "string", ".status.serviceName"],
-    ["Service Namespace", "string", ".status.serviceNamespace"],
+    Column { name: "Node", kind: "string", path: ".status.node" },
+    Column { name: "Service Name", kind: "string", path: ".status.serviceName" },
+    Column { name: "Service Namespace", kind: "string", path: ".status.serviceNamespace" },
 ];
 
 /// The definitions of the configuration and status kinds.
@@ -41,8 +50,10 @@ pub(crate) fn definitions() -> [Value; 8] {
 }
 
 fn definition(kind: Kind, spec: Value, status: Value, columns: &[Column]) -> Value {
-    let columns: Vec<Value> =
-        columns.iter().map(|[name, format, path]| json!({"name": name, "type": format, "jsonPath": path})).collect();
+    let columns: Vec<Value> = columns
+        .iter()
+        .map(|Column { name, kind, path }| json!({"name": name, "type": kind, "jsonPath": path}))
+        .collect();
     let version = |name: &str, is_stored: bool| {
         json!({
             "name": name,

@@ -28,7 +28,15 @@ pub(crate) enum Kind {
     BgpStatus,
     Secret,
     Namespace,
+    /// A CustomResourceDefinition.
     Definition,
+}
+
+/// How the API refers to a kind.
+struct Names {
+    api_version: &'static str,
+    kind: &'static str,
+    plural: &'static str,
 }
 
 impl Kind {
@@ -36,34 +44,41 @@ impl Kind {
     pub(crate) const CONFIGURATION: [Self; 6] =
         [Self::Pool, Self::L2Advertisement, Self::BgpAdvertisement, Self::Peer, Self::BfdProfile, Self::Community];
 
-    /// The API version, the kind and the plural.
-    const fn names(self) -> [&'static str; 3] {
+    const fn names(self) -> Names {
         const V1BETA1: &str = "metallb.io/v1beta1";
         match self {
-            Self::Pool => [V1BETA1, "IPAddressPool", "ipaddresspools"],
-            Self::L2Advertisement => [V1BETA1, "L2Advertisement", "l2advertisements"],
-            Self::BgpAdvertisement => [V1BETA1, "BGPAdvertisement", "bgpadvertisements"],
-            Self::Peer => ["metallb.io/v1beta2", "BGPPeer", "bgppeers"],
-            Self::BfdProfile => [V1BETA1, "BFDProfile", "bfdprofiles"],
-            Self::Community => [V1BETA1, "Community", "communities"],
-            Self::L2Status => [V1BETA1, "ServiceL2Status", "servicel2statuses"],
-            Self::BgpStatus => [V1BETA1, "ServiceBGPStatus", "servicebgpstatuses"],
-            Self::Secret => ["v1", "Secret", "secrets"],
-            Self::Namespace => ["v1", "Namespace", "namespaces"],
-            Self::Definition => ["apiextensions.k8s.io/v1", "CustomResourceDefinition", "customresourcedefinitions"],
+            Self::Pool => Names { api_version: V1BETA1, kind: "IPAddressPool", plural: "ipaddresspools" },
+            Self::L2Advertisement => {
+                Names { api_version: V1BETA1, kind: "L2Advertisement", plural: "l2advertisements" }
+            }
+            Self::BgpAdvertisement => {
+                Names { api_version: V1BETA1, kind: "BGPAdvertisement", plural: "bgpadvertisements" }
+            }
+            Self::Peer => Names { api_version: "metallb.io/v1beta2", kind: "BGPPeer", plural: "bgppeers" },
+            Self::BfdProfile => Names { api_version: V1BETA1, kind: "BFDProfile", plural: "bfdprofiles" },
+            Self::Community => Names { api_version: V1BETA1, kind: "Community", plural: "communities" },
+            Self::L2Status => Names { api_version: V1BETA1, kind: "ServiceL2Status", plural: "servicel2statuses" },
+            Self::BgpStatus => Names { api_version: V1BETA1, kind: "ServiceBGPStatus", plural: "servicebgpstatuses" },
+            Self::Secret => Names { api_version: "v1", kind: "Secret", plural: "secrets" },
+            Self::Namespace => Names { api_version: "v1", kind: "Namespace", plural: "namespaces" },
+            Self::Definition => Names {
+                api_version: "apiextensions.k8s.io/v1",
+                kind: "CustomResourceDefinition",
+                plural: "customresourcedefinitions",
+            },
         }
     }
 
     pub(crate) const fn api_version(self) -> &'static str {
-        self.names()[0]
+        self.names().api_version
     }
 
     pub(crate) const fn name(self) -> &'static str {
-        self.names()[1]
+        self.names().kind
     }
 
     pub(crate) const fn plural(self) -> &'static str {
-        self.names()[2]
+        self.names().plural
     }
 
     /// The name of its CustomResourceDefinition.

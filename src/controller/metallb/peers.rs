@@ -1,4 +1,6 @@
-//! Translates BGPPeers and BFDProfiles. Performs no I/O.
+//! Translates BGPPeers. Performs no I/O.
+//!
+//! As in MetalLB's Go types, an empty string or a zero stands for a field that is not set.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,12 +14,12 @@ use secrecy::SecretString;
 
 use super::object::{Kind, Object};
 use super::schema::{self, Invalid, invalid};
-use super::specs::{BfdSpec, PeerSpec, any_of};
+use super::specs::{PeerSpec, any_of};
 use super::store::Store;
 use crate::base::peer::{BGP_PORT, BfdSettings, DeclaredPeer, Hops, LocalEnd, PeerSettings};
 use crate::base::vip::PeerHost;
 use crate::controller::model::AnyOf;
-use crate::settings::{BFD_INTERVALS, BFD_MULTIPLIERS, is_interface_name, password_rules, shortened};
+use crate::settings::{is_interface_name, password_rules, shortened};
 use crate::wire::bgp::Family;
 
 /// The type of a password Secret.
@@ -34,6 +36,7 @@ const MAX_TIMER: u64 = 65_535;
 /// A valid BGPPeer.
 pub(super) struct ParsedPeer {
     pub(super) peer: DeclaredPeer,
+    /// Selects the nodes that have this peer.
     pub(super) nodes: AnyOf,
 }
 
@@ -56,15 +59,15 @@ impl ParsedPeer {
         }
 
         let local_as = spec.local_asn.unwrap_or(spec.my_asn);
-        let mut settings = session(&spec, local_as, profiles)?;
+        let mut settings = session_settings(&spec, local_as, profiles)?;
         settings.description = Some(object.name().to_owned());
-        settings.password = password(&spec, store)?;
+        settings.password = read_password(&spec, store)?;
 
-        let router_id = address::<Ipv4Addr>("routerID", &spec.router_id, "an IPv4 address")?;
+        let router_id = parse_address::<Ipv4Addr>("routerID", &spec.router_id, "an IPv4 address")?;
         if router_id.is_some_and(|id| id.is_unspecified()) {
             return Err(invalid!("routerID 0.0.0.0 is invalid; expected another IPv4 address"));
         }
-        let (hold_time, keepalive) = timers(&spec, warnings)?;
+        let (hold_time, keepalive) = parse_timers(&spec, warnings)?;
         let connect_seconds = parse_seconds("connectTime", &spec.connect_time)?;
 
         let peer = DeclaredPeer {
@@ -75,16 +78,21 @@ impl ParsedPeer {
             hold_time,
             keepalive,
             connect_retry: connect_seconds.map(|seconds| Duration::from_secs(seconds.max(MIN_CONNECT_TIME))),
-            vrf: interface("vrf", &spec.vrf)?,
+            vrf: parse_interface("vrf", &spec.vrf)?,
             graceful_restart: spec.graceful_restart,
         };
         Ok(Self { peer, nodes: any_of("nodeSelectors", spec.node_selectors)? })
     }
 }
 
-fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettings>) -> Result<PeerSettings, Invalid> {
-    let peer_address = address::<IpAddr>("peerAddress", &spec.address, "an IP address")?;
-    let host = match (peer_address, interface("interface", &spec.interface)?) {
+/// Where and how to connect to the peer.
+fn session_settings(
+    spec: &PeerSpec,
+    local_as: u32,
+    profiles: &BTreeMap<String, BfdSettings>,
+) -> Result<PeerSettings, Invalid> {
+    let peer_address = parse_address::<IpAddr>("peerAddress", &spec.address, "an IP address")?;
+    let host = match (peer_address, parse_interface("interface", &spec.interface)?) {
         (Some(address), None) => PeerHost::Address(address.to_canonical()),
         (None, Some(name)) => PeerHost::Interface(name),
         (Some(_), Some(_)) | (None, None) => return Err(invalid!("set exactly one of peerAddress and interface")),
@@ -109,7 +117,7 @@ fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettin
     {
         settings.families = [if address.is_ipv4() { Family::Ipv4Unicast } else { Family::Ipv6Unicast }].into();
     }
-    if let Some(source) = address::<IpAddr>("sourceAddress", &spec.source, "an IP address")? {
+    if let Some(source) = parse_address::<IpAddr>("sourceAddress", &spec.source, "an IP address")? {
         // An unnumbered peer is reached over IPv6.
         let is_peer_v4 = settings.host.address().is_some_and(|address| address.is_ipv4());
         if is_peer_v4 != source.is_ipv4() {
@@ -130,14 +138,15 @@ fn session(spec: &PeerSpec, local_as: u32, profiles: &BTreeMap<String, BfdSettin
     Ok(settings)
 }
 
-fn password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>, Invalid> {
+/// The TCP MD5 password, from the spec or from the Secret that it names.
+fn read_password(spec: &PeerSpec, store: &Store) -> Result<Option<SecretString>, Invalid> {
     let password = match (spec.password.as_str(), spec.secret.name.as_str()) {
         (password, "") => password.to_owned(),
         ("", name) => read_secret(store, name)?,
         _ => return Err(invalid!("set at most one of password and passwordSecret")),
     };
     password_rules(password.as_bytes()).map_err(|error| invalid!("{error}"))?;
-    Ok((!password.is_empty()).then(|| password.into()))
+    Ok(if password.is_empty() { None } else { Some(password.into()) })
 }
 
 fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
@@ -153,7 +162,7 @@ fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
 }
 
 /// The hold time and the keepalive interval. Either implies the other.
-fn timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
+fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
     let given = parse_seconds("keepaliveTime", &spec.keepalive)?;
     let implied = given.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
     let hold = parse_seconds("holdTime", &spec.hold_time)?.or(implied).unwrap_or(DEFAULT_HOLD_TIME);
@@ -188,54 +197,17 @@ fn parse_seconds(field: &str, text: &str) -> Result<Option<u64>, Invalid> {
     }
 }
 
-fn address<T: FromStr>(field: &str, text: &str, expected: &str) -> Result<Option<T>, Invalid> {
+fn parse_address<T: FromStr>(field: &str, text: &str, expected: &str) -> Result<Option<T>, Invalid> {
     if text.is_empty() {
         return Ok(None);
     }
     text.parse().map(Some).map_err(|_| invalid!("{field} {} is not {expected}", shortened(text)))
 }
 
-fn interface(field: &str, text: &str) -> Result<Option<String>, Invalid> {
+fn parse_interface(field: &str, text: &str) -> Result<Option<String>, Invalid> {
     match text {
         "" => Ok(None),
         _ if is_interface_name(text) => Ok(Some(text.to_owned())),
         _ => Err(invalid!("{field} {} is not an interface name", shortened(text))),
     }
-}
-
-/// Parses a BFDProfile.
-pub(super) fn bfd(object: &Object, warnings: &mut Vec<String>) -> Result<BfdSettings, Invalid> {
-    let spec: BfdSpec = schema::read(&object.spec, warnings)?;
-    let unsupported = [
-        (spec.has_echo, "echoMode is not supported; failures are detected by control packets"),
-        (spec.has_echo && spec.echo_interval.is_some(), "echoInterval has no effect without echo packets"),
-        (spec.is_passive, "passiveMode is not supported; the node sends BFD packets without waiting for the peer"),
-        (spec.minimum_ttl.is_some(), "minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away"),
-    ];
-    for (is_set, text) in unsupported {
-        if is_set {
-            warnings.push(text.to_owned());
-        }
-    }
-
-    let mut settings = BfdSettings::default();
-    let intervals = [
-        ("receiveInterval", spec.receive_interval, &mut settings.rx),
-        ("transmitInterval", spec.transmit_interval, &mut settings.tx),
-    ];
-    for (field, given, interval) in intervals {
-        let Some(given) = given.map(u64::from) else { continue };
-        let supported = given.min(*BFD_INTERVALS.end());
-        if supported != given {
-            warnings.push(format!("{field} {given} is not supported; using {supported}"));
-        }
-        *interval = Duration::from_millis(supported);
-    }
-    if let Some(given) = spec.multiplier {
-        settings.multiplier = given.max(*BFD_MULTIPLIERS.start());
-        if settings.multiplier != given {
-            warnings.push(format!("detectMultiplier {given} is not supported; using {}", settings.multiplier));
-        }
-    }
-    Ok(settings)
 }

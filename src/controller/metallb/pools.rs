@@ -24,7 +24,7 @@ impl ParsedPool {
         let spec: PoolSpec = schema::read(&object.spec, warnings)?;
         let mut ranges: Vec<Range> = Vec::new();
         for text in &spec.addresses {
-            let Some(range) = range(text) else {
+            let Some(range) = parse_range(text) else {
                 let expected = "expected a value such as 192.0.2.0/24, 192.0.2.7/32 or 192.0.2.10-192.0.2.20";
                 return Err(invalid!("addresses has the invalid entry {}; {expected}", shortened(text)));
             };
@@ -48,7 +48,7 @@ impl ParsedPool {
         let Some(allocation) = spec.allocation else {
             return Ok(Self { pool, namespace_selectors: AnyOf::default() });
         };
-        let (scope, namespace_selectors) = scope(allocation)?;
+        let (scope, namespace_selectors) = parse_scope(allocation)?;
         pool.scope = Some(scope);
         Ok(Self { pool, namespace_selectors })
     }
@@ -62,6 +62,7 @@ impl ParsedPool {
         })
     }
 
+    /// The pool, with the namespaces that its selectors match now.
     pub(super) fn resolve(&self, namespaces: &[&Object]) -> AddressPool {
         let mut pool = self.pool.clone();
         if let Some(scope) = &mut pool.scope
@@ -75,7 +76,7 @@ impl ParsedPool {
 }
 
 /// The scope, and the selectors of further namespaces.
-fn scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
+fn parse_scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
     let Ok(priority) = u32::try_from(spec.priority) else {
         return Err(invalid!(
             "serviceAllocation.priority {} is out of range; expected 0 to {}",
@@ -84,15 +85,16 @@ fn scope(spec: AllocationSpec) -> Result<(PoolScope, AnyOf), Invalid> {
         ));
     };
     let scope = PoolScope {
-        priority: (priority > 0).then_some(priority),
-        namespaces: (!spec.namespaces.is_empty()).then(|| spec.namespaces.into_iter().collect()),
+        // Zero and the empty list stand for fields that are not set.
+        priority: if priority == 0 { None } else { Some(priority) },
+        namespaces: if spec.namespaces.is_empty() { None } else { Some(spec.namespaces.into_iter().collect()) },
         services: any_of("serviceAllocation.serviceSelectors", spec.service_selectors)?,
     };
     Ok((scope, any_of("serviceAllocation.namespaceSelectors", spec.namespace_selectors)?))
 }
 
 /// Parses a CIDR or `first-last`.
-fn range(text: &str) -> Option<Range> {
+fn parse_range(text: &str) -> Option<Range> {
     if let Some((first, last)) = text.split_once('-') {
         let first: IpAddr = first.trim().parse().ok()?;
         let last: IpAddr = last.trim().parse().ok()?;

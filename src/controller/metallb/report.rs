@@ -13,7 +13,11 @@ use crate::controller::ipam::usage::PoolUsage;
 use crate::controller::model::PoolId;
 
 /// A status object by kind and name.
-pub(super) type Key = (Kind, String);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    pub(super) kind: Kind,
+    pub(super) name: String,
+}
 
 /// The status objects that should exist, and those that do.
 #[derive(Default)]
@@ -27,6 +31,7 @@ pub(super) struct Report {
     claims: ServiceClaims,
     bound: Set<Vip>,
     peers: BTreeSet<PeerName>,
+    /// The claimed addresses of each Service.
     addresses: BTreeMap<ObjectName, BTreeSet<Vip>>,
 }
 
@@ -41,7 +46,9 @@ pub(super) struct Written {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Write {
     pub(super) key: Key,
+    /// The object as it is.
     pub(super) old: Option<Written>,
+    /// The status that it should have. `None` if it should not exist.
     pub(super) status: Option<Value>,
 }
 
@@ -80,52 +87,64 @@ impl Report {
 
     /// Derives the ServiceL2Status and the ServiceBGPStatus of one Service from this node's claims.
     fn evaluate(&mut self, service: &ObjectName) {
-        let mut is_answering = false;
-        let mut interfaces = BTreeSet::new();
-        let mut peers = BTreeSet::new();
-        let owner = Owner::Service(service.clone());
-        let claims = self.addresses.get(service).into_iter().flatten().filter_map(|vip| self.claims.get(vip));
-        for claim in claims.flat_map(|claims| claims.iter()).filter(|claim| claim.owner == owner) {
-            match &claim.via {
-                Via::Lan if self.bound.contains(&claim.vip) => {
-                    is_answering = true;
-                    if let Interface::Named(name) = &claim.interface {
-                        interfaces.insert(name.to_string());
-                    }
-                }
-                Via::Routes(routes) => {
-                    for route in routes.iter() {
-                        // A route without a selection goes to all peers. A selection may name peers of other nodes.
-                        let selected = route.peers.as_deref().unwrap_or(&self.peers);
-                        peers.extend(selected.intersection(&self.peers).map(ToString::to_string));
-                    }
-                }
-                Via::Flags | Via::Lan => {}
-            }
-        }
         if self.addresses.get(service).is_some_and(BTreeSet::is_empty) {
             self.addresses.remove(service);
         }
 
-        let (namespace, name) = service.parts();
-        let l2 = is_answering.then(|| {
-            let interfaces = interfaces.into_iter().map(|name| InterfaceStatus { name }).collect();
-            json!(L2Status { node: self.node.clone(), name: name.into(), namespace: namespace.into(), interfaces })
-        });
-        let bgp = (!peers.is_empty()).then(|| {
-            let peers = peers.into_iter().collect();
-            json!(BgpStatus { node: self.node.clone(), name: name.into(), namespace: namespace.into(), peers })
-        });
         // All nodes use one L2 name, so that an owner replaces the object of one that has failed.
-        self.want((Kind::L2Status, format!("l2-{:x}", service.hash_with(""))), l2);
-        self.want((Kind::BgpStatus, format!("bgp-{:x}", service.hash_with(&self.node))), bgp);
+        let l2_name = format!("l2-{:x}", service.hash_with(""));
+        self.set_wanted(Key { kind: Kind::L2Status, name: l2_name }, self.l2_status(service));
+        let bgp_name = format!("bgp-{:x}", service.hash_with(&self.node));
+        self.set_wanted(Key { kind: Kind::BgpStatus, name: bgp_name }, self.bgp_status(service));
+    }
+
+    fn claims_of(&self, service: &ObjectName) -> impl Iterator<Item = &Claim> {
+        let owner = Owner::Service(service.clone());
+        let by_address = self.addresses.get(service).into_iter().flatten().filter_map(|vip| self.claims.get(vip));
+        by_address.flat_map(|claims| claims.iter()).filter(move |claim| claim.owner == owner)
+    }
+
+    /// `None` unless this node answers ARP or NDP for the Service.
+    fn l2_status(&self, service: &ObjectName) -> Option<Value> {
+        let mut is_answering = false;
+        let mut interfaces = BTreeSet::new();
+        for claim in self.claims_of(service).filter(|claim| claim.via == Via::Lan && self.bound.contains(&claim.vip)) {
+            is_answering = true;
+            if let Interface::Named(name) = &claim.interface {
+                interfaces.insert(name.to_string());
+            }
+        }
+        if !is_answering {
+            return None;
+        }
+
+        let (namespace, name) = service.parts();
+        let interfaces = interfaces.into_iter().map(|name| InterfaceStatus { name }).collect();
+        Some(json!(L2Status { node: self.node.clone(), name: name.into(), namespace: namespace.into(), interfaces }))
+    }
+
+    /// `None` unless this node advertises the Service to a peer.
+    fn bgp_status(&self, service: &ObjectName) -> Option<Value> {
+        let mut peers = BTreeSet::new();
+        for route in self.claims_of(service).flat_map(|claim| claim.via.routes()) {
+            // A route without a selection goes to all peers. A selection may name peers of other nodes.
+            let selected = route.peers.as_deref().unwrap_or(&self.peers);
+            peers.extend(selected.intersection(&self.peers).map(ToString::to_string));
+        }
+        if peers.is_empty() {
+            return None;
+        }
+
+        let (namespace, name) = service.parts();
+        let peers = peers.into_iter().collect();
+        Some(json!(BgpStatus { node: self.node.clone(), name: name.into(), namespace: namespace.into(), peers }))
     }
 
     /// Sets the pools whose status this node writes.
     pub(super) fn set_pools(&mut self, pools: &BTreeMap<PoolId, PoolUsage>) {
         // Pools sort before all other kinds.
-        let earlier = self.wanted.keys().take_while(|(kind, _)| *kind == Kind::Pool);
-        let gone: Vec<Key> = earlier.filter(|(_, name)| !pools.contains_key(name.as_str())).cloned().collect();
+        let earlier = self.wanted.keys().take_while(|key| key.kind == Kind::Pool);
+        let gone: Vec<Key> = earlier.filter(|key| !pools.contains_key(key.name.as_str())).cloned().collect();
         for key in gone {
             self.wanted.remove(&key);
             // Another node may write it from now on.
@@ -140,12 +159,12 @@ impl Report {
                 available_v4: saturated(usage.available_v4),
                 available_v6: saturated(usage.available_v6),
             };
-            self.want((Kind::Pool, name.to_string()), Some(json!(status)));
+            self.set_wanted(Key { kind: Kind::Pool, name: name.to_string() }, Some(json!(status)));
         }
     }
 
     /// Sets the desired status of an object. `None` means that the object should not exist.
-    fn want(&mut self, key: Key, status: Option<Value>) {
+    fn set_wanted(&mut self, key: Key, status: Option<Value>) {
         if self.wanted.get(&key) == status.as_ref() {
             return;
         }
@@ -158,15 +177,15 @@ impl Report {
 
     /// Whether this node writes the status of any pool.
     pub(super) fn has_pools(&self) -> bool {
-        self.wanted.first_key_value().is_some_and(|((kind, _), _)| *kind == Kind::Pool)
+        self.wanted.first_key_value().is_some_and(|(key, _)| key.kind == Kind::Pool)
     }
 
     /// Replaces what is known about the objects of one kind.
     pub(super) fn set_listed(&mut self, kind: Kind, objects: impl Iterator<Item = (String, Written)>) {
-        self.written.retain(|(other, _), _| *other != kind);
-        self.written.extend(objects.map(|(name, written)| ((kind, name), written)));
+        self.written.retain(|key, _| key.kind != kind);
+        self.written.extend(objects.map(|(name, written)| (Key { kind, name }, written)));
         let keys = self.wanted.keys().chain(self.written.keys());
-        self.outdated.extend(keys.filter(|(other, _)| *other == kind).cloned());
+        self.outdated.extend(keys.filter(|key| key.kind == kind).cloned());
     }
 
     /// Takes the next write. Unless it is passed to [`Self::set_written`], it is repeated after the next list.
@@ -175,7 +194,7 @@ impl Report {
             let old = self.written.get(&key);
             let status = self.wanted.get(&key);
             // The list returns all pools, including those whose status this node does not write.
-            let is_foreign = key.0 == Kind::Pool && status.is_none();
+            let is_foreign = key.kind == Kind::Pool && status.is_none();
             if !is_foreign && old.map(|old| &old.status) != status {
                 return Some(Write { old: old.cloned(), status: status.cloned(), key });
             }
@@ -183,6 +202,7 @@ impl Report {
         None
     }
 
+    /// Records the result of a write. `None` means that the object was deleted.
     pub(super) fn set_written(&mut self, key: Key, written: Option<Written>) {
         match written {
             Some(written) => self.written.insert(key, written),
@@ -210,7 +230,7 @@ mod tests {
     fn flush(report: &mut Report) -> Vec<(Kind, Option<Value>)> {
         let mut writes = Vec::new();
         while let Some(Write { key, status, .. }) = report.next_write() {
-            writes.push((key.0, status.clone()));
+            writes.push((key.kind, status.clone()));
             report.set_written(key, status.map(|status| Written { uid: None, status }));
         }
         writes

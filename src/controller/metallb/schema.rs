@@ -56,10 +56,19 @@ impl<T: Schema> Schema for BTreeMap<String, T> {
     }
 }
 
-/// The schema of an object from the name, the schema and the further keywords, as JSON, of each field.
-pub(super) fn object(fields: Vec<(&str, Value, &str)>) -> Value {
+/// One field of an object.
+pub(super) struct Field {
+    pub(super) name: &'static str,
+    /// The schema of its type.
+    pub(super) schema: Value,
+    /// Further keywords as a JSON object, or an empty string.
+    pub(super) keywords: &'static str,
+}
+
+/// The schema of an object with these fields.
+pub(super) fn object(fields: Vec<Field>) -> Value {
     let mut properties = Map::new();
-    for (name, mut schema, keywords) in fields {
+    for Field { name, mut schema, keywords } in fields {
         if let (Value::Object(schema), Ok(Value::Object(keywords))) = (&mut schema, serde_json::from_str(keywords)) {
             schema.extend(keywords);
         }
@@ -68,7 +77,12 @@ pub(super) fn object(fields: Vec<(&str, Value, &str)>) -> Value {
     json!({"type": "object", "properties": properties})
 }
 
-/// Declares structs of optional fields, each with its JSON name and any further schema keywords.
+/// Declares structs of optional fields, with their [`Schema`]. Each field has its JSON name, its Rust name and type,
+/// and optionally further schema keywords:
+///
+/// ```text
+/// "peerPort" port: u16 = {"minimum": 0, "maximum": 65535},
+/// ```
 macro_rules! specs {
     ($($(#[$meta:meta])* struct $name:ident {
         $($json:literal $field:ident: $type:ty $(= $keywords:tt)?,)*
@@ -83,7 +97,11 @@ macro_rules! specs {
         impl super::schema::Schema for $name {
             fn schema() -> serde_json::Value {
                 super::schema::object(vec![
-                    $(($json, <$type as super::schema::Schema>::schema(), stringify!($($keywords)?)),)*
+                    $(super::schema::Field {
+                        name: $json,
+                        schema: <$type as super::schema::Schema>::schema(),
+                        keywords: stringify!($($keywords)?),
+                    },)*
                 ])
             }
         }
@@ -104,6 +122,7 @@ pub(super) fn read<T: Schema + DeserializeOwned + Default>(
     T::deserialize(spec).map_err(|_| invalid!("spec does not match the schema"))
 }
 
+/// Checks the types and integer ranges in `value`. `path` is its position, for messages.
 fn validate(value: &Value, schema: &Value, path: &str, warnings: &mut Vec<String>) -> Result<(), Invalid> {
     let expected = schema.get("type").and_then(Value::as_str).unwrap_or_default();
     match (expected, value) {

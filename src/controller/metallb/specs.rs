@@ -9,6 +9,7 @@ use crate::ownership::placement::hints::{Requirement, Selector};
 use crate::settings::shortened;
 
 specs! {
+    /// The spec of an IPAddressPool.
     struct PoolSpec {
         "addresses" addresses: Vec<String>,
         "autoAssign" auto_assign: Option<bool> = {"default": true},
@@ -23,6 +24,7 @@ specs! {
         "serviceSelectors" service_selectors: Vec<LabelSelector>,
     }
 
+    /// The spec of an L2Advertisement.
     struct L2Spec {
         "ipAddressPools" pools: Vec<String>,
         "ipAddressPoolSelectors" pool_selectors: Vec<LabelSelector>,
@@ -37,6 +39,7 @@ specs! {
         "preference" selector: LabelSelector,
     }
 
+    /// The spec of a BGPAdvertisement.
     struct BgpSpec {
         "ipAddressPools" pools: Vec<String>,
         "ipAddressPoolSelectors" pool_selectors: Vec<LabelSelector>,
@@ -50,6 +53,7 @@ specs! {
         "peers" peers: Vec<String>,
     }
 
+    /// The spec of a BGPPeer.
     struct PeerSpec {
         "myASN" my_asn: u32 = {"minimum": 0, "maximum": 4294967295},
         "localASN" local_asn: Option<u32> = {"minimum": 1, "maximum": 4294967295},
@@ -79,6 +83,7 @@ specs! {
         "namespace" namespace: String,
     }
 
+    /// The spec of a BFDProfile. Intervals are in milliseconds.
     struct BfdSpec {
         "receiveInterval" receive_interval: Option<u16> = {"minimum": 10, "maximum": 60000},
         "transmitInterval" transmit_interval: Option<u16> = {"minimum": 10, "maximum": 60000},
@@ -89,6 +94,7 @@ specs! {
         "minimumTtl" minimum_ttl: Option<u8> = {"minimum": 1, "maximum": 254},
     }
 
+    /// The spec of a Community.
     struct CommunitySpec {
         "communities" aliases: Vec<AliasSpec>,
     }
@@ -98,6 +104,7 @@ specs! {
         "value" value: String,
     }
 
+    /// The status of an IPAddressPool.
     #[derive(serde::Serialize)]
     struct PoolStatus {
         "assignedIPv4" assigned_v4: i64,
@@ -106,6 +113,7 @@ specs! {
         "availableIPv6" available_v6: i64,
     }
 
+    /// The status of a ServiceL2Status.
     #[derive(serde::Serialize)]
     struct L2Status {
         "node" node: String,
@@ -119,6 +127,7 @@ specs! {
         "name" name: String,
     }
 
+    /// The status of a ServiceBGPStatus.
     #[derive(serde::Serialize)]
     struct BgpStatus {
         "node" node: String,
@@ -127,6 +136,7 @@ specs! {
         "peers" peers: Vec<String>,
     }
 
+    /// Kubernetes' `LabelSelector`.
     struct LabelSelector {
         "matchLabels" labels: BTreeMap<String, String>,
         "matchExpressions" expressions: Vec<Expression>,
@@ -145,6 +155,7 @@ pub(super) fn any_of(field: &str, selectors: Vec<LabelSelector>) -> Result<AnyOf
 }
 
 impl LabelSelector {
+    /// Validates the selector. `field` names it in an error.
     pub(super) fn convert(self, field: &str) -> Result<Selector, Invalid> {
         let mut requirements = Vec::new();
         for (key, value) in self.labels {

@@ -1,4 +1,8 @@
-//! The watched objects, including those that were deleted together with their CRD or namespace. Performs no I/O.
+//! The watched objects. Performs no I/O.
+//!
+//! An object that was deleted together with its CRD or namespace stays in effect as an *orphan*, so that removing a CRD
+//! withdraws no address. It goes when an object of its name exists again, or some time after any object of its kind
+//! does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +27,7 @@ struct Collection {
     live: BTreeMap<String, Object>,
     /// Objects that are gone, but still apply.
     orphans: BTreeMap<String, Object>,
+    /// When the orphans are dropped. `None` until a restore has begun.
     orphans_until: Option<Instant>,
 }
 

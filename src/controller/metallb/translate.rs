@@ -1,4 +1,7 @@
 //! Validates the objects one by one, and translates them into the model and this node's peers. Performs no I/O.
+//!
+//! There is no admission webhook, so an object may be invalid. It then keeps its last valid version, so that a bad edit
+//! withdraws nothing. The kinds are translated in the order of their references. See docs/design/metallb.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,9 +9,11 @@ use std::fmt;
 use kube::ResourceExt as _;
 use serde_json::Value;
 
-use super::advertisements::{self, Aliases, Candidates, ParsedBgp, ParsedL2};
+use super::advertisements::{self, Candidates, ParsedBgp, ParsedL2};
+use super::bfd;
+use super::communities::{self, Aliases};
 use super::object::{Kind, Object};
-use super::peers::{self, ParsedPeer};
+use super::peers::ParsedPeer;
 use super::pools::ParsedPool;
 use super::schema::Invalid;
 use super::store::Store;
@@ -30,6 +35,7 @@ pub(crate) struct NodeView<'a> {
     pub(crate) honors_exclude_label: bool,
 }
 
+/// What the objects mean for this node.
 pub(crate) struct Translation {
     pub(crate) model: Model,
     pub(crate) peers: Vec<DeclaredPeer>,
@@ -85,7 +91,22 @@ enum Precedence {
     Unchanged,
     Edited,
     New,
+    /// It was deleted together with its CRD or namespace.
     Orphan,
+}
+
+impl Precedence {
+    /// `specs` are those from which the last valid versions of this kind were parsed.
+    fn of(kind: Kind, object: &Object, store: &Store, specs: &BTreeMap<String, Value>) -> Self {
+        if store.is_orphan(kind, object.name()) {
+            return Self::Orphan;
+        }
+        match specs.get(object.name()) {
+            Some(spec) if *spec == object.spec => Self::Unchanged,
+            Some(_) => Self::Edited,
+            None => Self::New,
+        }
+    }
 }
 
 /// Remembers what a translation cannot derive from the current objects.
@@ -138,14 +159,14 @@ impl Translator {
     }
 
     fn translate_aliases(&mut self, pass: &mut Pass<'_>) -> Aliases {
-        pass.update(Kind::Community, &mut self.aliases, advertisements::aliases, advertisements::repeated_alias);
+        pass.update(Kind::Community, &mut self.aliases, communities::parse_aliases, communities::repeated_alias);
         self.aliases.values().flat_map(Clone::clone).collect()
     }
 
     /// The peers that select the node with these labels, the oldest first.
     fn translate_peers(&mut self, pass: &mut Pass<'_>, labels: &Labels) -> Vec<DeclaredPeer> {
         let store = pass.store;
-        pass.update(Kind::BfdProfile, &mut self.profiles, peers::bfd, no_conflict);
+        pass.update(Kind::BfdProfile, &mut self.profiles, bfd::parse_profile, no_conflict);
         let parse =
             |object: &Object, warnings: &mut Vec<String>| ParsedPeer::parse(object, store, &self.profiles, warnings);
         pass.update(Kind::Peer, &mut self.peers, parse, no_conflict);
@@ -175,12 +196,7 @@ impl Pass<'_> {
         let mut earlier = std::mem::take(accepted);
         let specs = self.specs.entry(kind).or_default();
         let mut objects = self.store.objects(kind);
-        objects.sort_by_key(|object| match specs.get(object.name()) {
-            _ if self.store.is_orphan(kind, object.name()) => Precedence::Orphan,
-            Some(spec) if *spec == object.spec => Precedence::Unchanged,
-            Some(_) => Precedence::Edited,
-            None => Precedence::New,
-        });
+        objects.sort_by_key(|object| Precedence::of(kind, object, self.store, specs));
 
         for object in objects {
             let mut warnings = Vec::new();

@@ -10,6 +10,7 @@ use kube::api::Api;
 use tokio::sync::mpsc;
 
 use super::object::{Kind, Object};
+use super::parent::Parent;
 use super::store::Store;
 use super::translate::{Effect, NodeView, Problem, Translator};
 use crate::base::clock::{now, sleep_until};
@@ -20,13 +21,11 @@ use crate::controller::model::Model;
 use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::follow::ListError;
 use crate::integrations::kube::nodes::{Lookup, NodeWatch};
-use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, Selector, WatchScope, WatchUpdate, Watcher};
+use crate::integrations::kube::{CallError, Endpoints, Route, Selector, WatchScope, WatchUpdate, Watcher};
 use crate::ownership::placement::hints::Labels;
 
 /// The timeout of one API request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay after a failed request.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The most updates that one translation covers.
 const MAX_BATCH: usize = 256;
 /// Leaves out Helm's release records, which are large.
@@ -50,7 +49,7 @@ pub(crate) struct Inputs {
 /// Starts the watch. The model is `None` until every kind has been listed.
 pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Option<Model>> {
     let (model, receiver) = publish::channel(None);
-    let watch = Watch {
+    let watch = ObjectWatch {
         route: inputs.api.route("MetalLB definitions"),
         inputs,
         model,
@@ -63,7 +62,8 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
     receiver
 }
 
-struct Watch {
+/// The task that watches all kinds.
+struct ObjectWatch {
     inputs: Inputs,
     model: publish::Sender<Option<Model>>,
     route: Route,
@@ -75,13 +75,14 @@ struct Watch {
     reported: BTreeSet<Problem>,
 }
 
-impl Watch {
+impl ObjectWatch {
     async fn run(mut self) {
         let watches = stream::select_all(self.unlisted.iter().map(|kind| self.watch_kind(*kind)));
         let mut updates = watches.ready_chunks(MAX_BATCH);
         let mut inventory = self.inputs.nodes.inventory(&self.inputs.api);
         let mut local = self.inputs.nodes.local(&self.inputs.api);
         let mut peer_problems = self.inputs.peer_problems.clone();
+        // This node's labels, once its Node has been looked up.
         let mut labels = None;
         loop {
             let expiry = self.store.next_expiry();
@@ -104,6 +105,7 @@ impl Watch {
                 Lookup::Failed(_) => labels = labels.or_else(|| Some(Labels::new())),
                 Lookup::Pending(_) => {}
             }
+            // A partial translation would withdraw the addresses whose objects are not listed yet.
             if is_changed
                 && self.unlisted.is_empty()
                 && let (Some(inventory), Some(local)) = (&*inventory.get(), &labels)
@@ -155,8 +157,8 @@ impl Watch {
 
     /// Keeps the objects that were deleted only because their CRD or namespace was.
     async fn keep_orphans(&mut self, kind: Kind, deleted: Vec<Object>) {
-        let definition = self.read_parent(Kind::Definition, kind.definition()).await;
-        let namespace = self.read_parent(Kind::Namespace, self.inputs.namespace.clone()).await;
+        let definition = Parent::read(&mut self.route, Kind::Definition, kind.definition()).await;
+        let namespace = Parent::read(&mut self.route, Kind::Namespace, self.inputs.namespace.clone()).await;
         for object in deleted {
             if definition.has_removed(&object) || namespace.has_removed(&object) {
                 let kind_name = kind.name();
@@ -168,23 +170,6 @@ impl Watch {
                      so restore it before then"
                 );
                 self.store.keep(kind, object);
-            }
-        }
-    }
-
-    /// Reads a CRD or namespace. Nothing is published until an API server has responded.
-    async fn read_parent(&mut self, kind: Kind, name: String) -> Parent {
-        loop {
-            let read = self.route.call(REQUEST_TIMEOUT, |client| {
-                let name = name.clone();
-                async move { kind.api(client, "").get(&name).await }
-            });
-            match read.await {
-                Ok(object) if object.metadata.deletion_timestamp.is_none() => return Parent::Present(object.into()),
-                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Parent::Gone,
-                // The route logs the missing permission.
-                Err(CallError::Denied(_) | CallError::Answer(_)) => return Parent::Unknown,
-                Err(CallError::Failed(_)) => sleep_until(now() + RETRY_INTERVAL).await,
             }
         }
     }
@@ -218,26 +203,6 @@ impl Watch {
         // Drop the Event if the queue is full.
         let _ = self.inputs.notices.try_send(notice.clone());
         notice
-    }
-}
-
-/// The state of a CRD or namespace, whose deletion deletes its objects.
-enum Parent {
-    Present(Box<Object>),
-    /// Deleted or terminating.
-    Gone,
-    Unknown,
-}
-
-impl Parent {
-    /// Whether `object` was deleted together with this CRD or namespace.
-    fn has_removed(&self, object: &Object) -> bool {
-        match self {
-            // It has been recreated since.
-            Self::Present(parent) => parent.metadata.creation_timestamp > object.metadata.creation_timestamp,
-            Self::Gone => true,
-            Self::Unknown => false,
-        }
     }
 }
 

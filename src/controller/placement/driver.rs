@@ -1,11 +1,13 @@
 //! Runs the placement agent: sends its requests, feeds it the node's state, and publishes the resulting claims.
+//!
+//! All decisions are in the pure [`Placer`]. This task supplies its I/O: a watch of the plan and the member Leases, the
+//! renewals of this node's member Lease, and the writes of the *coordinator*, which is the holder of the Services
+//! lease. Renewals and the coordinator's writes have separate sessions, so that a slow write never delays a renewal.
 
 mod publishing;
 mod slot;
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,138 +21,25 @@ use super::log::{self, StateLogger};
 use super::placer::{Placer, PlacerInputs};
 use super::profile::ProfileInputs;
 use super::proxy::{self, Proxy};
+use super::setup::{Channels, PlacementSetup};
 use crate::base::clock::{Timer, now};
-use crate::base::observed::AnnouncerState;
 use crate::base::publish::{self, Receiver, Sender};
 use crate::base::tasks::Tasks;
 use crate::base::time::Instant;
-use crate::base::vip::{Condition, Facts, Interface, ObjectName, Peering};
-use crate::controller::DesiredServices;
-use crate::controller::reconciled::Reconciled;
-use crate::host::net::Links;
+use crate::base::vip::Condition;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::election::candidates::GONE_AFTER;
-use crate::ownership::election::fence::standby_prepend;
 use crate::ownership::election::groups::{ElectionState, Elections, ElectionsHandle, Leases};
-use crate::ownership::election::store::{LeaseStore, RENEWALS, SharedStore};
+use crate::ownership::election::store::{LeaseStore, RENEWALS};
 use crate::ownership::election::{Leadership, moment};
 use crate::ownership::legacy::{Census, Holder};
-use crate::ownership::liveness::{AnnounceMode, Liveness};
-use crate::ownership::peering::{watch_peering, watch_silent_sessions};
-use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Actions, AgentSettings, PlacementMode, WatchEvent, WatchScope};
-use crate::ownership::placement::choice::Strategy;
+use crate::ownership::placement::agent::{Actions, PlacementMode, WatchEvent, WatchScope};
 use crate::ownership::placement::heartbeats::Heartbeats;
 use crate::ownership::placement::membership::{RequestFailure, Response};
-use crate::ownership::placement::records::Records;
 use crate::ownership::placement::report::{MemberState, Profile};
 use crate::ownership::placement::shutdown::{ShutdownHandle, ShutdownProgress, ShutdownStage};
-use crate::ownership::placement::storage::StorageLimits;
-use crate::ownership::stale_routes::stale_bound;
-use crate::protocols::bgp::{PeerKey, PeerStatus};
-use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
-
-/// The channels between placement and the rest of the Service controller.
-pub(crate) struct Channels {
-    pub(crate) reconciled: Receiver<Reconciled>,
-    pub(crate) inventory: Receiver<Option<Arc<Inventory>>>,
-    pub(crate) desired: Sender<DesiredServices>,
-    pub(crate) placements: Sender<Placements>,
-    pub(crate) leases: Sender<Leases>,
-    pub(crate) facts: Sender<Facts>,
-    pub(crate) announcer: Receiver<AnnouncerState>,
-    pub(crate) links: Receiver<Links>,
-    pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
-    pub(crate) liveness: Liveness,
-}
-
-/// Placement before the elections and the health monitor have started.
-pub(crate) struct PlacementSetup {
-    settings: AgentSettings,
-    services: ServicesConfig,
-    /// The parts of the profile that never change.
-    static_profile: Profile,
-    peering: Receiver<Option<Peering>>,
-    /// The number of BGP sessions whose hold timer is about to expire.
-    silent_sessions: Receiver<usize>,
-    honors_exclude_label: bool,
-    proxy: Option<SocketAddr>,
-    /// The prepend count of standby routes, if they are enabled.
-    standby: Option<u8>,
-    records: Records,
-    store: SharedStore,
-    channels: Channels,
-}
 
 impl PlacementSetup {
-    /// `lease` names the records and gives their timers. `interface` is the default interface.
-    pub(crate) fn new(
-        config: &Config,
-        services: &ServicesConfig,
-        lease: &LeaseConfig,
-        interface: &str,
-        store: SharedStore,
-        channels: Channels,
-    ) -> Self {
-        // Advertisements elect a node only for ARP and NDP, whatever the control plane uses.
-        let announce_mode =
-            if config.metallb_namespace.is_some() { AnnounceMode::Arp } else { AnnounceMode::of(config) };
-        let uses_bgp = config.bgp.is_on && announce_mode != AnnounceMode::Arp;
-        let bgp = if uses_bgp { Some(&config.bgp) } else { None };
-        // Without ARP, the profile has no default interface.
-        let interface = match &services.interface {
-            _ if !announce_mode.uses_arp() => "",
-            Interface::Named(name) => name,
-            Interface::Usual | Interface::None => interface,
-        };
-
-        let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
-
-        // An unset step would be detected automatically. If detection is off, a step of 0 disables the fence.
-        let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
-            None if !config.detects_path_fence => Some(0),
-            step => step,
-        };
-        let settings = AgentSettings {
-            lease: lease.clone(),
-            node: config.node_name.clone(),
-            // Known once the elections have started.
-            instance: String::new(),
-            strategy: strategy(config, services),
-            fence,
-            announce_mode,
-            has_holdover: config.services_holdover,
-            limits: StorageLimits::DEFAULT,
-        };
-
-        Self {
-            settings,
-            services: services.clone(),
-            static_profile: Profile {
-                interface: interface.to_owned(),
-                asn: bgp.map(|bgp| bgp.local_as),
-                stale_seconds,
-                ..Profile::default()
-            },
-            peering: match bgp {
-                Some(_) => watch_peering(config, channels.peers.clone()),
-                None => publish::constant(None),
-            },
-            silent_sessions: watch_silent_sessions(channels.peers.clone()),
-            honors_exclude_label: config.honors_exclude_label,
-            proxy: config.kube_proxy_health,
-            standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
-            records: Records::new(lease, services),
-            store,
-            channels,
-        }
-    }
-
-    /// The name of this node's member Lease.
-    pub(crate) fn member_lease(&self) -> ObjectName {
-        self.records.member(&self.settings.node)
-    }
-
     /// Starts placement. `condition` is this node's health for Services.
     pub(crate) fn start(
         mut self,
@@ -191,25 +80,25 @@ impl PlacementSetup {
     }
 }
 
-/// How addresses are distributed over the nodes. `None` if they are not placed.
-fn strategy(config: &Config, services: &ServicesConfig) -> Option<Strategy> {
-    if !config.places_services() {
-        return None;
-    }
-    match services.election {
-        Election::None => None,
-        Election::One => Some(Strategy::Pack),
-        Election::Each => Some(Strategy::Spread),
-    }
-}
-
 /// Whether a lease has another holder than before. A renewal does not count.
 fn has_new_holder(elections: &Elections, earlier: &Elections) -> bool {
-    let holder = |state: &ElectionState| match &state.leadership {
-        Leadership::Held { term, successor, .. } => (state.holder, Some(*term), successor.clone()),
-        Leadership::Follower { holder, .. } => (state.holder, None, holder.clone()),
+    elections.all.changes_since(&earlier.all).any(|change| match (change.old, change.new) {
+        (Some(old), Some(new)) => !has_same_holder(old, new),
+        (old, new) => old.is_some() != new.is_some(),
+    })
+}
+
+fn has_same_holder(old: &ElectionState, new: &ElectionState) -> bool {
+    let is_same_leadership = match (&old.leadership, &new.leadership) {
+        (
+            Leadership::Held { term, successor, .. },
+            Leadership::Held { term: new_term, successor: new_successor, .. },
+        ) => term == new_term && successor == new_successor,
+        (Leadership::Follower { holder, .. }, Leadership::Follower { holder: new_holder, .. }) => holder == new_holder,
+        (Leadership::Held { .. }, Leadership::Follower { .. })
+        | (Leadership::Follower { .. }, Leadership::Held { .. }) => false,
     };
-    elections.all.changes_since(&earlier.all).any(|change| change.old.map(holder) != change.new.map(holder))
+    old.holder == new.holder && is_same_leadership
 }
 
 /// The election for the Services lease, whose holder is the coordinator.
@@ -239,23 +128,29 @@ struct MemberSession {
     last: Option<Lease>,
 }
 
+/// The task and its inputs.
 struct Driver {
     setup: PlacementSetup,
     placer: Placer,
     heartbeats: Heartbeats,
+    /// Renews this node's member Lease.
     member: Slot<MemberSession, Response>,
+    /// Performs the coordinator's writes.
     coordinator: Slot<Box<dyn LeaseStore>, Result<(), RequestFailure>>,
     watch: Option<(WatchScope, BoxStream<'static, WatchEvent>)>,
     /// How long the watch may be silent before it lists again.
     idle_timeout: Sender<Duration>,
+    /// This node's health.
     condition: Receiver<Condition>,
     proxy: Receiver<Proxy>,
     elections: Receiver<Elections>,
     /// The elections as of the last step.
     known_elections: Arc<Elections>,
+    /// Whether an older vipcast is a candidate for the Services lease.
     census: Receiver<Census>,
     /// Whether this node watches the other candidates for the Services lease.
     observes: Sender<bool>,
+    /// How far the shutdown is to proceed.
     stage: Receiver<ShutdownStage>,
     shutdown_progress: Sender<ShutdownProgress>,
     /// The per-Service leases as last published.
@@ -315,7 +210,8 @@ impl Driver {
         self.setup.settings.strategy.is_some()
     }
 
-    /// Runs the agent and publishes its results. Returns its deadline.
+    /// Runs the agent and publishes its results. Returns its deadline. `is_node_changed` is set if an input of the
+    /// profile has changed.
     fn step(&mut self, is_node_changed: bool) -> Option<Instant> {
         let inventory = self.setup.channels.inventory.get();
         let stage = *self.stage.get();
@@ -339,6 +235,7 @@ impl Driver {
             self.heartbeats.follow(&self.placer.agent, actions.is_changed, actions.command.as_ref());
         }
         if actions.is_watch_stale {
+            // `update_watch` starts a new one.
             self.watch = None;
         }
         self.send(actions, is_holder);
@@ -375,6 +272,7 @@ impl Driver {
         self.placer.agent.set_evidence(now(), evidence);
     }
 
+    /// Describes this node. `None` until the Services are listed and the node's health is known.
     fn current_profile(&self, inventory: &Inventory, stage: ShutdownStage) -> Option<Profile> {
         if self.placer.is_loading() {
             return None;
@@ -419,6 +317,7 @@ impl Driver {
         self.placer.poll(moment(), &inputs)
     }
 
+    /// Starts the agent's requests. `is_holder` is set if this node holds the Services lease.
     fn send(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
         if let Some(request) = request {
             let records = self.setup.records.clone();
@@ -432,7 +331,7 @@ impl Driver {
         }
         if let Some(command) = command {
             let records = self.setup.records.clone();
-            log::command(&command, self.placer.agent.plan());
+            log::log_command(&command, self.placer.agent.plan());
             self.coordinator.start(|mut store| {
                 Box::pin(async move {
                     let result = records.execute(store.as_mut(), command).await;
@@ -442,6 +341,7 @@ impl Driver {
         }
     }
 
+    /// Starts, stops or replaces the watch, according to what the agent needs to see.
     fn update_watch(&mut self, is_holder: bool) {
         let scope = self.placer.agent.scope(self.placer.profile(), is_holder);
         // The coordinator's heartbeat, or this node's own, shows that the watch works.
@@ -450,6 +350,7 @@ impl Driver {
         let idle_timeout = if has_heartbeat { self.setup.settings.lease.duration } else { GONE_AFTER };
         self.idle_timeout.set(idle_timeout);
 
+        // In a large cluster, only the coordinator watches all members, and only it watches the other candidates.
         let has_narrow_scope = matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_)));
         self.observes.set(!has_narrow_scope);
 

@@ -13,6 +13,7 @@ use crate::ownership::placement::progress::LocalState;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
+/// The inputs as of the last update.
 #[derive(Debug, Default)]
 pub(super) struct LocalStates {
     announcer: AnnouncerState,

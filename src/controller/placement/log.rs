@@ -8,7 +8,7 @@ use crate::ownership::placement::membership::RequestFailure;
 use crate::ownership::placement::plan::{Phase, Plan};
 
 /// Logs a revocation, or the addresses that a new plan gives to other nodes than `current` does.
-pub(super) fn command(command: &Command, current: Option<&Plan>) {
+pub(super) fn log_command(command: &Command, current: Option<&Plan>) {
     match command {
         Command::Revoke { report, .. } => tracing::info!(
             node = report.node,

@@ -1,39 +1,35 @@
 //! Turns the agent's state into claims, roles and the verdicts that the status and the Service writers use.
 //!
-//! The output is kept between renderings, and only the addresses and Services whose inputs changed are rendered again.
+//! Reconciliation derives claims and verdicts as if each address followed a lease, or were announced by all nodes.
+//! *Rendering* corrects them: [`planned`] applies the plan, which names one node per address, and [`ecmp`] withholds
+//! the addresses that an unhealthy or unselected node should not announce.
+//!
+//! The output is kept between renderings. This file finds the addresses and Services whose inputs have changed, and
+//! [`render`] computes each of them again.
 
 mod ecmp;
 mod planned;
 mod render;
+mod renderer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub(crate) use self::renderer::Renderer;
 use crate::base::keyed::Map;
-use crate::base::time::Instant;
 use crate::base::vip::{Claim, Nodes, ObjectName, Role, Tenure, Vip};
 use crate::controller::DesiredServices;
 use crate::controller::reconciled::Reconciled;
 use crate::integrations::kube::inventory::Inventory;
 use crate::ownership::placement::Placements;
-use crate::ownership::placement::agent::{Agent, PlacementMode};
+use crate::ownership::placement::agent::Agent;
 use crate::ownership::placement::duties::Duty;
 use crate::ownership::placement::plan::{Entry, Node};
-use crate::ownership::placement::report::{Impairment, Penalty, Profile};
+use crate::ownership::placement::report::Profile;
 use crate::ownership::placement::succession::Interim;
 
-/// The inputs of one rendering.
-pub(crate) struct Renderer<'a> {
-    pub(crate) now: Instant,
-    pub(crate) agent: &'a Agent,
-    pub(crate) reconciled: &'a Reconciled,
-    pub(crate) inventory: &'a Inventory,
-    pub(crate) profile: Option<&'a Profile>,
-    /// Whether the claims with these nodes are placed. The others keep a dedicated lease. It must not change.
-    pub(crate) is_placed: &'a dyn Fn(&Nodes) -> bool,
-}
-
+/// The result of the last rendering.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     pub(crate) desired: DesiredServices,
@@ -50,9 +46,13 @@ pub(crate) struct Output {
 #[derive(Clone, Debug, Default)]
 struct InputTables {
     reconciled: Reconciled,
+    /// The plan: the owner of each address.
     entries: Map<IpAddr, Entry>,
+    /// The addresses that this node has to serve by the plan.
     duties: Map<IpAddr, Duty>,
+    /// The addresses that this node serves in place of a failed owner during an API outage.
     interim: Map<IpAddr, Interim>,
+    /// Why no node can serve a Service.
     unserved: Map<ObjectName, String>,
 }
 
@@ -73,8 +73,11 @@ enum RenderMode {
     Incomplete,
     /// There is no election.
     Ecmp,
+    /// Placement is suspended, and addresses follow their leases.
     Leases,
+    /// The plan decides.
     Plan {
+        /// Whether it has been read.
         is_known: bool,
         /// Whether another node still follows the leases.
         has_lease_follower: bool,
@@ -165,74 +168,6 @@ fn write_position(node: &str, inventory: &Inventory) -> Option<usize> {
     Some(position)
 }
 
-impl Renderer<'_> {
-    /// Brings `output` up to date.
-    pub(crate) fn render(&self, output: &mut Output) {
-        let context = self.context();
-        let impairments = self.profile.map(|profile| &profile.impairments);
-        output.placements.is_disconnected = impairments.is_none_or(|all| all.contains(&Impairment::Disconnected));
-        output.placements.conflicts = self.conflicts(&context);
-
-        let Self { inventory, agent, is_placed, .. } = *self;
-        RenderPass { tables: self.input_tables(), context, inventory, agent, is_placed }.render(output);
-    }
-
-    fn input_tables(&self) -> InputTables {
-        InputTables {
-            reconciled: self.reconciled.clone(),
-            entries: self.agent.plan().map(|plan| plan.entries.clone()).unwrap_or_default(),
-            duties: self.agent.duties().clone(),
-            interim: self.agent.interim().clone(),
-            unserved: self.agent.unserved().clone(),
-        }
-    }
-
-    fn context(&self) -> Context {
-        let mode = self.mode();
-        let healthier = if mode == RenderMode::Ecmp { self.healthier_nodes() } else { Vec::new() };
-        Context { mode, profile: self.profile.cloned(), healthier }
-    }
-
-    fn mode(&self) -> RenderMode {
-        if self.reconciled.desired.is_incomplete {
-            return RenderMode::Incomplete;
-        }
-        if self.agent.settings().strategy.is_none() {
-            return RenderMode::Ecmp;
-        }
-        if self.agent.mode() == PlacementMode::Leases {
-            return RenderMode::Leases;
-        }
-        let mut members = self.agent.roster().alive(self.now);
-        let has_lease_follower = members.any(|(_, member)| member.report.progress.follows_leases.is_some());
-        RenderMode::Plan { is_known: self.agent.plan().is_some(), has_lease_follower }
-    }
-
-    fn healthier_nodes(&self) -> Vec<(Node, Profile)> {
-        let Some(profile) = self.profile else { return Vec::new() };
-        // Draining and lost sessions withdraw the routes anyway, and say nothing about the other nodes.
-        let relevant = profile.impairments.iter().filter(|impairment| **impairment <= Impairment::NotReady);
-        let own_penalty = relevant.fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
-
-        let mut healthier = Vec::new();
-        for (node, member) in self.agent.roster().alive(self.now) {
-            let is_other_node = **node != *self.agent.settings().node;
-            if is_other_node && member.report.profile.penalty() < own_penalty {
-                healthier.push((node.clone(), member.report.profile.clone()));
-            }
-        }
-        healthier
-    }
-
-    /// The address conflicts that members report.
-    fn conflicts(&self, context: &Context) -> Map<IpAddr, String> {
-        if !matches!(context.mode, RenderMode::Plan { .. }) {
-            return Map::new();
-        }
-        self.agent.roster().alive(self.now).flat_map(|(_, member)| member.report.progress.conflicts.clone()).collect()
-    }
-}
-
 impl Dirty {
     fn add_changes(&mut self, current: &InputTables, earlier: &InputTables) {
         let desired = &current.reconciled.desired;
@@ -265,6 +200,7 @@ impl Output {
         self.roles.contains_key(&Role::Serve { tenure: Tenure::Settled, limit: None })
     }
 
+    /// Replaces the claims of an address, and keeps the count of their roles.
     fn put_claims(&mut self, vip: Vip, claims: Option<Arc<[Claim]>>) {
         for role in roles_of(claims.as_ref()) {
             *self.roles.entry(role).or_default() += 1;

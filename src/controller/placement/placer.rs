@@ -1,6 +1,7 @@
 //! Feeds the placement agent the Services and this node's state, and derives claims and grants from its decisions.
 //!
-//! It performs no I/O: the driver and the simulation supply that. Each call costs time only for what has changed.
+//! It performs no I/O: the driver and the simulation supply that. They pass on the changed inputs, and then call
+//! [`Placer::poll`], [`Placer::render`] and [`Placer::write_facts`]. Each call costs time only for what has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub(crate) struct PlacerInputs<'a> {
     pub(crate) lease_holder: &'a dyn Fn(&ObjectName) -> Option<String>,
 }
 
+/// The agent, with its inputs and its output.
 pub(crate) struct Placer {
     pub(crate) agent: Agent,
     reconciled: Arc<Reconciled>,
@@ -41,6 +43,7 @@ pub(crate) struct Placer {
     placed: Demands,
     interfaces: NamedInterfaces,
     local: LocalStates,
+    /// This node's health and networks. `None` until they are known.
     profile: Option<Profile>,
     output: Output,
     /// Whether `output` is older than its inputs.
@@ -127,6 +130,7 @@ impl Placer {
         self.is_outdated = true;
     }
 
+    /// Runs the agent, and returns the requests to send.
     pub(crate) fn poll(&mut self, at: Moment, inputs: &PlacerInputs<'_>) -> Actions {
         let youngest = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
         let inputs = AgentInputs {
@@ -172,6 +176,7 @@ impl Placer {
         facts.roles = self.output.roles().map(|role| (role, self.grant(now, role, standby))).collect();
     }
 
+    /// What this node may do with the addresses for which it has this role.
     fn grant(&self, now: Instant, role: Role, standby: Option<Grant>) -> RoleGrant {
         // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
         let membership = self.agent.membership();

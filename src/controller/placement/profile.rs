@@ -1,4 +1,6 @@
 //! Describes this node for placement: its health and its networks.
+//!
+//! The node publishes this [`Profile`] in its member Lease, from which the coordinator decides what it can serve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use crate::integrations::kube::inventory::{Inventory, NodeInfo};
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::report::{Attachment, Impairment, Profile};
 
+/// Kubernetes' label for nodes that load balancers should avoid.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The label by which a node is found if its configured name is not that of its Node.
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -56,13 +59,14 @@ pub(crate) struct ProfileInputs<'a> {
     pub(crate) node: &'a str,
     pub(crate) inventory: &'a Inventory,
     pub(crate) honors_exclude_label: bool,
+    /// Whether the process is shutting down.
     pub(crate) is_leaving: bool,
     pub(crate) links: &'a Links,
     pub(crate) named: &'a NamedInterfaces,
 }
 
 impl ProfileInputs<'_> {
-    /// Completes `fixed`. `None` until the node's health is known.
+    /// Completes `fixed`, which has the parts that never change. `None` until the node's health is known.
     pub(crate) fn profile(&self, fixed: &Profile) -> Option<Profile> {
         if self.proxy == Proxy::Unknown {
             return None;
@@ -90,6 +94,7 @@ impl ProfileInputs<'_> {
             impairments.insert(Impairment::Leaving);
         }
 
+        // These faults have begun, but have not lasted long enough to count as impairments.
         let mut suspected = BTreeSet::new();
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);

@@ -1,11 +1,11 @@
-//! Finds the advertisements that cover a Service, and what they mean for this node.
+//! Finds the L2Advertisements and BGPAdvertisements that cover a Service, and what they mean for this node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::ServiceCache;
-use super::absence::Absence;
+use super::unserved::UnservedReason;
 use crate::base::vip::{Interface, ObjectName, Route};
 use crate::controller::ipam::choice::Applicant;
 use crate::controller::model::{BgpAdvertisement, L2Advertisement, Model, PoolId};
@@ -15,7 +15,7 @@ use crate::ownership::placement::hints::NodeGroup;
 
 /// The inputs of a cache whose Services are served from pool objects and advertisements.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pooled {
+pub(super) struct PoolObjects {
     pub(super) model: Arc<Model>,
     /// The nodes of each L2 advertisement in the model. All Services share them.
     groups: Vec<Arc<NodeGroup>>,
@@ -24,7 +24,7 @@ pub(super) struct Pooled {
     pub(super) node_interface: Option<Arc<str>>,
 }
 
-impl Pooled {
+impl PoolObjects {
     pub(super) fn set_model(&mut self, model: Arc<Model>) {
         self.groups = model.l2.iter().map(node_group).map(Arc::new).collect();
         self.model = model;
@@ -36,9 +36,9 @@ impl Pooled {
     }
 
     /// The advertisements for the addresses of a Service.
-    pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertised<'a> {
+    pub(super) fn advertised<'a>(&'a self, applicant: &'a Applicant<'a>, node: &'a str) -> Advertisements<'a> {
         let pool = applicant.current_pool(&self.model);
-        let mut advertised = Advertised { node, pool, l2: Vec::new(), bgp: Vec::new() };
+        let mut advertised = Advertisements { node, pool, l2: Vec::new(), bgp: Vec::new() };
         let Some(pool) = pool else { return advertised };
 
         let labels = &applicant.pool_request.labels;
@@ -47,7 +47,8 @@ impl Pooled {
                 advertised.l2.push((advertisement, group));
             }
         }
-        advertised.bgp = self.model.bgp.iter().filter(|one| one.coverage.covers(pool, labels)).collect();
+        advertised.bgp =
+            self.model.bgp.iter().filter(|advertisement| advertisement.coverage.covers(pool, labels)).collect();
         advertised
     }
 }
@@ -58,7 +59,7 @@ fn node_group(advertisement: &L2Advertisement) -> NodeGroup {
 }
 
 /// The advertisements that cover one Service and select any node.
-pub(super) struct Advertised<'a> {
+pub(super) struct Advertisements<'a> {
     /// This node's name.
     node: &'a str,
     /// `None` if the addresses are from no pool.
@@ -67,7 +68,7 @@ pub(super) struct Advertised<'a> {
     bgp: Vec<&'a BgpAdvertisement>,
 }
 
-impl Advertised<'_> {
+impl Advertisements<'_> {
     /// Whether a node has to be elected to answer ARP and NDP.
     pub(super) fn has_l2(&self) -> bool {
         !self.l2.is_empty()
@@ -83,33 +84,33 @@ impl Advertised<'_> {
         own.map(|advertisement| advertisement.route(address)).collect()
     }
 
-    /// Why this node does not advertise a Service that has no L2 advertisement. `own` is the reason that applies
+    /// Why this node does not advertise a Service that has no L2 advertisement. `general` is the reason that applies
     /// without regard to advertisements.
-    pub(super) fn bgp_absence(
+    pub(super) fn bgp_obstacle(
         &self,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         readiness: &Readiness,
-        own: Option<Absence>,
-    ) -> Option<Absence> {
+        general: Option<UnservedReason>,
+    ) -> Option<UnservedReason> {
         let Some(pool) = self.pool else {
-            return Some(Absence::Everywhere("the address is in no IPAddressPool; add it to one".to_owned()));
+            return Some(UnservedReason::Everywhere("the address is in no IPAddressPool; add it to one".to_owned()));
         };
         if self.bgp.is_empty() {
-            return Some(Absence::Everywhere(format!(
+            return Some(UnservedReason::Everywhere(format!(
                 "no advertisement covers this Service in pool {pool} and selects a node; add an L2Advertisement or a \
                  BGPAdvertisement"
             )));
         }
 
-        let is_selected = |node: &str| self.bgp.iter().any(|one| one.coverage.nodes.contains(node));
-        if wanted.is_local && !readiness.nodes().iter().any(|node| is_selected(node)) {
+        let is_selected = |node: &str| self.bgp.iter().any(|advertisement| advertisement.coverage.nodes.contains(node));
+        if request.is_local && !readiness.nodes().iter().any(|node| is_selected(node)) {
             let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint";
-            return Some(Absence::Everywhere(reason.to_owned()));
+            return Some(UnservedReason::Everywhere(reason.to_owned()));
         }
-        if own.is_none() && !is_selected(self.node) {
-            return Some(Absence::Ineligible("no BGPAdvertisement selects this node".to_owned()));
+        if general.is_none() && !is_selected(self.node) {
+            return Some(UnservedReason::Ineligible("no BGPAdvertisement selects this node".to_owned()));
         }
-        own
+        general
     }
 
     /// The L2 advertisements that select this node.
@@ -129,7 +130,7 @@ impl Advertised<'_> {
 impl ServiceCache {
     /// The interface on which this node answers for an address: that of its subnet if possible. [`Interface::None`] if
     /// the node has none of the allowed ones.
-    pub(super) fn l2_interface(&self, advertised: &Advertised<'_>, address: IpAddr) -> Interface {
+    pub(super) fn l2_interface(&self, advertised: &Advertisements<'_>, address: IpAddr) -> Interface {
         let allowed = advertised.interfaces();
         let is_allowed = |name: &str| allowed.as_ref().is_none_or(|allowed| allowed.contains(name));
         if let Some(name) = self.attached_interface(address, is_allowed) {
@@ -148,21 +149,21 @@ impl ServiceCache {
         }
     }
 
-    /// Says so if this node has no peer to send its routes to.
-    pub(super) fn peer_absence(&self) -> Option<Absence> {
-        self.host.peers.is_empty().then(|| Absence::NodeLocal("no BGPPeer selects this node".to_owned()))
+    /// The reason if this node has no peer to send its routes to.
+    pub(super) fn peer_obstacle(&self) -> Option<UnservedReason> {
+        self.host.peers.is_empty().then(|| UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.
-    pub(super) fn l2_absence(&self, advertised: &Advertised<'_>, binding: &Interface) -> Option<Absence> {
+    pub(super) fn l2_obstacle(&self, advertised: &Advertisements<'_>, binding: &Interface) -> Option<UnservedReason> {
         if advertised.own_l2().next().is_none() {
-            return Some(Absence::Ineligible("no L2Advertisement selects this node".to_owned()));
+            return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
         }
         if *binding != Interface::None {
             return None;
         }
         let names: Vec<&str> = advertised.interfaces().into_iter().flatten().collect();
-        Some(Absence::NodeLocal(format!(
+        Some(UnservedReason::NodeLocal(format!(
             "this node has none of the L2Advertisement's interfaces: {}",
             names.join(", ")
         )))

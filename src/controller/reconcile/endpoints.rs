@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use crate::base::vip::ObjectName;
 use crate::controller::Readiness;
+use crate::controller::readiness::API_SERVICE;
 
+/// The endpoints of all Services, including those that vipcast does not manage.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EndpointCache {
     /// The slices of each Service.
@@ -16,6 +18,7 @@ pub(super) struct EndpointCache {
 /// The state of the endpoint cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum EndpointSync {
+    /// The first list is outstanding.
     #[default]
     Pending,
     Synced,
@@ -35,6 +38,7 @@ pub(in crate::controller) struct SliceSummary {
     servers: Box<[IpAddr]>,
 }
 
+/// The number of endpoints on one node.
 #[derive(Clone, Debug)]
 struct NodeEndpoints {
     node: Box<str>,
@@ -89,7 +93,7 @@ impl EndpointCache {
                 joined.is_ready |= slice.is_ready;
                 joined.is_serving |= slice.is_serving;
                 let nodes = if slice.is_ready { &mut joined.ready } else { &mut joined.serving };
-                nodes.extend(slice.nodes.iter().map(|one| one.node.to_string()));
+                nodes.extend(slice.nodes.iter().map(|entry| entry.node.to_string()));
             }
         }
         joined
@@ -99,12 +103,13 @@ impl EndpointCache {
     pub(super) fn ready_count(&self, service: &ObjectName, is_v6: bool, node: &str) -> u32 {
         let slices = self.slices.get(service).into_iter().flatten();
         let ready = slices.filter(|slice| slice.is_ready && slice.is_v6.is_none_or(|own| own == is_v6));
-        ready.flat_map(|slice| &slice.nodes).filter(|one| *one.node == *node).map(|one| one.count).sum()
+        ready.flat_map(|slice| &slice.nodes).filter(|entry| *entry.node == *node).map(|entry| entry.count).sum()
     }
 
     /// The addresses of the API servers.
     pub(super) fn api_servers(&self) -> BTreeSet<IpAddr> {
-        let slices = self.slices.get(&ObjectName::new("default", "kubernetes")).into_iter().flatten();
+        let (namespace, name) = API_SERVICE;
+        let slices = self.slices.get(&ObjectName::new(namespace, name)).into_iter().flatten();
         slices.flat_map(|slice| slice.servers.iter().copied()).collect()
     }
 }

@@ -58,7 +58,7 @@ impl ServiceCache {
     pub(super) fn eligible(
         &self,
         name: &ObjectName,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Option<Eligible> {
@@ -66,7 +66,7 @@ impl ServiceCache {
         if self.config.for_all().is_some_and(|for_all| for_all.lease() == *lease) {
             return None;
         }
-        if !wanted.is_local {
+        if !request.is_local {
             return Some(Eligible::All);
         }
         let ready = self.readiness(name, addresses).nodes().clone();
@@ -74,11 +74,11 @@ impl ServiceCache {
     }
 
     /// Which nodes serve a Service.
-    pub(super) fn nodes(&self, name: &ObjectName, wanted: &ServiceRequest) -> Nodes {
+    pub(super) fn nodes(&self, name: &ObjectName, request: &ServiceRequest) -> Nodes {
         let Some(lease) = &self.config.lease else { return Nodes::All };
         match self.config.election {
-            Election::Each => Nodes::Holder(spread_lease(name, wanted, lease)),
-            _ if wanted.own_election && self.config.leases_on_demand => Nodes::Holder(dedicated_lease(name)),
+            Election::Each => Nodes::Holder(spread_lease(name, request, lease)),
+            _ if request.own_election && self.config.leases_on_demand => Nodes::Holder(dedicated_lease(name)),
             Election::One => Nodes::Holder(lease.lease()),
             Election::None => Nodes::All,
         }
@@ -86,16 +86,16 @@ impl ServiceCache {
 }
 
 /// The lease of a Service with `--servicesElection`. `main` is the Services lease.
-fn spread_lease(name: &ObjectName, wanted: &ServiceRequest, main: &LeaseConfig) -> ObjectName {
-    if let Some(named) = &wanted.lease {
+fn spread_lease(name: &ObjectName, request: &ServiceRequest, main: &LeaseConfig) -> ObjectName {
+    if let Some(named) = &request.lease {
         return named.clone();
     }
     // With policy Local, the eligible nodes differ from Service to Service.
-    if wanted.is_local || wanted.own_election {
+    if request.is_local || request.own_election {
         return dedicated_lease(name);
     }
     // Hash the address, so that Services that share it keep their lease when one of them is deleted.
-    let address = wanted.addresses.first().map(ToString::to_string).unwrap_or_default();
+    let address = request.addresses.first().map(ToString::to_string).unwrap_or_default();
     let group = main.lease().hash_with(&address) % SHARED_LEASES;
     ObjectName::new(&main.namespace, &format!("{}-{group}", main.name))
 }

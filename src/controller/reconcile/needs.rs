@@ -27,12 +27,12 @@ impl ServiceCache {
     pub(super) fn placement_hints(
         &self,
         name: &ObjectName,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         readiness: &Readiness,
     ) -> Arc<Hints> {
         let hints = self.hints.get(name).unwrap_or(&self.no_hints);
         match self.requests.get(name).and_then(|requests| requests.egress.as_ref()) {
-            Some(egress) if !egress.covers_all_nodes && !wanted.is_local => {
+            Some(egress) if !egress.covers_all_nodes && !request.is_local => {
                 Arc::new(hints.following(readiness.nodes().clone()))
             }
             Some(_) | None => hints.clone(),
@@ -44,15 +44,15 @@ impl ServiceCache {
         &self,
         needs: &mut ServiceNeeds,
         name: &ObjectName,
-        wanted: &ServiceRequest,
+        request: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {
         let Some(requests) = self.requests.get(name) else { return Vec::new() };
-        let holder = |address| self.holder(name, wanted, nodes, address);
+        let holder = |address| self.holder(name, request, nodes, address);
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;
-        let egress_warnings = requests.add_to(needs, name, wanted, addresses, holder, &pods.unwrap_or_default());
+        let egress_warnings = requests.add_to(needs, name, request, addresses, holder, &pods.unwrap_or_default());
         let mut warnings = Vec::from_iter(self.results.needs.vlan_warning(needs));
         warnings.extend(egress_warnings);
         if is_denied {
@@ -62,15 +62,15 @@ impl ServiceCache {
     }
 
     /// Who announces an address, as far as the Service and its endpoints tell.
-    fn holder(&self, name: &ObjectName, wanted: &ServiceRequest, nodes: &Nodes, address: IpAddr) -> Holder {
+    fn holder(&self, name: &ObjectName, request: &ServiceRequest, nodes: &Nodes, address: IpAddr) -> Holder {
         // Egress uses the unspecified address while the Service has none, and no node announces that.
         if address.is_unspecified() {
             return Holder::Elected(None);
         }
         if nodes.lease().is_some() {
-            return Holder::Elected(wanted.vip_host.clone());
+            return Holder::Elected(request.vip_host.clone());
         }
-        if !wanted.is_local {
+        if !request.is_local {
             return Holder::Several;
         }
         match Vec::from_iter(self.readiness(name, &[address]).nodes()).as_slice() {

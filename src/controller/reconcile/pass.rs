@@ -126,7 +126,7 @@ impl ServiceCache {
         }
         let mut unvisited: Vec<ObjectName> = dirty.services.iter().cloned().collect();
         while let Some(name) = unvisited.pop() {
-            for address in self.request(&name).into_iter().flat_map(|wanted| &wanted.addresses) {
+            for address in self.request(&name).into_iter().flat_map(|request| &request.addresses) {
                 if !dirty.addresses.insert(*address) {
                     continue;
                 }

@@ -1,10 +1,13 @@
-//! Decides which addresses no Service can have.
+//! Decides which addresses no Service can have: those of API servers, routers, nodes, the control plane and ClusterIPs.
+//!
+//! Announcing one would divert its traffic. Node addresses are the hard case, because a Service address is on a node
+//! too once it is bound, and a kubelet may report it as its own.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::ServiceCache;
-use super::results::Usage;
+use super::results::AddressState;
 use crate::base::vip::Vip;
 use crate::controller::{ReservedBy, ServiceRequest};
 
@@ -21,7 +24,8 @@ impl ServiceCache {
             return Some(ReservedBy::ControlPlane);
         }
         // Without a pool, only the ClusterIPs that a Service requests matter.
-        if self.cluster_ips.by_address.contains(&address) && (self.has_pools() || self.usage(address) != Usage::Unused)
+        if self.cluster_ips.by_address.contains(&address)
+            && (self.has_pools() || self.usage(address) != AddressState::Unused)
         {
             return Some(ReservedBy::ClusterIp);
         }
@@ -56,20 +60,21 @@ impl ServiceCache {
         all
     }
 
-    pub(super) fn usage(&self, address: IpAddr) -> Usage {
-        let mut usage = Usage::Unused;
-        for wanted in self.requests_with(address).filter(|wanted| wanted.addresses.contains(&address)) {
-            if wanted.ingress.contains(&address) {
-                return Usage::Kept;
+    /// Whether any Service requests an address, and has it in its status.
+    pub(super) fn usage(&self, address: IpAddr) -> AddressState {
+        let mut usage = AddressState::Unused;
+        for request in self.requests_with(address).filter(|request| request.addresses.contains(&address)) {
+            if request.ingress.contains(&address) {
+                return AddressState::Kept;
             }
-            usage = Usage::New;
+            usage = AddressState::New;
         }
         usage
     }
 
     /// Remembers an address that the host has while it is in no Service's status.
     pub(super) fn note_host_address(&mut self, address: IpAddr) {
-        let is_in_status = self.requests_with(address).any(|wanted| wanted.ingress.contains(&address));
+        let is_in_status = self.requests_with(address).any(|request| request.ingress.contains(&address));
         if self.has_services && self.host.addresses.contains(&address) && !is_in_status {
             self.host_addresses.insert(address);
         }
@@ -121,7 +126,8 @@ impl ServiceCache {
 
     /// Whether a Service that has been assigned or announced requests an address, and has it in its status.
     fn is_assigned_to_service(&self, address: IpAddr) -> bool {
-        let mut assigned = self.requests_with(address).filter(|wanted| wanted.is_assigned || wanted.vip_host.is_some());
-        assigned.any(|wanted| wanted.addresses.contains(&address) && wanted.ingress.contains(&address))
+        let mut assigned =
+            self.requests_with(address).filter(|request| request.is_assigned || request.vip_host.is_some());
+        assigned.any(|request| request.addresses.contains(&address) && request.ingress.contains(&address))
     }
 }

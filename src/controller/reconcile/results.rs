@@ -8,7 +8,8 @@ use super::leases::{Eligible, LeaseUsers};
 use super::pass::Dirty;
 use crate::base::vip::{Claim, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
-use crate::controller::needs::{NeedsTable, ServiceNeeds};
+use crate::controller::needs::ServiceNeeds;
+use crate::controller::needs::table::NeedsTable;
 use crate::controller::reconciled::Reconciled;
 use crate::ownership::placement::demand::Demand;
 
@@ -26,7 +27,7 @@ pub(super) struct Evaluation {
 
 /// How Services use an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Usage {
+pub(super) enum AddressState {
     Unused,
     /// A Service requests it, and none that does has it in its status.
     New,
@@ -34,11 +35,14 @@ pub(super) enum Usage {
     Kept,
 }
 
+/// The result of the last reconciliation, with the indexes that keep it current.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Results {
     pub(super) reconciled: Reconciled,
     pub(super) needs: NeedsTable,
+    /// The Services under each lease.
     leases: BTreeMap<ObjectName, LeaseUsers>,
+    /// The addresses that are [`AddressState::New`], and those that are [`AddressState::Kept`].
     pub(super) new_addresses: BTreeSet<IpAddr>,
     pub(super) kept_addresses: BTreeSet<IpAddr>,
     /// Whether Services request more addresses than the limit allows.
@@ -48,13 +52,13 @@ pub(super) struct Results {
 }
 
 impl Results {
-    pub(super) fn put_usage(&mut self, address: IpAddr, usage: Usage) {
+    pub(super) fn put_usage(&mut self, address: IpAddr, usage: AddressState) {
         self.new_addresses.remove(&address);
         self.kept_addresses.remove(&address);
         match usage {
-            Usage::Unused => return,
-            Usage::New => self.new_addresses.insert(address),
-            Usage::Kept => self.kept_addresses.insert(address),
+            AddressState::Unused => return,
+            AddressState::New => self.new_addresses.insert(address),
+            AddressState::Kept => self.kept_addresses.insert(address),
         };
     }
 

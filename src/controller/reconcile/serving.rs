@@ -1,12 +1,15 @@
 //! Derives the claims and the demands for the addresses of one Service.
+//!
+//! A [`Claim`] tells the announcer that this node can serve an address if it is chosen. A [`Demand`] tells placement
+//! what the address requires of a node, and exists on every node if any can serve it.
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::ServiceCache;
-use super::absence::Absence;
-use super::advertised::Advertised;
+use super::advertised::Advertisements;
+use super::unserved::UnservedReason;
 use crate::base::vip::{Claim, Interface, Nodes, ObjectName, Owner, Via, Vip};
 use crate::controller::vlan::VLAN;
 use crate::controller::{Readiness, ServiceRequest};
@@ -14,29 +17,29 @@ use crate::ownership::placement::demand::{Age, Demand, History};
 
 /// A Service whose addresses are to be served.
 #[derive(Clone, Copy)]
-pub(super) struct Subject<'a> {
+pub(super) struct ServiceContext<'a> {
     pub(super) name: &'a ObjectName,
-    pub(super) wanted: &'a ServiceRequest,
+    pub(super) request: &'a ServiceRequest,
     pub(super) nodes: &'a Nodes,
     /// `None` if the flags decide how it is announced.
-    pub(super) advertised: Option<&'a Advertised<'a>>,
+    pub(super) advertised: Option<&'a Advertisements<'a>>,
 }
 
 /// How the addresses of one Service are served.
-pub(super) struct Serving {
+pub(super) struct ServiceClaimSet {
     pub(super) claims: Vec<Claim>,
     pub(super) demands: Vec<Demand>,
     /// The addresses without a conflict that this node is eligible to serve.
     pub(super) served: Vec<IpAddr>,
     /// The reason for the first other address.
-    pub(super) why_not: Option<Absence>,
+    pub(super) why_not: Option<UnservedReason>,
 }
 
 impl ServiceCache {
-    pub(super) fn serving(&self, service: Subject<'_>, addresses: &[IpAddr]) -> Serving {
+    pub(super) fn serving(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> ServiceClaimSet {
         // The default capacity would multiply the memory that a pass over all Services needs.
         let count = addresses.len();
-        let mut serving = Serving {
+        let mut serving = ServiceClaimSet {
             claims: Vec::with_capacity(count),
             demands: Vec::with_capacity(count),
             served: Vec::with_capacity(count),
@@ -47,14 +50,14 @@ impl ServiceCache {
             if self.reserved_by(*address).is_some() {
                 continue;
             }
-            let absence = self.add_address(&mut serving, service, *address);
+            let obstacle = self.add_address(&mut serving, service, *address);
             // A conflicting address stays claimed, but does not count as served.
             if self.host.answered_elsewhere.contains_key(address) {
                 continue;
             }
-            match absence {
+            match obstacle {
                 None => serving.served.push(*address),
-                Some(absence) => serving.why_not = serving.why_not.or(Some(absence)),
+                Some(obstacle) => serving.why_not = serving.why_not.or(Some(obstacle)),
             }
         }
         serving
@@ -62,78 +65,89 @@ impl ServiceCache {
 
     /// Adds the demand for an address if any node can serve it, and the claims if this node can. Otherwise returns why
     /// not.
-    fn add_address(&self, serving: &mut Serving, service: Subject<'_>, address: IpAddr) -> Option<Absence> {
-        let Subject { name, wanted, nodes, advertised } = service;
+    fn add_address(
+        &self,
+        serving: &mut ServiceClaimSet,
+        service: ServiceContext<'_>,
+        address: IpAddr,
+    ) -> Option<UnservedReason> {
+        let ServiceContext { name, request, nodes, advertised } = service;
         if self.requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
-            return Some(Absence::Everywhere(format!("annotation {VLAN} is invalid")));
+            return Some(UnservedReason::Everywhere(format!("annotation {VLAN} is invalid")));
         }
         let readiness = self.readiness(name, &[address]);
-        let mut absence = self.absence(&readiness, wanted, address);
-        if absence.as_ref().is_some_and(Absence::is_cluster_wide) {
-            return absence;
+        let mut obstacle = self.obstacle(&readiness, request, address);
+        if obstacle.as_ref().is_some_and(UnservedReason::is_cluster_wide) {
+            return obstacle;
         }
-        let Some(attributes) = &wanted.attributes else { return absence };
+        let Some(attributes) = &request.attributes else { return obstacle };
 
         let mut claim = Claim {
             owner: Owner::Service(name.clone()),
             interface: self.interface(service, Some(address)),
             attributes: attributes.clone(),
-            is_new: self.history(wanted, address) == History::New,
+            is_new: self.history(request, address) == History::New,
             weight: self.weight(service, address),
             ..Claim::new(Vip::new(address), nodes.clone())
         };
 
         // BGP and L2 advertisements yield independent claims. Only L2 needs a single node, and with it a demand.
         if let Some(advertised) = advertised {
-            if absence.is_none() {
+            if obstacle.is_none() {
                 serving.claims.extend(route_claim(advertised, &claim));
             }
             if !advertised.has_l2() {
-                return advertised.bgp_absence(wanted, &readiness, absence).or_else(|| self.peer_absence());
+                return advertised.bgp_obstacle(request, &readiness, obstacle).or_else(|| self.peer_obstacle());
             }
-            absence = absence.or_else(|| self.l2_absence(advertised, &claim.interface));
+            obstacle = obstacle.or_else(|| self.l2_obstacle(advertised, &claim.interface));
             claim.via = Via::Lan;
         }
 
-        serving.demands.push(self.demand(service, &claim, &readiness, absence.as_ref()));
-        if absence.is_none() {
+        serving.demands.push(self.demand(service, &claim, &readiness, obstacle.as_ref()));
+        if obstacle.is_none() {
             serving.claims.push(claim);
         }
-        absence
+        obstacle
     }
 
-    fn demand(&self, service: Subject<'_>, claim: &Claim, readiness: &Readiness, absence: Option<&Absence>) -> Demand {
-        let Subject { name, wanted, nodes, advertised } = service;
+    fn demand(
+        &self,
+        service: ServiceContext<'_>,
+        claim: &Claim,
+        readiness: &Readiness,
+        obstacle: Option<&UnservedReason>,
+    ) -> Demand {
+        let ServiceContext { name, request, nodes, advertised } = service;
         let address = claim.vip.address();
-        let mut hints = self.placement_hints(name, wanted, readiness);
+        let mut hints = self.placement_hints(name, request, readiness);
         if let Some(advertised) = advertised {
             Arc::make_mut(&mut hints).groups = Some(advertised.node_groups());
         }
         Demand {
             service: name.clone(),
-            age: Age { created: Some(wanted.created), service: name.clone() },
+            age: Age { created: Some(request.created), service: name.clone() },
             address,
-            position: wanted.addresses.iter().position(|own| *own == address).unwrap_or_default(),
+            position: request.addresses.iter().position(|own| *own == address).unwrap_or_default(),
             lease: nodes.lease().cloned(),
-            endpoints: wanted.is_local.then(|| readiness.nodes().clone()),
-            interface: if let Some(Interface::Named(name)) = &wanted.interface { Some(name.clone()) } else { None },
+            endpoints: request.is_local.then(|| readiness.nodes().clone()),
+            interface: if let Some(Interface::Named(name)) = &request.interface { Some(name.clone()) } else { None },
             hints,
-            group: wanted.lease.clone(),
-            history: self.history(wanted, address),
+            group: request.lease.clone(),
+            history: self.history(request, address),
             binding: claim.interface.clone(),
-            local_problem: absence.and_then(Absence::local_problem),
+            local_problem: obstacle.and_then(UnservedReason::local_problem),
         }
     }
 
-    fn history(&self, wanted: &ServiceRequest, address: IpAddr) -> History {
+    fn history(&self, request: &ServiceRequest, address: IpAddr) -> History {
         if !self.config.writes_status {
             return History::Unknown;
         }
-        if wanted.was_served_at(address) { History::Served } else { History::New }
+        if request.was_served_at(address) { History::Served } else { History::New }
     }
 
     /// This node's share of the traffic, if the Service asks for weighted ECMP.
-    fn weight(&self, service: Subject<'_>, address: IpAddr) -> Option<NonZeroU32> {
+    fn weight(&self, service: ServiceContext<'_>, address: IpAddr) -> Option<NonZeroU32> {
         let has_ecmp = service.advertised.is_some() || *service.nodes == Nodes::All;
         if !has_ecmp || !self.weighted_services.contains(service.name) {
             return None;
@@ -144,11 +158,11 @@ impl ServiceCache {
     }
 
     /// The interface on which this node binds an address.
-    pub(super) fn interface(&self, service: Subject<'_>, address: Option<IpAddr>) -> Interface {
+    pub(super) fn interface(&self, service: ServiceContext<'_>, address: Option<IpAddr>) -> Interface {
         if service.advertised.is_some_and(|advertised| !advertised.has_l2()) {
             return Interface::None;
         }
-        if let Some(interface) = &service.wanted.interface {
+        if let Some(interface) = &service.request.interface {
             return interface.clone();
         }
         let Some(address) = address else { return self.config.interface.clone() };
@@ -174,7 +188,7 @@ impl ServiceCache {
 }
 
 /// The claim for the routes that this node advertises for the address of `claim`, if there are any.
-fn route_claim(advertised: &Advertised<'_>, claim: &Claim) -> Option<Claim> {
+fn route_claim(advertised: &Advertisements<'_>, claim: &Claim) -> Option<Claim> {
     let routes = advertised.routes(claim.vip.address());
     if routes.is_empty() {
         return None;

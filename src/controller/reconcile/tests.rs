@@ -5,9 +5,13 @@ mod pool_objects;
 use super::leases::SHARED_LEASES;
 use super::*;
 use crate::base::vip::{Attributes, Claim, Nodes, Owner};
+use crate::controller::Readiness;
+use crate::controller::egress::Pods;
 use crate::controller::ipam::pool::Pool;
+use crate::controller::ipam::pools::Pools;
 use crate::controller::reconciled::Reconciled;
 use crate::controller::request::ADDRESSES;
+use crate::controller::request::WEIGHTED;
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::settings::{Class, Election, LeaseConfig, PoolName};
 
@@ -251,7 +255,7 @@ fn events_name_the_owner_or_the_reason_for_none() {
         let notices = desired
             .verdicts
             .iter()
-            .flat_map(|one| super::super::events::notices_of(one, &terms, "n1", &Default::default()));
+            .flat_map(|one| crate::controller::events::notices::notices_of(one, &terms, "n1", &Default::default()));
         notices.map(|notice| format!("{}: {notice}", notice.reason)).collect()
     };
     let idle = "NotServed: Service a/idle: no ready IPv4 endpoints";

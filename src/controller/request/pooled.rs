@@ -48,7 +48,7 @@ pub(in crate::controller) struct PooledService {
 }
 
 /// The annotation that names the pool of the allocated addresses, in its current and its former spelling.
-#[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon allocates addresses"))]
+#[cfg(feature = "daemon")]
 pub(in crate::controller) fn allocated_from_keys() -> [String; 2] {
     PREFIXES.map(|prefix| format!("{prefix}/{ALLOCATED_FROM}"))
 }

@@ -1,4 +1,6 @@
 //! Names the annotations that were probably meant for vipcast, but have no effect.
+//!
+//! Such an annotation is reported and not honoured, because honouring it could move a running Service on upgrade.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +17,9 @@ use crate::settings::{distance, shortened};
 pub(in crate::controller) const MAX_TYPO_DISTANCE: usize = 2;
 /// Bounds the Events that one Service causes.
 const MAX_WARNINGS: usize = 8;
+/// The prefixes of vipcast and kube-vip as [`simplified`] returns them, with and without the top-level domain.
+const VIPCAST_PREFIX: &str = "vipcastio";
+const OWN_PREFIXES: [&str; 4] = [VIPCAST_PREFIX, "vipcast", "kubevipio", "kubevip"];
 
 /// The annotations that choose the addresses of a Service.
 const ADDRESS_KEYS: [&str; 7] =
@@ -65,13 +70,13 @@ fn intended(key: &str) -> Option<&'static str> {
 
     // Other projects have similar prefixes, so only one edit counts as a typo.
     let prefix = simplified(prefix);
-    if ["kubevipio", "vipcastio", "kubevip", "vipcast"].iter().all(|own| distance(&prefix, own) > 1) {
+    if OWN_PREFIXES.iter().all(|own| distance(&prefix, own) > 1) {
         return None;
     }
 
     let (edits, closest) = known().map(|known| (edit_count(name, without_prefix(known)), known)).min()?;
     // kube-vip has annotations that vipcast does not read, but no other program uses vipcast's prefix.
-    (edits <= MAX_TYPO_DISTANCE || prefix == "vipcastio").then_some(closest)
+    (edits <= MAX_TYPO_DISTANCE || prefix == VIPCAST_PREFIX).then_some(closest)
 }
 
 /// The key of MetalLB that an unknown one resembles.
@@ -89,8 +94,8 @@ fn without_prefix(key: &str) -> &str {
 }
 
 /// The edit distance, without regard to case and punctuation.
-fn edit_count(one: &str, other: &str) -> usize {
-    distance(&simplified(one), &simplified(other))
+fn edit_count(first: &str, other: &str) -> usize {
+    distance(&simplified(first), &simplified(other))
 }
 
 /// The text in lower case, without punctuation.

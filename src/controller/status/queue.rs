@@ -1,4 +1,7 @@
 //! Decides which Services this node writes to, and when. Performs no I/O.
+//!
+//! A write is not considered done when the API confirms it, but when the watch shows a Service that needs none. Until
+//! then it stays scheduled, and is repeated after [`RETRY_INTERVAL`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,13 +65,16 @@ pub(super) enum Outcome {
     Failed,
 }
 
+/// The scheduled and the running writes.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
+    /// When each Service that needs a write is due.
     pending: Schedule<ObjectName>,
     /// A second write to one of these Services would conflict with the first.
     in_flight: BTreeSet<ObjectName>,
     /// The last write to each Service, until it may be repeated.
     written: BTreeMap<ObjectName, Write>,
+    /// When each entry of `written` ends.
     repeat_at: Schedule<ObjectName>,
     /// Delays the writes to all Services.
     not_before: Option<Instant>,

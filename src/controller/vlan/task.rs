@@ -7,8 +7,8 @@ use std::io;
 use crate::base::clock::now;
 use crate::base::publish;
 use crate::controller::effects::{Feature, Problem, RETRY_INTERVAL, Reporter};
-use crate::controller::needs::Needs;
-use crate::controller::ownership::Ownership;
+use crate::controller::locator::Locator;
+use crate::controller::needs::{Needs, VlanNeed};
 use crate::host::net::Links;
 use crate::host::net::monitor::{Monitor, Subject};
 use crate::host::net::vlan::{self, Vlan};
@@ -17,7 +17,7 @@ use crate::host::net::vlan::{self, Vlan};
 /// installation's interfaces from those of another one on the same host.
 pub(in crate::controller) async fn run(
     instance: u64,
-    mut ownership: Ownership,
+    mut locator: Locator,
     mut links: publish::Receiver<Links>,
     mut reporter: Reporter,
 ) -> io::Result<()> {
@@ -26,9 +26,9 @@ pub(in crate::controller) async fn run(
     let mut retry_at = None;
     let mut monitor = Monitor::default();
     loop {
-        let needs = ownership.needs().await;
-        let Interfaces { wanted, present } = locate(&needs, &links.get_and_update());
-        monitor.watch((!wanted.is_empty()).then_some(Subject::Vlans));
+        let needs = locator.needs().await;
+        let Interfaces { wanted, present } = find_interfaces(&needs, &links.get_and_update());
+        monitor.watch(if wanted.is_empty() { None } else { Some(Subject::Vlans) });
 
         if applied.as_ref() != Some(&wanted) || retry_at.is_some_and(|at| now() >= at) {
             applied = Some(wanted.clone());
@@ -37,10 +37,10 @@ pub(in crate::controller) async fn run(
             let problems = errors.iter().map(|(name, error)| problem(&needs, name, error));
             reporter.set_problems(Feature::Vlan, problems.collect());
         }
-        reporter.change(|effects| effects.vlans = present);
+        reporter.update(|effects| effects.vlans = present);
 
         tokio::select! {
-            () = ownership.changed(retry_at) => {}
+            () = locator.changed(retry_at) => {}
             // Another program may have changed an interface.
             () = monitor.changed() => retry_at = Some(now()),
             Ok(()) = links.changed(), if !needs.vlans.is_empty() => {}
@@ -50,8 +50,8 @@ pub(in crate::controller) async fn run(
 
 /// Attributes the failure of an interface to the oldest Service that requests it.
 fn problem(needs: &Needs, interface: &str, error: impl Display) -> Problem {
-    let request = needs.vlans.iter().find(|(vlan, _)| *vlan.name() == *interface);
-    Problem { service: request.map(|(_, service)| service.clone()), text: format!("failed to {error}") }
+    let request = needs.vlans.iter().find(|need| *need.vlan.name() == *interface);
+    Problem { service: request.map(|need| need.service.clone()), text: format!("failed to {error}") }
 }
 
 /// The requested VLAN interfaces on this node.
@@ -67,10 +67,10 @@ fn index_of(links: &Links, name: &str) -> Option<u32> {
     Some(*index)
 }
 
-fn locate(needs: &Needs, links: &Links) -> Interfaces {
+fn find_interfaces(needs: &Needs, links: &Links) -> Interfaces {
     let mut wanted = BTreeMap::new();
     let mut present = Vec::new();
-    for (request, _) in &needs.vlans {
+    for VlanNeed { vlan: request, .. } in &needs.vlans {
         let name = request.name().to_string();
         if index_of(links, &name).is_some() {
             present.push(name.clone());

@@ -1,4 +1,6 @@
 //! Derives from the grants which groups of Services this node serves.
+//!
+//! The Services of a group have the same [`Nodes`]: they follow one lease, or all nodes announce them.
 
 use crate::base::keyed::Map;
 use crate::base::vip::{Grant, Nodes};
@@ -8,6 +10,7 @@ use crate::base::vip::{Grant, Nodes};
 /// The term is `None` for [`Nodes::All`], which has no election. A term therefore means that this node is the leader.
 pub(in crate::controller) type Terms = Map<Nodes, Option<u64>>;
 
+/// Keeps the [`Terms`] in line with the grants.
 #[derive(Clone, Debug, Default)]
 pub(in crate::controller) struct TermTracker {
     grants: Map<Nodes, Grant>,

@@ -1,4 +1,7 @@
 //! What decides the writes to Services, and which Services a change of it affects.
+//!
+//! A Service under a lease is written by the leader alone. Without an election, any node may write. The nodes then wait
+//! according to their position in the write order, so that the later ones see the result and do not write at all.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +24,7 @@ const GROUP_GROWTH: usize = 4;
 /// The number of distinct delays within one group.
 const SLOTS_PER_GROUP: u32 = 256;
 
+/// A consistent copy of the inputs of a task that writes to Services.
 #[derive(Debug, Default)]
 pub(in crate::controller) struct View {
     /// This node's name.
@@ -28,6 +32,7 @@ pub(in crate::controller) struct View {
     pub(in crate::controller) desired: DesiredServices,
     pub(in crate::controller) placements: Placements,
     pub(in crate::controller) terms: Terms,
+    /// The Services of each key in `terms`.
     by_nodes: Index<Nodes>,
 }
 
@@ -78,10 +83,10 @@ impl View {
     }
 }
 
-/// The delay before the node at position `turn` writes to a Service that all nodes announce. `hash` separates the
-/// nodes of a group.
-fn shared_delay(turn: Option<usize>, hash: u64) -> Duration {
-    match turn {
+/// The delay before the node at this `position` in the write order writes to a Service that all nodes announce.
+/// `hash` separates the nodes of a group.
+fn shared_delay(position: Option<usize>, hash: u64) -> Duration {
+    match position {
         None => Duration::from_millis(hash % MAX_JITTER_MILLIS),
         Some(0) => Duration::ZERO,
         Some(position) => {

@@ -6,9 +6,11 @@ use crate::settings::{distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
 const SETTINGS: [(&str, &[&str]); 3] =
-    [("strict", &[]), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", BOOLEANS)];
+    [("strict", ANY_VALUE), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
-const SCOPED: [(&str, &[&str]); 4] = [("cidr", &[]), ("range", &[]), ("interface", &[]), ("allow-share", BOOLEANS)];
+const SCOPED: [(&str, &[&str]); 4] =
+    [("cidr", ANY_VALUE), ("range", ANY_VALUE), ("interface", ANY_VALUE), ("allow-share", BOOLEANS)];
+const ANY_VALUE: &[&str] = &[];
 const BOOLEANS: &[&str] = &["true", "false"];
 /// Bounds the Events that the ConfigMap causes.
 const MAX_WARNINGS: usize = 8;
@@ -56,7 +58,7 @@ fn valid_values(key: &str) -> Option<&'static [&'static str]> {
 fn intended_global(key: &str) -> Option<String> {
     let (name, scope) = key.rsplit_once('-')?;
     let is_scoped = SCOPED.iter().any(|(known, _)| *known == name);
-    (is_scoped && distance(scope, "global") == 1).then(|| format!("{name}-global"))
+    if is_scoped && distance(scope, "global") == 1 { Some(format!("{name}-global")) } else { None }
 }
 
 /// The known key that an unknown one resembles.

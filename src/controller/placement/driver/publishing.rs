@@ -9,6 +9,7 @@ use crate::ownership::placement::report::MemberState;
 use crate::ownership::placement::shutdown::{ShutdownProgress, ShutdownStage};
 
 impl Driver {
+    /// Passes the claims and grants to the announcer.
     pub(super) fn publish_facts(&self) {
         let standby = self.standby_grant();
         self.setup.channels.facts.update(|facts| self.placer.write_facts(now(), standby, facts));
@@ -61,8 +62,8 @@ impl Driver {
         if self.condition.get().health != NodeHealth::Healthy {
             return None;
         }
-        let main = self.setup.channels.facts.get().grant(&Nodes::Holder(self.setup.settings.lease.lease()));
-        let Grant::Advertise { until, .. } = main else { return None };
+        let services_grant = self.setup.channels.facts.get().grant(&Nodes::Holder(self.setup.settings.lease.lease()));
+        let Grant::Advertise { until, .. } = services_grant else { return None };
         Some(Grant::Advertise { until, term: None, tenure: Tenure::Settled, preference: Preference::worst(prepend) })
     }
 

@@ -1,4 +1,7 @@
 //! Decides which addresses this node withholds although no election restricts them.
+//!
+//! Without an election, every node advertises every address, and routers spread the traffic by ECMP. A node leaves an
+//! address out if the Service does not select it, or if it is unhealthy while another node that can serve it is not.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Applies the plan to the claims of an address and to the verdict of a Service.
+//!
+//! Every node keeps a claim for every placed address, with a [`Role`] that says what it may do: the owner serves, and
+//! the others wait, advertise a standby route, or do nothing. A *duty* is an address that the plan tells this node to
+//! serve.
 
 use std::net::IpAddr;
 

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::base::time::Instant;
 use crate::controller::reconcile::tests::{config, host, name, numbered_services, object, services};
 use crate::controller::request::ADDRESSES;
 use crate::controller::{Readiness, ServiceCache};

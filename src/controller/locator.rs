@@ -1,4 +1,7 @@
-//! Supplies the tasks that change the kernel with the needs of Services and the owner of each address.
+//! Tells the egress, flush and VLAN tasks what Services need, and which node announces each address.
+//!
+//! A task loops over [`Locator::needs`], [`Locator::locate`] and [`Locator::changed`]. The inputs change with every
+//! lease renewal and every Service, so the last step wakes the task only for a change that may concern its addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,14 +24,17 @@ use crate::ownership::placement::plan::Node;
 /// Where an address is announced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Location {
+    /// On this node.
     Here,
     /// On this other node.
     On(String),
+    /// On no node, as far as this one knows.
     Nowhere,
 }
 
+/// The subscriptions of one task.
 #[derive(Clone, Debug)]
-pub(super) struct Ownership {
+pub(super) struct Locator {
     node: String,
     reconciled: publish::Receiver<Reconciled>,
     placements: publish::Receiver<Placements>,
@@ -38,13 +44,13 @@ pub(super) struct Ownership {
     /// The values that were last read from the channels.
     needs: Arc<Needs>,
     reserved: Map<IpAddr, ReservedBy>,
-    owners: Owners,
+    owners: OwnerState,
     control_plane: BTreeSet<IpAddr>,
     /// The addresses of the last call of [`Self::locate`].
     located: BTreeSet<IpAddr>,
 }
 
-impl Ownership {
+impl Locator {
     pub(super) fn new(
         node: &str,
         reconciled: &publish::Receiver<Reconciled>,
@@ -62,7 +68,7 @@ impl Ownership {
             announcer,
             needs: Arc::default(),
             reserved: Map::new(),
-            owners: Owners::default(),
+            owners: OwnerState::default(),
             control_plane: BTreeSet::new(),
             located: BTreeSet::new(),
         }
@@ -87,7 +93,7 @@ impl Ownership {
         self.located = targets.keys().copied().collect();
         if self.located.is_empty() {
             // A copy that is not followed would keep outdated claims in memory.
-            self.owners = Owners::default();
+            self.owners = OwnerState::default();
         } else {
             self.refresh_owners();
         }
@@ -168,7 +174,7 @@ impl Ownership {
     /// Adopts the latest state of ownership. Returns whether it may differ for an address that was last located.
     fn refresh_owners(&mut self) -> bool {
         let announcer = self.announcer.get_and_update();
-        let current = Owners {
+        let current = OwnerState {
             facts: Facts::clone(&self.facts.get_and_update()),
             bound: announcer.bound.clone(),
             outstanding: announcer.backend.outstanding.clone(),
@@ -182,15 +188,16 @@ impl Ownership {
 
 /// What decides where addresses are announced.
 #[derive(Clone, Debug, Default)]
-struct Owners {
+struct OwnerState {
     facts: Facts,
     bound: Set<Vip>,
     /// The VIPs that may still attract traffic.
     outstanding: Set<Vip>,
+    /// The owner of each address in the placement plan.
     planned: Map<IpAddr, Node>,
 }
 
-impl Owners {
+impl OwnerState {
     /// Whether this node announces an address. A standby route does not count.
     fn is_announced_locally(&self, vip: Vip) -> bool {
         let is_active = self.bound.contains(&vip) || self.outstanding.contains(&vip);
@@ -199,8 +206,8 @@ impl Owners {
 
     /// Whether one of `addresses` may be announced elsewhere than `earlier`.
     fn differs_from(&self, earlier: &Self, addresses: &BTreeSet<IpAddr>) -> bool {
-        if self.facts.is_leaving != earlier.facts.is_leaving || self.facts.control_plane != earlier.facts.control_plane
-        {
+        let is_shutdown_changed = self.facts.is_leaving != earlier.facts.is_leaving;
+        if is_shutdown_changed || self.facts.control_plane != earlier.facts.control_plane {
             return true;
         }
 
@@ -212,6 +219,7 @@ impl Owners {
             return true;
         }
 
+        // All other inputs name the addresses that they concern.
         let claims = self.facts.services.changed_keys(&earlier.facts.services);
         let bound = self.bound.changed_keys(&earlier.bound);
         let vips = claims.chain(bound).chain(self.outstanding.changed_keys(&earlier.outstanding));
@@ -220,6 +228,7 @@ impl Owners {
     }
 }
 
+/// Whether the grant of these nodes lets this one announce addresses as their owner.
 fn may_announce(facts: &Facts, nodes: &Nodes) -> bool {
     match facts.grant(nodes) {
         // Under a lease, a route without a term is a standby route.
@@ -241,12 +250,12 @@ mod tests {
         let renewed = |second| {
             let until = Instant::from_boot(Duration::from_secs(second));
             let roles = [(role, RoleGrant::Own { until, tenure: Tenure::Settled, rank: Rank::Term })].into();
-            Owners { facts: Facts { roles, ..Facts::default() }, ..Owners::default() }
+            OwnerState { facts: Facts { roles, ..Facts::default() }, ..OwnerState::default() }
         };
         let [located, other] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
-        let binding = |address| Owners { bound: [Vip::new(address)].into(), ..renewed(1) };
-        let differs = |owners: Owners| owners.differs_from(&renewed(1), &[located].into());
+        let binding = |address| OwnerState { bound: [Vip::new(address)].into(), ..renewed(1) };
+        let differs = |owners: OwnerState| owners.differs_from(&renewed(1), &[located].into());
         assert_eq!([renewed(2), binding(other)].map(differs), [false, false]);
-        assert_eq!([Owners::default(), binding(located)].map(differs), [true, true]);
+        assert_eq!([OwnerState::default(), binding(located)].map(differs), [true, true]);
     }
 }

@@ -1,4 +1,7 @@
-//! Decides whether this node can serve an address of a Service, and says why not.
+//! Decides whether this node can serve an address of a Service, and why not.
+//!
+//! The kind of reason decides who reports it: one that applies everywhere becomes an Event, and one that only this node
+//! knows is passed to placement.
 
 use std::net::IpAddr;
 
@@ -11,7 +14,7 @@ use crate::controller::{Origin, Readiness, ServiceRequest};
 
 /// Why this node cannot serve an address.
 #[derive(Clone)]
-pub(super) enum Absence {
+pub(super) enum UnservedReason {
     /// No node can.
     Everywhere(String),
     /// The Service has no usable address, for a reason that is temporary or reported elsewhere.
@@ -24,7 +27,7 @@ pub(super) enum Absence {
     NodeLocal(String),
 }
 
-impl Absence {
+impl UnservedReason {
     /// Whether the reason applies to all nodes and is not reported elsewhere.
     pub(super) const fn is_cluster_wide(&self) -> bool {
         matches!(self, Self::Everywhere(_))
@@ -46,52 +49,57 @@ impl Absence {
 
 impl ServiceCache {
     /// Why this node cannot serve an address of a Service, if it cannot.
-    pub(super) fn absence(&self, readiness: &Readiness, wanted: &ServiceRequest, address: IpAddr) -> Option<Absence> {
+    pub(super) fn obstacle(
+        &self,
+        readiness: &Readiness,
+        request: &ServiceRequest,
+        address: IpAddr,
+    ) -> Option<UnservedReason> {
         // Without access to endpoints, policy Cluster is announced unchecked, and Local only where it last had one.
         let is_denied = self.endpoints.sync == EndpointSync::Denied;
-        if is_denied && wanted.is_local && !readiness.has_endpoints() {
+        if is_denied && request.is_local && !readiness.has_endpoints() {
             let reason =
                 "externalTrafficPolicy Local requires permission to list and watch endpointslices.discovery.k8s.io";
-            return Some(Absence::Everywhere(reason.to_owned()));
+            return Some(UnservedReason::Everywhere(reason.to_owned()));
         }
-        let needs_endpoints = wanted.is_local || !wanted.without_endpoints;
+        let needs_endpoints = request.is_local || !request.without_endpoints;
         if !is_denied && needs_endpoints && !readiness.has_endpoints() {
             let family = family_name(address.is_ipv6());
-            return Some(Absence::Everywhere(format!("no ready {family} endpoints")));
+            return Some(UnservedReason::Everywhere(format!("no ready {family} endpoints")));
         }
 
         let host = &self.host;
-        if let Some(Interface::Named(name)) = &wanted.interface
+        if let Some(Interface::Named(name)) = &request.interface
             && !host.interfaces.contains(&**name)
         {
-            return Some(Absence::Ineligible(format!("this node has no interface {name}")));
+            return Some(UnservedReason::Ineligible(format!("this node has no interface {name}")));
         }
 
-        let Some(attributes) = &wanted.attributes else { return Some(Absence::InvalidOptions) };
+        let Some(attributes) = &request.attributes else { return Some(UnservedReason::InvalidOptions) };
         // In ARP mode there are no peers to select.
         if let Some(selected) = &attributes.peers
             && !host.peers.is_empty()
             && selected.is_disjoint(&host.peers)
         {
-            return Some(Absence::NodeLocal(format!("annotation {OPTIONS} selects none of this node's peers")));
+            return Some(UnservedReason::NodeLocal(format!("annotation {OPTIONS} selects none of this node's peers")));
         }
 
-        if wanted.is_local && !readiness.nodes().contains(&host.node) {
-            return Some(Absence::Ineligible(local_policy_reason(readiness.nodes())));
+        if request.is_local && !readiness.nodes().contains(&host.node) {
+            return Some(UnservedReason::Ineligible(local_policy_reason(readiness.nodes())));
         }
         None
     }
 
     /// Why a Service has no address. `is_valid` means that it has no refusals.
-    pub(super) fn no_address_reason(&self, wanted: &ServiceRequest, is_valid: bool) -> Absence {
-        if is_valid && !wanted.by_dhcp.is_empty() {
-            return Absence::NoAddress("waiting for a DHCP lease");
+    pub(super) fn no_address_reason(&self, request: &ServiceRequest, is_valid: bool) -> UnservedReason {
+        if is_valid && !request.by_dhcp.is_empty() {
+            return UnservedReason::NoAddress("waiting for a DHCP lease");
         }
-        match wanted.origin {
-            Origin::Over => Absence::NoAddress("the Service is being deleted or is ignored"),
-            Origin::Words | Origin::Status => Absence::NoAddress("none of the requested addresses is usable"),
-            Origin::None if self.has_pools() => Absence::NoAddress("waiting for an address from the pool"),
-            Origin::None => Absence::Everywhere(format!(
+        match request.origin {
+            Origin::Over => UnservedReason::NoAddress("the Service is being deleted or is ignored"),
+            Origin::Words | Origin::Status => UnservedReason::NoAddress("none of the requested addresses is usable"),
+            Origin::None if self.has_pools() => UnservedReason::NoAddress("waiting for an address from the pool"),
+            Origin::None => UnservedReason::Everywhere(format!(
                 "no address assigned; set the annotation {ADDRESSES}, or configure a pool with --servicesPool \
                  (svc_pool)"
             )),

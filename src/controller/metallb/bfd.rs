@@ -1,0 +1,53 @@
+//! Translates BFDProfiles. An unsupported field causes a warning, and the rest applies. Performs no I/O.
+
+use std::time::Duration;
+
+use super::object::Object;
+use super::schema::{self, Invalid};
+use super::specs::BfdSpec;
+use crate::base::peer::BfdSettings;
+use crate::settings::{BFD_INTERVALS, BFD_MULTIPLIERS};
+
+/// Parses a BFDProfile.
+pub(super) fn parse_profile(object: &Object, warnings: &mut Vec<String>) -> Result<BfdSettings, Invalid> {
+    let spec: BfdSpec = schema::read(&object.spec, warnings)?;
+    warn_of_unsupported_fields(&spec, warnings);
+
+    let mut settings = BfdSettings::default();
+    if let Some(millis) = spec.receive_interval {
+        settings.rx = supported_interval("receiveInterval", millis.into(), warnings);
+    }
+    if let Some(millis) = spec.transmit_interval {
+        settings.tx = supported_interval("transmitInterval", millis.into(), warnings);
+    }
+    if let Some(given) = spec.multiplier {
+        settings.multiplier = given.max(*BFD_MULTIPLIERS.start());
+        if settings.multiplier != given {
+            warnings.push(format!("detectMultiplier {given} is not supported; using {}", settings.multiplier));
+        }
+    }
+    Ok(settings)
+}
+
+fn warn_of_unsupported_fields(spec: &BfdSpec, warnings: &mut Vec<String>) {
+    let unsupported = [
+        (spec.has_echo, "echoMode is not supported; failures are detected by control packets"),
+        (spec.has_echo && spec.echo_interval.is_some(), "echoInterval has no effect without echo packets"),
+        (spec.is_passive, "passiveMode is not supported; the node sends BFD packets without waiting for the peer"),
+        (spec.minimum_ttl.is_some(), "minimumTtl is not supported; multihop BFD accepts peers up to 50 hops away"),
+    ];
+    for (is_set, text) in unsupported {
+        if is_set {
+            warnings.push(text.to_owned());
+        }
+    }
+}
+
+/// The closest interval that vipcast supports. Adds a warning if it is not the given one.
+fn supported_interval(field: &str, millis: u64, warnings: &mut Vec<String>) -> Duration {
+    let supported = millis.min(*BFD_INTERVALS.end());
+    if supported != millis {
+        warnings.push(format!("{field} {millis} is not supported; using {supported}"));
+    }
+    Duration::from_millis(supported)
+}

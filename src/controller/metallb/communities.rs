@@ -1,0 +1,63 @@
+//! Translates Community objects, which give names to BGP communities, and resolves those names. Performs no I/O.
+
+use std::collections::BTreeMap;
+
+use super::object::Object;
+use super::schema::{self, Invalid, invalid};
+use super::specs::{AliasSpec, CommunitySpec};
+use crate::settings::shortened;
+use crate::wire::bgp::{Communities, Community};
+
+/// Communities by name.
+pub(super) type Aliases = BTreeMap<String, Community>;
+
+/// The communities of a BGPAdvertisement. Each entry is a name or a value.
+pub(super) fn resolve(texts: &[String], aliases: &Aliases) -> Result<Communities, Invalid> {
+    let mut communities = Vec::new();
+    for text in texts {
+        let Some(community) = aliases.get(text).copied().or_else(|| parse_community(text)) else {
+            let expected = "expected a value such as 65000:1 or large:65000:1:2, or a name from a Community object";
+            return Err(invalid!("communities has the invalid entry {}; {expected}", shortened(text)));
+        };
+        communities.push(community);
+    }
+    let communities: Communities = communities.into_iter().collect();
+    if communities.encoded_len() > Communities::MAX_LEN {
+        return Err(invalid!("communities exceeds {} bytes in an UPDATE; remove some", Communities::MAX_LEN));
+    }
+    Ok(communities)
+}
+
+/// Parses `a:b` or `large:a:b:c`.
+fn parse_community(text: &str) -> Option<Community> {
+    let large = text.strip_prefix("large:");
+    match large.unwrap_or(text).parse().ok()? {
+        community @ Community::Large { .. } if large.is_some() => Some(community),
+        community @ Community::Standard(_) if large.is_none() && text.contains(':') => Some(community),
+        Community::Standard(_) | Community::Extended(_) | Community::Large { .. } => None,
+    }
+}
+
+/// Parses a Community object.
+pub(super) fn parse_aliases(object: &Object, warnings: &mut Vec<String>) -> Result<Aliases, Invalid> {
+    let spec: CommunitySpec = schema::read(&object.spec, warnings)?;
+    let mut aliases = Aliases::new();
+    for AliasSpec { name, value } in spec.aliases {
+        let Some(community) = parse_community(&value) else {
+            return Err(invalid!("{} is not a community; expected 65000:1 or large:65000:1:2", shortened(&value)));
+        };
+        if aliases.contains_key(&name) {
+            return Err(invalid!("the name {} is defined twice", shortened(&name)));
+        }
+        aliases.insert(name, community);
+    }
+    Ok(aliases)
+}
+
+/// Describes a name that one of the `others` defines as well.
+pub(super) fn repeated_alias(aliases: &Aliases, others: &BTreeMap<String, Aliases>) -> Option<Invalid> {
+    others.iter().find_map(|(object, other)| {
+        let name = aliases.keys().find(|name| other.contains_key(*name))?;
+        Some(invalid!("the name {} is already defined by Community {object}", shortened(name)))
+    })
+}

@@ -1,0 +1,51 @@
+//! Tells whether an object was deleted by itself, or together with its CRD or namespace.
+//!
+//! A watch reports both alike. The second must not withdraw anything, because nobody has asked to remove that object.
+
+use std::time::Duration;
+
+use super::object::{Kind, Object};
+use super::watch::REQUEST_TIMEOUT;
+use crate::base::clock::{now, sleep_until};
+use crate::integrations::kube::{CallError, Rejection, Route};
+
+/// The delay after a failed request.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of a CRD or namespace, whose deletion deletes its objects.
+pub(super) enum Parent {
+    Present(Box<Object>),
+    /// Deleted or terminating.
+    Gone,
+    /// It cannot be read.
+    Unknown,
+}
+
+impl Parent {
+    /// Reads a CRD or namespace. Retries until an API server responds, so that nothing is withdrawn on a guess.
+    pub(super) async fn read(route: &mut Route, kind: Kind, name: String) -> Self {
+        loop {
+            let read = route.call(REQUEST_TIMEOUT, |client| {
+                let name = name.clone();
+                async move { kind.api(client, "").get(&name).await }
+            });
+            match read.await {
+                Ok(object) if object.metadata.deletion_timestamp.is_none() => return Self::Present(object.into()),
+                Ok(_) | Err(CallError::Answer(Rejection::NotFound(_))) => return Self::Gone,
+                // The route logs the missing permission.
+                Err(CallError::Denied(_) | CallError::Answer(_)) => return Self::Unknown,
+                Err(CallError::Failed(_)) => sleep_until(now() + RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Whether `object` was deleted together with this CRD or namespace.
+    pub(super) fn has_removed(&self, object: &Object) -> bool {
+        match self {
+            // It has been recreated since.
+            Self::Present(parent) => parent.metadata.creation_timestamp > object.metadata.creation_timestamp,
+            Self::Gone => true,
+            Self::Unknown => false,
+        }
+    }
+}

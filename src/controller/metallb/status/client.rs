@@ -1,0 +1,109 @@
+//! The API requests for status objects.
+
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
+use serde_json::{Value, json};
+
+use crate::controller::metallb::object::{Kind, Object};
+use crate::controller::metallb::report::{Key, Report, Written};
+use crate::controller::metallb::watch::REQUEST_TIMEOUT;
+use crate::integrations::kube::{CallError, Rejection, Route};
+
+/// Marks the objects of one node with a hash of its name, which itself may be too long for a label.
+pub(super) const WRITER_LABEL: &str = "vipcast.io/writer";
+
+/// Reads and writes the status objects of one node.
+pub(super) struct StatusClient {
+    pub(super) route: Route,
+    pub(super) namespace: String,
+    /// The value of [`WRITER_LABEL`].
+    pub(super) writer_id: String,
+}
+
+impl StatusClient {
+    /// Sends one request. An unknown kind counts as a missing object, and not as a failure of the server.
+    async fn call<T, F>(&mut self, kind: Kind, request: impl Fn(kube::Api<Object>) -> F) -> Result<Option<T>, CallError>
+    where
+        T: Send + 'static,
+        F: Future<Output = kube::Result<T>> + Send + 'static,
+    {
+        let namespace = &self.namespace;
+        let call = self.route.call(REQUEST_TIMEOUT, |client| {
+            let response = request(kind.api(client, namespace));
+            async move {
+                match response.await {
+                    Err(kube::Error::Api(status)) if status.code == http::StatusCode::NOT_FOUND.as_u16() => Ok(None),
+                    result => result.map(Some),
+                }
+            }
+        });
+        call.await
+    }
+
+    /// Tells `report` which of this node's objects exist.
+    pub(super) async fn list(&mut self, report: &mut Report) -> Result<(), CallError> {
+        let own = ListParams::default().labels(&format!("{WRITER_LABEL}={}", self.writer_id));
+        let mut queries = vec![(Kind::L2Status, own.clone()), (Kind::BgpStatus, own)];
+        if report.has_pools() {
+            queries.push((Kind::Pool, ListParams::default()));
+        }
+
+        for (kind, params) in queries {
+            let list = self.call(kind, |api| {
+                // The watch cache spares etcd a scan of the objects of all nodes.
+                let params = params.clone().match_any();
+                async move { api.list(&params).await }
+            });
+            let Some(list) = list.await? else { continue };
+            report.set_listed(kind, list.items.into_iter().map(|object| (object.name().to_owned(), written(object))));
+        }
+        Ok(())
+    }
+
+    /// With `uid`, leaves an object alone that another node has created since.
+    pub(super) async fn delete(&mut self, Key { kind, name }: &Key, uid: Option<String>) -> Result<(), CallError> {
+        let preconditions = Some(Preconditions { uid, resource_version: None });
+        let params = DeleteParams { preconditions, ..DeleteParams::default() };
+        let deletion = self.call(*kind, |api| {
+            let name = name.clone();
+            let params = params.clone();
+            async move { api.delete(&name, &params).await.map(drop) }
+        });
+        match deletion.await {
+            Ok(_) | Err(CallError::Answer(Rejection::Conflict | Rejection::Doubled)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces an object of the same name, which an earlier owner has left.
+    pub(super) async fn create(&mut self, key: &Key, object: Value) -> Result<(), CallError> {
+        let request = |api: kube::Api<Object>| {
+            let request = kube::core::Request::new(api.resource_url());
+            let request = request.create(&PostParams::default(), object.to_string().into_bytes());
+            async move { api.into_client().request::<Object>(request.map_err(kube::Error::BuildRequest)?).await }
+        };
+        match self.call(key.kind, request).await {
+            Err(CallError::Answer(Rejection::AlreadyExists | Rejection::Doubled)) => {
+                self.delete(key, None).await?;
+                self.call(key.kind, request).await.map(drop)
+            }
+            result => result.map(drop),
+        }
+    }
+
+    pub(super) async fn set_status(&mut self, Key { kind, name }: &Key, status: Value) -> Result<Written, CallError> {
+        let patch = Patch::Merge(json!({"status": status}));
+        let patched = self.call(*kind, |api| {
+            let name = name.clone();
+            let patch = patch.clone();
+            async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
+        });
+        match patched.await? {
+            Some(object) => Ok(written(object)),
+            None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
+        }
+    }
+}
+
+fn written(object: Object) -> Written {
+    Written { uid: object.metadata.uid, status: object.status }
+}

@@ -1,0 +1,147 @@
+//! Derives the settings of placement from the configuration.
+//!
+//! Placement needs the elections, which in turn need the leases that it publishes. It is therefore prepared with the
+//! rest of the controller, and started later with [`PlacementSetup::start`].
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::base::observed::AnnouncerState;
+use crate::base::publish::{self, Receiver, Sender};
+use crate::base::vip::{Facts, Interface, ObjectName, Peering};
+use crate::controller::DesiredServices;
+use crate::controller::reconciled::Reconciled;
+use crate::host::net::Links;
+use crate::integrations::kube::inventory::Inventory;
+use crate::ownership::election::fence::standby_prepend;
+use crate::ownership::election::groups::Leases;
+use crate::ownership::election::store::SharedStore;
+use crate::ownership::liveness::{AnnounceMode, Liveness};
+use crate::ownership::peering::{watch_peering, watch_silent_sessions};
+use crate::ownership::placement::Placements;
+use crate::ownership::placement::agent::AgentSettings;
+use crate::ownership::placement::choice::Strategy;
+use crate::ownership::placement::records::Records;
+use crate::ownership::placement::report::Profile;
+use crate::ownership::placement::storage::StorageLimits;
+use crate::ownership::stale_routes::stale_bound;
+use crate::protocols::bgp::{PeerKey, PeerStatus};
+use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
+
+/// The channels between placement and the rest of the Service controller.
+pub(crate) struct Channels {
+    pub(crate) reconciled: Receiver<Reconciled>,
+    pub(crate) inventory: Receiver<Option<Arc<Inventory>>>,
+    pub(crate) desired: Sender<DesiredServices>,
+    pub(crate) placements: Sender<Placements>,
+    pub(crate) leases: Sender<Leases>,
+    pub(crate) facts: Sender<Facts>,
+    pub(crate) announcer: Receiver<AnnouncerState>,
+    pub(crate) links: Receiver<Links>,
+    pub(crate) peers: Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    pub(crate) liveness: Liveness,
+}
+
+/// Placement before the elections and the health monitor have started.
+pub(crate) struct PlacementSetup {
+    pub(super) settings: AgentSettings,
+    pub(super) services: ServicesConfig,
+    /// The parts of the profile that never change.
+    pub(super) static_profile: Profile,
+    pub(super) peering: Receiver<Option<Peering>>,
+    /// The number of BGP sessions whose hold timer is about to expire.
+    pub(super) silent_sessions: Receiver<usize>,
+    pub(super) honors_exclude_label: bool,
+    /// The address of kube-proxy's health endpoint.
+    pub(super) proxy: Option<SocketAddr>,
+    /// The prepend count of standby routes, if they are enabled.
+    pub(super) standby: Option<u8>,
+    /// Reads and writes the member Leases and the plan.
+    pub(super) records: Records,
+    pub(super) store: SharedStore,
+    pub(super) channels: Channels,
+}
+
+impl PlacementSetup {
+    /// `lease` names the records and gives their timers. `interface` is the default interface.
+    pub(crate) fn new(
+        config: &Config,
+        services: &ServicesConfig,
+        lease: &LeaseConfig,
+        interface: &str,
+        store: SharedStore,
+        channels: Channels,
+    ) -> Self {
+        // Advertisements elect a node only for ARP and NDP, whatever the control plane uses.
+        let announce_mode =
+            if config.metallb_namespace.is_some() { AnnounceMode::Arp } else { AnnounceMode::of(config) };
+        let uses_bgp = config.bgp.is_on && announce_mode != AnnounceMode::Arp;
+        let bgp = if uses_bgp { Some(&config.bgp) } else { None };
+        // Without ARP, the profile has no default interface.
+        let interface = match &services.interface {
+            _ if !announce_mode.uses_arp() => "",
+            Interface::Named(name) => name,
+            Interface::Usual | Interface::None => interface,
+        };
+
+        // How long routers may keep the routes of this node after it has failed.
+        let stale_seconds = bgp.map_or(0, |bgp| stale_bound(Some(bgp.hold_time)).as_secs());
+
+        // An unset step would be detected automatically. If detection is off, a step of 0 disables the fence.
+        let fence = match bgp.and_then(|bgp| bgp.as_path_fence) {
+            None if !config.detects_path_fence => Some(0),
+            step => step,
+        };
+        let settings = AgentSettings {
+            lease: lease.clone(),
+            node: config.node_name.clone(),
+            // Known once the elections have started.
+            instance: String::new(),
+            strategy: strategy(config, services),
+            fence,
+            announce_mode,
+            has_holdover: config.services_holdover,
+            limits: StorageLimits::DEFAULT,
+        };
+
+        Self {
+            settings,
+            services: services.clone(),
+            static_profile: Profile {
+                interface: interface.to_owned(),
+                asn: bgp.map(|bgp| bgp.local_as),
+                stale_seconds,
+                ..Profile::default()
+            },
+            peering: match bgp {
+                Some(_) => watch_peering(config, channels.peers.clone()),
+                None => publish::constant(None),
+            },
+            silent_sessions: watch_silent_sessions(channels.peers.clone()),
+            honors_exclude_label: config.honors_exclude_label,
+            proxy: config.kube_proxy_health,
+            standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
+            records: Records::new(lease, services),
+            store,
+            channels,
+        }
+    }
+
+    /// The name of this node's member Lease.
+    pub(crate) fn member_lease(&self) -> ObjectName {
+        self.records.member(&self.settings.node)
+    }
+}
+
+/// How addresses are distributed over the nodes. `None` if they are not placed.
+fn strategy(config: &Config, services: &ServicesConfig) -> Option<Strategy> {
+    if !config.places_services() {
+        return None;
+    }
+    match services.election {
+        Election::None => None,
+        Election::One => Some(Strategy::Pack),
+        Election::Each => Some(Strategy::Spread),
+    }
+}

@@ -1,0 +1,44 @@
+//! Decides which nodes record the Events of Services that have no election.
+//!
+//! Such a Service has no leader to report on it, and Events from every node would overload the API. The nodes therefore
+//! have a write order: ready nodes first, then by name. Only the first few record Events, and any node that has had to
+//! write a status.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::base::publish;
+use crate::ownership::placement::Placements;
+
+/// This many nodes at the start of the write order record Events even if they have never written a status.
+const EVENT_RECORDERS: usize = 8;
+
+/// This node's position in the write order, shared by the tasks that write statuses and Events.
+#[derive(Clone, Debug)]
+pub(crate) struct Reporting {
+    pub(super) placements: publish::Receiver<Placements>,
+    /// Whether this node has written a status, which shows that the nodes before it do not.
+    has_written: Arc<AtomicBool>,
+}
+
+impl Default for Reporting {
+    fn default() -> Self {
+        Self::new(publish::constant(Placements::default()))
+    }
+}
+
+impl Reporting {
+    pub(super) fn new(placements: publish::Receiver<Placements>) -> Self {
+        Self { placements, has_written: Arc::default() }
+    }
+
+    pub(super) fn note_write(&self) {
+        self.has_written.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node records the Events of Services that all nodes announce.
+    pub(super) fn records_shared_events(&self) -> bool {
+        let is_early = self.placements.get().turn.is_none_or(|position| position < EVENT_RECORDERS);
+        is_early || self.has_written.load(Ordering::Relaxed)
+    }
+}

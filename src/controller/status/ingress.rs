@@ -1,0 +1,77 @@
+//! Reads and sets the load balancer status in the JSON of a Service.
+//!
+//! The status lists the ingress addresses. Other controllers write it too, so the condition [`ASSIGNED`] marks the
+//! addresses that vipcast wrote and may remove.
+
+use std::net::IpAddr;
+
+use k8s_openapi::jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::controller::request::ASSIGNED;
+
+/// Whether the status already has these addresses and the matching condition.
+pub(super) fn has_ingress(service: &Value, addresses: &[IpAddr]) -> bool {
+    let ingress = array_at(service, "/status/loadBalancer/ingress").iter().map(ingress_address);
+    let has_addresses = ingress.eq(addresses.iter().copied().map(Some));
+    let has_condition = array_at(service, "/status/conditions").iter().any(is_assigned_condition);
+    let needs_condition = !addresses.is_empty();
+    has_addresses && has_condition == needs_condition
+}
+
+/// The array at a JSON pointer; empty if there is none.
+fn array_at<'a>(service: &'a Value, pointer: &str) -> &'a [Value] {
+    service.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+fn ingress_address(ingress: &Value) -> Option<IpAddr> {
+    ingress.get("ip")?.as_str()?.parse().ok()
+}
+
+fn is_assigned_condition(condition: &Value) -> bool {
+    condition.get("type").is_some_and(|kind| kind == ASSIGNED)
+}
+
+/// Sets the ingress addresses, and the condition that marks them as written by vipcast.
+pub(super) fn set_ingress(service: &mut Value, addresses: &[IpAddr]) {
+    let ingress: Vec<Value> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
+
+    let mut conditions = array_at(service, "/status/conditions").to_vec();
+    conditions.retain(|condition| !is_assigned_condition(condition));
+    if !addresses.is_empty() {
+        conditions.push(json!({
+            "type": ASSIGNED,
+            "status": "True",
+            "reason": "AsTheServiceSays",
+            "lastTransitionTime": Timestamp::now(),
+            "message": "vipcast assigned the addresses that the Service requests",
+        }));
+    }
+
+    if let Some(service) = service.as_object_mut() {
+        service.insert("status".to_owned(), json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions}));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_has_the_addresses_and_the_assigned_condition() {
+        let mut service = json!({"spec": {"type": "LoadBalancer"}, "status": {"conditions": [{"type": "other"}]}});
+        let address = "10.0.0.9".parse().unwrap();
+        assert!(!has_ingress(&service, &[address]) && has_ingress(&service, &[]));
+        set_ingress(&mut service, &[address]);
+        assert!(has_ingress(&service, &[address]) && !has_ingress(&service, &[]));
+        let ours = service.pointer("/status/conditions/1/type");
+        assert_eq!(ours, Some(&json!(ASSIGNED)));
+        assert_eq!(
+            service.pointer("/status/loadBalancer"),
+            Some(&json!({"ingress": [{"ip": "10.0.0.9", "ipMode": "VIP"}]}))
+        );
+        set_ingress(&mut service, &[]);
+        let empty = json!({"loadBalancer": {"ingress": []}, "conditions": [{"type": "other"}]});
+        assert_eq!(service.get("status"), Some(&empty));
+    }
+}

@@ -1,0 +1,76 @@
+//! Follows the Services, their placement and the terms of this node, for the tasks that write to Services.
+
+use std::collections::BTreeSet;
+
+use super::DesiredServices;
+use super::reporting::Reporting;
+use super::writer::ServiceWriter;
+use super::writer::terms::{TermTracker, Terms};
+use super::writer::view::View;
+use crate::base::publish;
+use crate::base::vip::{Facts, ObjectName};
+use crate::ownership::placement::Placements;
+
+/// Follows the inputs of a task that writes to Services.
+pub(super) struct ViewWatch {
+    pub(super) view: View,
+    desired: publish::Receiver<DesiredServices>,
+    placements: publish::Receiver<Placements>,
+    terms: TermWatch,
+}
+
+impl ViewWatch {
+    /// Brings the view up to date, and returns the Services that the changes affect.
+    pub(super) fn update(&mut self) -> BTreeSet<ObjectName> {
+        // The placements are published first, so in this order they are never older than the verdicts.
+        let desired = self.desired.get_and_update();
+        let placements = self.placements.get_and_update();
+        self.view.update(&desired, &placements, self.terms.current())
+    }
+
+    /// Waits for a change. Cancel safe.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.desired.changed() => {}
+            Ok(()) = self.placements.changed() => {}
+            Ok(()) = self.terms.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
+/// Follows the terms of this node.
+pub(super) struct TermWatch {
+    facts: publish::Receiver<Facts>,
+    tracker: TermTracker,
+}
+
+impl TermWatch {
+    pub(super) fn current(&mut self) -> &Terms {
+        self.tracker.update(&self.facts.get_and_update().grants);
+        self.tracker.terms()
+    }
+
+    /// Waits until the terms change, which a renewal does not cause. Cancel safe.
+    pub(super) async fn changed(&mut self) -> Result<(), publish::Closed> {
+        while !self.tracker.update(&self.facts.get_and_update().grants) {
+            self.facts.changed().await?;
+        }
+        Ok(())
+    }
+}
+
+impl ServiceWriter {
+    pub(super) fn watch_terms(&self) -> TermWatch {
+        TermWatch { facts: self.facts.clone(), tracker: TermTracker::default() }
+    }
+
+    pub(super) fn watch_view(&self, reporting: &Reporting) -> ViewWatch {
+        ViewWatch {
+            view: View::new(self.node.clone()),
+            desired: self.desired.clone(),
+            placements: reporting.placements.clone(),
+            terms: self.watch_terms(),
+        }
+    }
+}
