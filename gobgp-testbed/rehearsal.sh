@@ -13,7 +13,7 @@ apache2-utils   htpasswd
 "
 
 run_rehearse() {
-    no_arguments rehearse "$@"
+    require_no_arguments rehearse "$@"
     require_root
     lock
     require_rust
@@ -28,7 +28,7 @@ run_rehearse() {
 }
 
 rehearse() (
-    local image release architecture platform machine gnu
+    local image release architecture platform rust_target triplet
     # Stand-in images must not be mistaken for real ones.
     target=$(mktemp -d)
     servers=()
@@ -42,11 +42,11 @@ rehearse() (
     write_stand_in_cargo "$target/cargo"
     mkdir -p "$target/image"
     for architecture in amd64 arm64 armhf; do
-        read -r _ platform machine gnu <<<"$(architecture $architecture)"
+        read -r _ platform rust_target triplet <<<"$(architecture $architecture)"
         quiet "building a stand-in image for $architecture" \
-            build_stand_in "$platform" "$machine" "$gnu" "$target/image/vipcast-$(version)-$architecture.tar" "$(version)"
+            build_stand_in "$platform" "$rust_target" "$triplet" "$target/image/vipcast-$(version)-$architecture.tar" "$(version)"
     done
-    assemble "$release" "$image"
+    assemble_artifacts "$release" "$image"
     write_checksums "$release"
 
     publish "$release" "$image"
@@ -73,12 +73,12 @@ CONFIG
     docker-registry serve "$target/registry.yaml" >"$logs/registry.log" 2>&1 &
     servers+=($!)
     export SSL_CERT_FILE=$target/certificate.pem
-    from_registry "" --retry 30 --retry-delay 1 --retry-connrefused >/dev/null 2>&1 ||
+    registry_get "" --retry 30 --retry-delay 1 --retry-connrefused >/dev/null 2>&1 ||
         die "the registry did not start; see $logs/registry.log"
 }
 
-# from_registry PATH [CURL_OPTION..]
-from_registry() {
+# registry_get PATH [CURL_OPTION..]
+registry_get() {
     curl --silent --show-error --fail --cacert "$SSL_CERT_FILE" --user "$REGISTRY_USER:$GH_TOKEN" \
         "${@:2}" "https://$registry/v2/$1"
 }
@@ -112,20 +112,20 @@ build_stand_in() {
 
 # check_registry IMAGE: each platform gets its own binary, and the chart uses the image.
 check_registry() {
-    local path=${1#*/} index architecture platform machine manifest layer found
+    local path=${1#*/} index architecture platform rust_target manifest layer found
     path=${path%:*}
-    index=$(from_registry "$path/manifests/$(version)" --header 'Accept: application/vnd.oci.image.index.v1+json')
+    index=$(registry_get "$path/manifests/$(version)" --header 'Accept: application/vnd.oci.image.index.v1+json')
     echo "$index"
     for architecture in amd64 arm64 armhf; do
-        read -r _ platform machine _ <<<"$(architecture $architecture)"
+        read -r _ platform rust_target _ <<<"$(architecture $architecture)"
         manifest=$(jq -r --arg wanted "$platform" \
             '.manifests[] | select([.platform | .os, .architecture, .variant // empty] | join("/") == $wanted).digest' <<<"$index")
         [ -n "$manifest" ] || die "the image has no manifest for $platform"
-        layer=$(from_registry "$path/manifests/$manifest" --header 'Accept: application/vnd.oci.image.manifest.v1+json' |
+        layer=$(registry_get "$path/manifests/$manifest" --header 'Accept: application/vnd.oci.image.manifest.v1+json' |
             jq -r '.layers[0].digest')
-        from_registry "$path/blobs/$layer" | tar -xz -C "$target/home"
+        registry_get "$path/blobs/$layer" | tar -xz -C "$target/home"
         found=$(<"$target/home/kube-vip")
-        [ "$found" = "$machine" ] || die "the image for $platform has the binary for $found"
+        [ "$found" = "$rust_target" ] || die "the image for $platform has the binary for $found"
     done
 
     export HELM_REGISTRY_CONFIG=$target/helm.json

@@ -20,56 +20,56 @@ armhf linux/arm/v7 armv7-unknown-linux-gnueabihf arm-linux-gnueabihf
 # native binary.
 run_image() {
     local architecture
-    ready
+    prepare_prerequisites
     build_testbed
-    build_shipped
+    build_release_binary
     for architecture; do
-        [ "$architecture" = "$(dpkg --print-architecture)" ] || try_elsewhere "$architecture"
+        [ "$architecture" = "$(dpkg --print-architecture)" ] || check_foreign_image "$architecture"
     done
-    quiet "name resolution beside NSS modules" try_beside_nss "$target/image/vipcast"
+    quiet "name resolution beside NSS modules" check_ignores_nss "$target/image/vipcast"
     unlock
-    VIPCAST_BIN=$target/image/vipcast loud "image scenarios" "$testbed" test 59-image
+    VIPCAST_BIN=$target/image/vipcast verbose "image scenarios" "$testbed" test 59-image
 }
 
-# try_elsewhere ARCHITECTURE: builds a foreign image and compares its output with the native binary's.
-try_elsewhere() {
-    local archive directory row gnu
-    image_for "$1"
+# check_foreign_image ARCHITECTURE: builds a foreign image and compares its output with the native binary's.
+check_foreign_image() {
+    local archive directory row triplet
+    build_image_archive "$1"
     row=$(architecture "$1")
-    gnu=${row##* }
+    triplet=${row##* }
     archive=$target/image/vipcast-$(version)-$1.tar
     directory=$(mktemp -d)
-    unpack "$archive" "$directory"
-    local words=(manifest pod --interface lo --vip 192.0.2.1 --bgp --leaderElection --bgppeers 192.0.2.2:65001)
-    [ "$("qemu-${gnu%%-*}-static" "$directory/vipcast" "${words[@]}")" = "$("$target/image/vipcast" "${words[@]}")" ] ||
+    extract_image "$archive" "$directory"
+    local arguments=(manifest pod --interface lo --vip 192.0.2.1 --bgp --leaderElection --bgppeers 192.0.2.2:65001)
+    [ "$("qemu-${triplet%%-*}-static" "$directory/vipcast" "${arguments[@]}")" = "$("$target/image/vipcast" "${arguments[@]}")" ] ||
         die "the output of the $1 binary differs from that of the native binary"
     rm -r "$directory"
 }
 
 # Builds the native release binary, target/image/vipcast.
-build_shipped() {
-    image_for "$(dpkg --print-architecture)"
-    unpack "$target/image/vipcast-$(version)-$(dpkg --print-architecture).tar" "$target/image"
+build_release_binary() {
+    build_image_archive "$(dpkg --print-architecture)"
+    extract_image "$target/image/vipcast-$(version)-$(dpkg --print-architecture).tar" "$target/image"
 }
 
-# image_for ARCHITECTURE: takes the Debian architecture name.
-image_for() {
-    local row platform machine gnu version archive
+# build_image_archive ARCHITECTURE: takes the Debian architecture name.
+build_image_archive() {
+    local row platform rust_target triplet version archive
     row=$(architecture "$1")
-    read -r _ platform machine gnu <<<"$row"
+    read -r _ platform rust_target triplet <<<"$row"
     version=$(version)
     archive=$target/image/vipcast-$version-$1.tar
     install_packages "$BUILDERS"
     mkdir -p "$target/image"
     if [ "$1" != "$(dpkg --print-architecture)" ]; then
         install_packages "
-gcc-$gnu $gnu-gcc
-libc6-dev-$1-cross /usr/$gnu/include/unistd.h
-qemu-user-static qemu-${gnu%%-*}-static"
-        rustup target list --installed | grep -qx "$machine" || quiet "installing the Rust target $machine" \
-            rustup target add "$machine"
+gcc-$triplet $triplet-gcc
+libc6-dev-$1-cross /usr/$triplet/include/unistd.h
+qemu-user-static qemu-${triplet%%-*}-static"
+        rustup target list --installed | grep -qx "$rust_target" || quiet "installing the Rust target $rust_target" \
+            rustup target add "$rust_target"
     fi
-    quiet "building the image for $1 (several minutes)" build_image "$platform" "$machine" "$gnu" "$archive" "$version"
+    quiet "building the image for $1 (several minutes)" build_image "$platform" "$rust_target" "$triplet" "$archive" "$version"
     say "$archive: $(stat -c %s "$archive") bytes, $(digest "$archive")"
 }
 
@@ -81,20 +81,20 @@ architecture() {
 
 # Builds the Containerfile with the host toolchain instead of a builder image.
 build_image() {
-    local platform=$1 machine=$2 gnu=$3 archive=$4 version=$5 toolchain volumes=() directory linker
+    local platform=$1 rust_target=$2 triplet=$3 archive=$4 version=$5 toolchain volumes=() directory linker
     local cargo_home=${CARGO_HOME:-$HOME/.cargo} rustup_home=${RUSTUP_HOME:-$HOME/.rustup}
-    toolchain=$(buildah_here from scratch)
+    toolchain=$(local_buildah from scratch)
     # Follow Debian's layout.
     directory=$(mktemp -d)
     ln -s usr/bin usr/sbin usr/lib usr/lib64 "$directory"
     mkdir "$directory"/{usr,etc,tmp}
-    buildah_here copy "$toolchain" "$directory" /
+    local_buildah copy "$toolchain" "$directory" /
     rm -r "$directory"
     # Mount the toolchain at a fixed path, because the binary embeds source paths.
-    linker=CARGO_TARGET_$(tr a-z- A-Z_ <<<"$machine")_LINKER
-    buildah_here config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=/root/.cargo/bin:${PATH//$HOME//root}" \
-        --env HOME=/root --env "$linker=$gnu-gcc" "$toolchain"
-    buildah_here commit --rm "$toolchain" localhost/toolchain
+    linker=CARGO_TARGET_$(tr a-z- A-Z_ <<<"$rust_target")_LINKER
+    local_buildah config --arch "$(cut -d/ -f2 <<<"$platform")" --env "PATH=/root/.cargo/bin:${PATH//$HOME//root}" \
+        --env HOME=/root --env "$linker=$triplet-gcc" "$toolchain"
+    local_buildah commit --rm "$toolchain" localhost/toolchain
     for directory in /usr /etc/alternatives /etc/ssl; do
         volumes+=(--volume "$directory:$directory")
     done
@@ -103,15 +103,15 @@ build_image() {
     [ ! -d "$rustup_home" ] || volumes+=(--volume "$rustup_home:/root/.rustup")
     rm -f "$archive"
     # For reproducible images, leave out the build time and host name.
-    buildah_here build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
-        --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$machine" \
+    local_buildah build --isolation chroot --network host --layers=false --timestamp 0 --identity-label=false \
+        --platform "$platform" --build-arg TOOLCHAIN=localhost/toolchain --build-arg "TARGET=$rust_target" \
         --build-arg "VIPCAST_COMMIT=$(git rev-parse HEAD)" "${volumes[@]}" --volume "$target:/src/target" \
         --tag "localhost/vipcast:$version" "$repo"
-    buildah_here push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
+    local_buildah push "localhost/vipcast:$version" "oci-archive:$archive:vipcast:$version"
 }
 
 # Image storage is kept in cargo's target directory.
-buildah_here() {
+local_buildah() {
     buildah --root "$target/image/store" --runroot "$target/image/run" --storage-driver vfs "$@"
 }
 
@@ -136,7 +136,7 @@ run_release() {
     grep -q "^## $version\b" docs/CHANGELOG.md || die "docs/CHANGELOG.md has no entry for $version"
     run_image amd64 arm64 armhf
     lock
-    assemble "$directory" "$image"
+    assemble_artifacts "$directory" "$image"
     cargo_tool cargo-sbom "$CARGO_SBOM" "about a minute"
     "$bin/cargo-sbom" --cargo-package vipcast --output-format spdx_json_2_3 >"$directory/vipcast-$version.spdx.json"
     write_checksums "$directory"
@@ -169,8 +169,8 @@ image_name() {
     echo "${1,,}:$(version)"
 }
 
-# assemble DIRECTORY IMAGE: fills DIRECTORY with the image archives and the packages. IMAGE can be empty.
-assemble() {
+# assemble_artifacts DIRECTORY IMAGE: fills DIRECTORY with the image archives and the packages. IMAGE can be empty.
+assemble_artifacts() {
     local directory=$1 version architecture files sources part
     version=$(version)
     # For reproducible packages, clamp timestamps to the commit time.
@@ -182,8 +182,8 @@ assemble() {
         cp "$target/image/vipcast-$version-$architecture.tar" "$directory"
         files=$target/image/$architecture
         mkdir -p "$files"
-        unpack "$directory/vipcast-$version-$architecture.tar" "$files"
-        quiet "building the Debian package for $architecture" pack "$architecture" "$files/vipcast" "$directory"
+        extract_image "$directory/vipcast-$version-$architecture.tar" "$files"
+        quiet "building the Debian package for $architecture" build_deb "$architecture" "$files/vipcast" "$directory"
     done
 
     sources=$(mktemp -d)
@@ -218,7 +218,7 @@ publish() (
     trap 'stop_heartbeat; rm -r "$scratch"' EXIT
     # Both programs read this file, so the token is not left in the home directory.
     export REGISTRY_AUTH_FILE=$scratch/auth.json HELM_REGISTRY_CONFIG=$scratch/auth.json
-    buildah_here login --username "$REGISTRY_USER" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
+    local_buildah login --username "$REGISTRY_USER" --password-stdin "${image%%/*}" <<<"$GH_TOKEN"
     quiet "pushing the image" push_image "$directory" "$image" "$scratch/digest"
     quiet "pushing the chart" "$bin/helm" push "$chart" "oci://${image%:*}/charts"
     release_notes "$image" "$(<"$scratch/digest")" >"$scratch/notes.md"
@@ -229,11 +229,11 @@ publish() (
 # push_image DIRECTORY IMAGE DIGEST_FILE: pushes the archives as one multi-architecture image.
 push_image() {
     local list archive
-    list=$(buildah_here manifest create "localhost/release-$BASHPID")
+    list=$(local_buildah manifest create "localhost/release-$BASHPID")
     for archive in "$1"/vipcast-*.tar; do
-        buildah_here manifest add "$list" "oci-archive:$archive"
+        local_buildah manifest add "$list" "oci-archive:$archive"
     done
-    buildah_here manifest push --all --rm --digestfile "$3" "$list" "docker://$2"
+    local_buildah manifest push --all --rm --digestfile "$3" "$list" "docker://$2"
 }
 
 # release_notes IMAGE DIGEST
@@ -257,8 +257,8 @@ write_release_page() {
     gh release edit "$tag" --draft=false --tag "$tag" --notes-file "$2" "${options[@]}"
 }
 
-# pack ARCHITECTURE PROGRAM DIRECTORY: builds a Debian package.
-pack() {
+# build_deb ARCHITECTURE PROGRAM DIRECTORY: builds a Debian package.
+build_deb() {
     local version root share
     version=$(version)
     root=$(mktemp -d)
@@ -272,7 +272,7 @@ pack() {
     # The configuration may contain passwords.
     install -m 600 docs/examples/vipcast.default "$root/etc/default/vipcast"
     echo /etc/default/vipcast >"$root/DEBIAN/conffiles"
-    manual | gzip -9n >"$share/man/man8/vipcast.8.gz"
+    man_page | gzip -9n >"$share/man/man8/vipcast.8.gz"
     gzip -9nc docs/CHANGELOG.md >"$share/doc/vipcast/changelog.gz"
     cp LICENSE "$share/doc/vipcast/copyright"
     "$VIPCAST_BIN" completion bash >"$share/bash-completion/completions/vipcast"
@@ -287,15 +287,15 @@ Section: net
 Priority: optional
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 Description: Virtual IPs for a bare-metal Kubernetes cluster
- One node of several has the control plane's address, and one or all have those of Services; neighbours learn it by
- ARP, routers by BGP. Takes kube-vip's flags and variables.
+ Provides highly available virtual IPs for the control plane and for Services, and advertises them by ARP or BGP.
+ Accepts kube-vip's flags and environment variables.
 CONTROL
     dpkg-deb --root-owner-group --build "$root" "$3"
     rm -r "$root"
 }
 
 # Checks release packaging on every test run, without the slow image build.
-try_release() {
+check_packaging() {
     local copied missing root dpkg
     shellcheck --severity=warning --external-sources gobgp-testbed/{run,debian/*,src/parts/*.sh} .ci/run docs/examples/*.sh
     copied=$(sed -n 's/^COPY \([[:alpha:]].*\) .*/\1/p' Containerfile | tr ' \n' '||')
@@ -305,7 +305,7 @@ try_release() {
     # Install, upgrade and purge the package in a scratch root; any binary will do.
     root=$(mktemp -d)
     mkdir -p "$root/var/lib/dpkg"
-    pack "$(dpkg --print-architecture)" /bin/true "$root"
+    build_deb "$(dpkg --print-architecture)" /bin/true "$root"
     dpkg=(dpkg --root="$root" --force-script-chrootless --log=/dev/null)
     "${dpkg[@]}" --install "$root"/vipcast_*.deb
     "${dpkg[@]}" --install "$root"/vipcast_*.deb
@@ -325,12 +325,12 @@ try_static() {
     "$cargo" build --locked "${everything[@]}" --lib --tests
     rustc --edition 2024 -C target-feature=+crt-static -C strip=debuginfo -L "dependency=$target/debug/deps" \
         --extern "vipcast=$target/debug/libvipcast.rlib" -o "$program" src/main.rs
-    try_beside_nss "$program"
+    check_ignores_nss "$program"
     rm "$program"
 }
 
-# try_beside_nss PROGRAM: runs a static binary on a host whose nsswitch.conf names a module from Debian.
-try_beside_nss() {
+# check_ignores_nss PROGRAM: runs a static binary on a host whose nsswitch.conf names a module from Debian.
+check_ignores_nss() {
     local module=$TESTBED_CACHE/libnss-myhostname
     # Installing the package would change this machine's nsswitch.conf.
     if [ ! -d "$module" ]; then
@@ -342,7 +342,7 @@ try_beside_nss() {
 }
 
 # Generates the man page from the command help and the option table.
-manual() {
+man_page() {
     echo "'\\\" t"
     {
         printf '# NAME\n\nvipcast - virtual IPs for bare-metal Kubernetes, by ARP and BGP\n\n'
@@ -354,8 +354,8 @@ manual() {
     } | lowdown -s -tman --out-no-smarty -M title=VIPCAST -M section=8
 }
 
-# unpack ARCHIVE DIRECTORY: extracts an image's files.
-unpack() {
+# extract_image ARCHIVE DIRECTORY: extracts an image's files.
+extract_image() {
     local manifest layer
     manifest=$(digest "$1")
     layer=$(tar -xOf "$1" "blobs/${manifest/://}" | jq -r '.layers[0].digest')

@@ -1,4 +1,4 @@
-"""Holds the library to the Rust API of its releases. `gobgp-testbed/run` supplies the arguments.
+"""Checks that the library keeps the Rust API of its releases. `gobgp-testbed/run` supplies the arguments.
 
 usage: main.py generate BUILD..   Write tests/released_api/ from the releases, latest first.
        main.py check BUILD        Compare a build's exports with those of the releases.
@@ -87,7 +87,7 @@ def differences(build: str) -> list[str]:
     # A member cannot be confined to one path of its type, so a release under any of those paths covers the others.
     released_members = {export.item["id"] for name, export in current.items() if export.owner and name in released}
 
-    found = []
+    problems = []
     for name in sorted(released.keys() | current.keys() | pure.keys()):
         if name not in released:
             if name in current and current[name].item["id"] in released_members:
@@ -103,8 +103,8 @@ def differences(build: str) -> list[str]:
             problem = "is missing without the daemon feature"
         else:
             continue
-        found.append(f"{name.kind} {name.path} {problem}")
-    return found
+        problems.append(f"{name.kind} {name.path} {problem}")
+    return problems
 
 
 def main() -> None:
@@ -112,8 +112,8 @@ def main() -> None:
         case ["generate", *builds] if builds:
             generate(builds)
         case ["check", build]:
-            if found := differences(build):
-                sys.exit("\n".join(found))
+            if problems := differences(build):
+                sys.exit("\n".join(problems))
         case _:
             sys.exit(__doc__)
 

@@ -1,9 +1,11 @@
-// Contend stands for a Lease with client-go's own leader election, as kube-vip and every Kubernetes controller does, and
-// prints what it learns: unix milliseconds, then "started leading", "stopped leading" or "new leader NAME", a line each.
+// Contend is a leader election candidate that uses client-go, as kube-vip and the Kubernetes controllers do. It prints one
+// line per event: the Unix time in milliseconds, then "started leading", "stopped leading" or "new leader NAME".
 //
-// It stands again after a loss. SIGTERM makes it release the lease and exit 0; "stopped leading" then follows the release.
-// It is built twice: go.mod pins a current client-go, old.mod (go build -modfile=old.mod) one of 2022 whose candidates wait
-// by their own configuration instead of the duration in the record (that came with v0.27).
+// It rejoins the election after losing the lease. On SIGTERM it releases the lease, prints "stopped leading" if it was the
+// leader, and exits with status 0.
+//
+// It is built twice. go.mod pins a current client-go. old.mod (go build -modfile=old.mod) pins a version from 2022, whose
+// candidates wait for their own configured lease duration; since v0.27 they use the duration stored in the Lease.
 package main
 
 import (
@@ -25,13 +27,13 @@ import (
 
 func main() {
 	kubeconfig := flag.String("kubeconfig", "", "path of the kubeconfig (required)")
-	server := flag.String("server", "", "API server URL in place of the kubeconfig's")
-	identity := flag.String("identity", "", "name to hold the lease under (required)")
+	server := flag.String("server", "", "API server URL, overriding the kubeconfig's")
+	identity := flag.String("identity", "", "holder identity (required)")
 	lease := flag.String("lease", "plndr-cp-lock", "name of the Lease")
 	namespace := flag.String("namespace", "kube-system", "namespace of the Lease")
-	leaseDuration := flag.Duration("lease-duration", 15*time.Second, "how long others wait for a silent holder")
-	renewDeadline := flag.Duration("renew-deadline", 10*time.Second, "how long a holder tries to renew before it gives up")
-	retryPeriod := flag.Duration("retry-period", 2*time.Second, "pause between two attempts")
+	leaseDuration := flag.Duration("lease-duration", 15*time.Second, "how long candidates wait for a leader that does not renew")
+	renewDeadline := flag.Duration("renew-deadline", 10*time.Second, "how long the leader retries a renewal before it steps down")
+	retryPeriod := flag.Duration("retry-period", 2*time.Second, "interval between attempts")
 	flag.Parse()
 	if *kubeconfig == "" || *identity == "" || flag.NArg() > 0 {
 		flag.Usage()
@@ -39,14 +41,16 @@ func main() {
 	}
 
 	config, err := clientcmd.BuildConfigFromFlags(*server, *kubeconfig)
-	exitOn(err)
-	config.Timeout = *renewDeadline / 2 // as kube-controller-manager: one dead connection must not cost the lease
+	exitOnError(err)
+	// As in kube-controller-manager, leave time for a retry, so that one dead connection does not lose the lease.
+	config.Timeout = *renewDeadline / 2
 	client, err := coordinationv1.NewForConfig(config)
-	exitOn(err)
+	exitOnError(err)
 
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	var leading atomic.Bool // client-go reports the end of a candidacy that never led, too
+	// client-go also calls OnStoppedLeading for a candidate that never became the leader.
+	var leading atomic.Bool
 	elector, err := leaderelection.NewLeaderElector(leaderelection.LeaderElectionConfig{
 		Lock: &resourcelock.LeaseLock{
 			LeaseMeta:  metav1.ObjectMeta{Name: *lease, Namespace: *namespace},
@@ -58,29 +62,33 @@ func main() {
 		RetryPeriod:     *retryPeriod,
 		ReleaseOnCancel: true,
 		Callbacks: leaderelection.LeaderCallbacks{
-			OnStartedLeading: func(context.Context) { leading.Store(true); say("started leading") },
+			OnStartedLeading: func(context.Context) {
+				leading.Store(true)
+				printEvent("started leading")
+			},
 			OnStoppedLeading: func() {
-				if leading.Swap(false) {
-					say("stopped leading")
+				wasLeading := leading.Swap(false)
+				if wasLeading {
+					printEvent("stopped leading")
 				}
 			},
-			OnNewLeader: func(name string) { say("new leader " + name) },
+			OnNewLeader: func(name string) { printEvent("new leader " + name) },
 		},
 	})
-	exitOn(err)
+	exitOnError(err)
 	for ctx.Err() == nil {
 		elector.Run(ctx)
 	}
 }
 
-// say writes straight to the descriptor: a line is out before the next thing happens.
-func say(event string) {
+// printEvent writes to unbuffered stdout, so that the testbed sees each event immediately.
+func printEvent(event string) {
 	fmt.Fprintf(os.Stdout, "%d %s\n", time.Now().UnixMilli(), event)
 }
 
-func exitOn(err error) {
+func exitOnError(err error) {
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "contend: failed to", err)
+		fmt.Fprintln(os.Stderr, "contend:", err)
 		os.Exit(1)
 	}
 }

@@ -1,4 +1,5 @@
-// All of Kubernetes in one program, as upstream builds it and pinned in go.mod: its name says which part runs.
+// Kubernetes is a multi-call binary of the upstream Kubernetes components and etcd, at the versions pinned in go.mod.
+// The name under which it is invoked selects the component.
 package main
 
 import (
@@ -45,12 +46,12 @@ func main() {
 	case "etcd":
 		etcdmain.Main(os.Args)
 	case "pause":
-		// What keeps a pod's namespaces.
-		end := make(chan os.Signal, 1)
-		signal.Notify(end, syscall.SIGINT, syscall.SIGTERM)
-		<-end
+		// The sandbox container, which keeps a pod's namespaces alive until it is terminated.
+		signals := make(chan os.Signal, 1)
+		signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
+		<-signals
 	default:
-		fmt.Fprintf(os.Stderr, "%s is no part of Kubernetes\n", name)
+		fmt.Fprintf(os.Stderr, "unknown Kubernetes component %q\n", name)
 		os.Exit(2)
 	}
 }

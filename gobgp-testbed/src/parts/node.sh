@@ -1,25 +1,29 @@
 #!/bin/sh
-# The first process of a node: gives it files, processes and control groups of its own, and starts what systemd would.
-# Its words: a directory for it, its name, and the name of its control groups.
+# node.sh DIRECTORY HOSTNAME CGROUP: the init process of a Kubernetes node in the testbed. It sets up the node's private
+# mounts under DIRECTORY and its cgroups, then runs containerd and the kubelet in place of systemd.
 set -eu
-dir=$1 group=$3
-hostname "$2"
+dir=$1
+node_name=$2
+cgroup=$3
+hostname "$node_name"
 
-# A /sys that shows this node's network, with the control groups in it.
+# Mount a sysfs that shows this node's network namespace. That hides the cgroup mounts, so save and restore them.
 mkdir -p "$dir/groups" "$dir/containerd"
 mount --rbind /sys/fs/cgroup "$dir/groups"
 mount -t sysfs sysfs /sys
 mount --rbind "$dir/groups" /sys/fs/cgroup
 awk '$3 ~ /^cgroup/ && $2 ~ "^/sys/fs/cgroup" { print $2 }' /proc/mounts | while read -r hierarchy; do
-    # Version 2: a group has what the one above it passes on.
-    for controller in $(cat "$hierarchy/cgroup.controllers" 2>/dev/null); do
-        # Kubelet says it where it misses one.
+    # In cgroup v2, a child has only the controllers that its parent enables for the subtree.
+    controllers=$(cat "$hierarchy/cgroup.controllers" 2>/dev/null || true)
+    for controller in $controllers; do
+        # Ignore failures: the kubelet reports a missing controller if it needs one.
         echo "+$controller" >"$hierarchy/cgroup.subtree_control" || true
     done
-    mkdir -p "$hierarchy/$group"
+    mkdir -p "$hierarchy/$cgroup"
 done
 
-# What kubelet wants of the kernel is not only this node's: it is to find it so, and to change nothing.
+# The kubelet sets these sysctls, which are global to the host. Cover them with files that already have the expected
+# values, so that it changes nothing.
 while read -r name value; do
     file=$dir/$(basename "$name")
     echo "$value" >"$file"
@@ -33,9 +37,10 @@ vm/overcommit_memory 1
 vm/panic_on_oom 0
 SYSCTLS
 
-for part in etc opt var; do
-    mkdir -p "$dir/$part" "$dir/$part.work"
-    mount -t overlay "$part" -o "lowerdir=/$part,upperdir=$dir/$part,workdir=$dir/$part.work" "/$part"
+# Overlays keep the node's writes out of the host's directories.
+for tree in etc opt var; do
+    mkdir -p "$dir/$tree" "$dir/$tree.work"
+    mount -t overlay "$tree" -o "lowerdir=/$tree,upperdir=$dir/$tree,workdir=$dir/$tree.work" "/$tree"
 done
 mount -t tmpfs run /run
 rm -f /etc/resolv.conf
@@ -43,35 +48,35 @@ touch /etc/resolv.conf
 echo 1 >/proc/sys/net/ipv4/ip_forward
 cp "$dir/hosts" /etc/hosts
 mkdir -p /etc/kubernetes/kubelet.d /var/lib/containerd /var/home
-# No layer may lie on another one's file system.
+# containerd's overlay snapshots cannot be stored on /var, which is itself an overlay.
 mount --bind "$dir/containerd" /var/lib/containerd
 
 cat >/etc/containerd.toml <<CONTAINERD
 version = 2
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "registry.k8s.io/pause"
-# Not every machine lets its root protect a process from the kernel.
+# On some hosts, even root cannot lower oom_score_adj.
 restrict_oom_score_adj = true
 CONTAINERD
 cat >/etc/kubernetes/kubelet.d/node.conf <<KUBELET
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 cgroupDriver: cgroupfs
-cgroupRoot: /$group
+cgroupRoot: /$cgroup
 failCgroupV1: false
 failSwapOn: false
-# Nobody could fetch an image again that a full disk has cost.
+# Disable image garbage collection and eviction on a full disk, because a deleted image cannot be pulled again.
 imageGCHighThresholdPercent: 100
 evictionHard: {nodefs.available: 0%, nodefs.inodesFree: 0%, imagefs.available: 0%}
 KUBELET
 containerd --config /etc/containerd.toml &
 
-# As kubeadm's unit of systemd does.
+# Like kubeadm's systemd unit, start the kubelet once kubeadm has written its configuration, and restart it if it exits.
 while :; do
     while [ ! -s /var/lib/kubelet/config.yaml ] || [ ! -s /var/lib/kubelet/kubeadm-flags.env ]; do sleep 0.1; done
     # shellcheck source=/dev/null
     . /var/lib/kubelet/kubeadm-flags.env
-    # shellcheck disable=SC2086 # several words
+    # shellcheck disable=SC2086 # the variable holds several arguments
     kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
         --config=/var/lib/kubelet/config.yaml --config-dir=/etc/kubernetes/kubelet.d $KUBELET_KUBEADM_ARGS || true
     sleep 1

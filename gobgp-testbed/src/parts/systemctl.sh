@@ -1,33 +1,44 @@
 #!/bin/sh
-# In place of systemd on a machine of the testbed: starts a service by the lines of its unit that say what runs, and how.
+# systemctl enable|restart|disable [OPTION..] SERVICE: a stand-in for systemd on testbed nodes. Every command stops the
+# service if it is running. enable and restart then start it from the unit's ExecStart, EnvironmentFile and RuntimeDirectory.
 set -eu
 command=$1
+# The service is the last argument.
 for service; do :; done
 unit=/etc/systemd/system/$service.service
-pid=/run/$service.pid
-of() { sed -n "s/^$1=-\{0,1\}//p" "$unit"; }
+pid_file=/run/$service.pid
 
-if [ -e "$pid" ]; then
-    kill "$(cat "$pid")" || true
-    while kill -0 "$(cat "$pid")" 2>/dev/null; do sleep 0.05; done
-    rm "$pid"
+# unit_setting KEY: prints a value from the unit, without the "-" prefix that marks it as optional.
+unit_setting() {
+    sed -n "s/^$1=-\{0,1\}//p" "$unit"
+}
+
+if [ -e "$pid_file" ]; then
+    old_pid=$(cat "$pid_file")
+    kill "$old_pid" || true
+    while kill -0 "$old_pid" 2>/dev/null; do sleep 0.05; done
+    rm "$pid_file"
 fi
 case $command in
     enable | restart) ;;
     disable) exit ;;
-    *) echo "systemctl $command is not known here" >&2 && exit 1 ;;
+    *) echo "systemctl: unsupported command $command" >&2 && exit 1 ;;
 esac
-runtime=/run/$(of RuntimeDirectory)
-mkdir -p "$runtime"
+
+runtime_directory=/run/$(unit_setting RuntimeDirectory)
+mkdir -p "$runtime_directory"
 set -a
 # shellcheck source=/dev/null
-. "$(of EnvironmentFile)"
-program=$(of ExecStart)
-# shellcheck disable=SC2086 # several words
-setsid ${program#/usr/bin/} </dev/null >>"/var/log/$service.log" 2>&1 &
-echo $! >"$pid"
-# A service of Type=notify says when it runs; this one has its control socket then.
-until [ -n "$(find "$runtime" -type s)" ]; do
-    kill -0 $! || exit 1
+. "$(unit_setting EnvironmentFile)"
+command_line=$(unit_setting ExecStart)
+# Strip the directory, so that the program is looked up in PATH.
+# shellcheck disable=SC2086 # the variable holds several arguments
+setsid ${command_line#/usr/bin/} </dev/null >>"/var/log/$service.log" 2>&1 &
+pid=$!
+echo "$pid" >"$pid_file"
+
+# systemd would wait for the readiness notification of a Type=notify service. Wait for the control socket instead.
+until [ -n "$(find "$runtime_directory" -type s)" ]; do
+    kill -0 "$pid" || exit 1
     sleep 0.05
 done
