@@ -76,6 +76,9 @@ struct CellMember<'a> {
     cell: Option<Cell>,
 }
 
+/// The members by the subnet within which their cell has to stay. Those without one are under `None`.
+type MembersBySubnet<'a> = BTreeMap<Option<Subnet>, Vec<CellMember<'a>>>;
+
 /// The coordinator's assignment of members to cells.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Assigner {
@@ -92,7 +95,8 @@ impl Assigner {
         }
         self.next_review_at = Some(now + period / 2);
 
-        let by_subnet = self.members_by_subnet(now, roster);
+        let mut by_subnet = self.members_by_subnet(now, roster);
+        separate_subnets(&mut by_subnet);
 
         // A member that returns must not find itself in a new cell with the number of its old one.
         let reported = roster.iter().filter_map(|(_, member)| member.report.cell());
@@ -111,9 +115,9 @@ impl Assigner {
         }
     }
 
-    /// The members that need a cell, by the subnet within which it has to stay. A pending move counts as made.
-    fn members_by_subnet<'a>(&self, now: Instant, roster: &'a Roster) -> BTreeMap<Option<Subnet>, Vec<CellMember<'a>>> {
-        let mut by_subnet: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    /// The members that need a cell. A pending move counts as made.
+    fn members_by_subnet<'a>(&self, now: Instant, roster: &'a Roster) -> MembersBySubnet<'a> {
+        let mut by_subnet = MembersBySubnet::new();
         for (node, member) in roster.alive(now) {
             let report = &member.report;
             if let Some(contact) = &report.contact
@@ -150,6 +154,24 @@ fn heartbeat_subnet(report: &Report, contact: &Contact) -> Option<Subnet> {
         |(ip, length): &Subnet| IpNetwork::new(*ip, *length).is_ok_and(|subnet| subnet.contains(contact.address.ip()));
     let links = report.profile.default_links();
     links.iter().flat_map(|link| &link.subnets).copied().find(has_contact)
+}
+
+/// Leaves each cell to the first subnet that uses it, and takes the members on other subnets out of it. A node keeps its
+/// cell when it restarts, even on another subnet.
+///
+/// Members without a subnet are left alone, because a node that has lost its address must not change its cell.
+fn separate_subnets(by_subnet: &mut MembersBySubnet<'_>) {
+    let mut subnet_of_cell = BTreeMap::new();
+    for (subnet, members) in by_subnet {
+        let Some(subnet) = subnet else { continue };
+        for member in members {
+            let Some(cell) = member.cell else { continue };
+            let first_subnet = *subnet_of_cell.entry(cell).or_insert(subnet);
+            if first_subnet != subnet {
+                member.cell = None;
+            }
+        }
+    }
 }
 
 /// The cells of the members of one subnet. It moves as few as it can, because a move changes successors.

@@ -76,6 +76,24 @@ fn a_cell_stays_within_one_subnet_only_if_addresses_are_announced_by_arp() {
 }
 
 #[test]
+fn a_cell_that_spans_two_subnets_is_divided() {
+    let at = Moment { now: Instant::from_boot(Duration::from_secs(100)), wall: MicroTime(0) };
+    let mut roster = Roster::default();
+    for subnet in 1..=2 {
+        for host in 1..=3 {
+            let mut lease = member_lease("eth0", subnet, host);
+            lease.report.value.cell = Some(CellReport { id: Some(Cell(1)), moves: BTreeMap::new() });
+            roster.observe(at, lease, Source::Event);
+        }
+    }
+
+    let mut assigner = Assigner::default();
+    assigner.update(at.now, Duration::from_secs(1), &roster);
+    let expected = ["n2-1", "n2-2", "n2-3"].map(|node| (node.to_owned(), Cell(2)));
+    assert_eq!(assigner.moves(), BTreeMap::from(expected));
+}
+
+#[test]
 fn the_report_has_only_the_fields_in_use() {
     assert_eq!(serde_json::to_string(&CellReport::default()).unwrap(), "{}");
     let report = CellReport { id: Some(Cell(3)), moves: [("n1".to_owned(), Cell(4))].into() };
