@@ -81,7 +81,7 @@ enum View {
 /// Classifies a record that this process does not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Provenance {
-    /// Another node holds it, or it is vacant.
+    /// Any other record, such as a vacant one or another node's.
     Regular,
     /// Rolled back by an etcd restore. Any offer in it is invalid.
     RolledBack,

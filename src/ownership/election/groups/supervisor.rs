@@ -26,7 +26,7 @@ use crate::ownership::election::{
 use crate::ownership::legacy::ServiceLease;
 use crate::settings::LeaseConfig;
 
-/// Bounds each step of releases an unused election: unbinding its addresses, and releasing the lease.
+/// The timeout for each step that ends an unused election: unbinding its addresses, and releasing the lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the task that runs the group's elections until `command` releases them. `others` and `rivals` describe the

@@ -1,6 +1,6 @@
 //! Tracks what kind of program holds the lease: a current vipcast, an older one, or kube-vip.
 //!
-//! The elector treats all holders alike. Service placement and the log do not, so the driver records this beside it.
+//! The elector does not publish this. Service placement and the log need it, so the driver records it.
 
 use crate::ownership::election::Leadership;
 use crate::ownership::election::record::Record;
