@@ -1,4 +1,5 @@
-//! Runs the binary: the exact output for kube-vip's flags and variables, and bash completion.
+//! Runs the binary: the exact output for kube-vip's flags and variables, and bash completion. Also tests the `sed`
+//! command in the migration guide.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -25,9 +26,13 @@ fn transcript(line: &str) -> String {
         .envs(variables)
         .output()
         .unwrap();
-    let table = String::from_utf8(output.stdout).unwrap();
-    let rows = table.lines().take_while(|row| !row.is_empty());
-    let rows: String = rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let mut rows = String::new();
+    for row in stdout.lines().take_while(|row| !row.is_empty()) {
+        let columns: Vec<&str> = row.split_whitespace().collect();
+        rows.push_str(&columns.join(" "));
+        rows.push('\n');
+    }
     let stderr = String::from_utf8(output.stderr).unwrap();
     format!("{line}\n{stderr}{rows}exit code {}\n", output.status.code().unwrap())
 }
@@ -35,8 +40,10 @@ fn transcript(line: &str) -> String {
 #[test]
 fn output_matches_the_golden_file() {
     let golden = include_str!("golden/command_line.txt").strip_prefix("$ ").unwrap();
+    // Each transcript starts with a `$ ` prompt and its command line.
     for expected in golden.split("\n$ ") {
-        assert_eq!(transcript(expected.lines().next().unwrap()), expected);
+        let command_line = expected.lines().next().unwrap();
+        assert_eq!(transcript(command_line), expected);
     }
 }
 
@@ -51,31 +58,51 @@ const COMPLETIONS: &[(&str, &str)] = &[
     ("vipcast manager --egressP", ""),
 ];
 
+/// Prints the completions of the command line in `$1`, after setting the variables that bash sets on Tab.
+const PRINT_COMPLETIONS: &str = r#"
+    source "$0"
+    COMP_WORDS=($1)
+    [[ $1 == *' ' ]] && COMP_WORDS+=('')
+    COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+    _vipcast $COMP_WORDS "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+    echo "${COMPREPLY[@]}"
+"#;
+
+/// Runs `script` with the completion file as `$0` and `argument` as `$1`. Asserts that it succeeds, and returns stdout.
+fn run_bash(script: &str, completion_file: &Path, argument: &str) -> String {
+    let output =
+        Command::new("bash").args(["--norc", "-c", script]).arg(completion_file).arg(argument).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    assert_eq!(output.status.code(), Some(0));
+    String::from_utf8(output.stdout).unwrap()
+}
+
 #[test]
 fn bash_completes_subcommands_and_flags() {
     let script = Command::new(VIPCAST).args(["completion", "bash"]).output().unwrap().stdout;
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("completion.bash");
     std::fs::write(&file, script).unwrap();
-    let bash = |command: &str, line: &str| {
-        let output = Command::new("bash").args(["--norc", "-c", command]).arg(&file).arg(line).output().unwrap();
-        assert_eq!((output.status.code(), String::from_utf8_lossy(&output.stderr).as_ref()), (Some(0), ""));
-        String::from_utf8(output.stdout).unwrap()
-    };
     for (line, expected) in COMPLETIONS {
-        let complete = "source \"$0\"; COMP_WORDS=($1); [[ $1 == *' ' ]] && COMP_WORDS+=(''); \
-                        COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); \
-                        _vipcast $COMP_WORDS \"${COMP_WORDS[-1]}\" \"${COMP_WORDS[-2]}\"; echo \"${COMPREPLY[@]}\"";
-        assert_eq!((line, bash(complete, line).trim_end()), (line, *expected));
+        let completions = run_bash(PRINT_COMPLETIONS, &file, line);
+        assert_eq!(completions.trim_end(), *expected, "{line}");
     }
-    assert_eq!(bash("source \"$0\"; complete -p vipcast kube-vip", "").lines().count(), 2);
+
+    // Completion is registered under both program names.
+    let registrations = run_bash("source \"$0\"; complete -p vipcast kube-vip", &file, "");
+    assert_eq!(registrations.lines().count(), 2);
+}
+
+/// A manifest excerpt with a kube-vip container and an unrelated one, whose image must not change.
+fn manifest(image: &str) -> String {
+    format!("  - image: {image}\n    name: kube-vip\n  - image: busybox:1\n")
 }
 
 #[test]
 fn the_migration_guide_replaces_every_form_of_the_image() {
     let guide = include_str!("../docs/migrating-from-kube-vip.md");
-    let script = guide.split("sed -i '").nth(1).unwrap().split('\'').next().unwrap();
+    let (_, rest) = guide.split_once("sed -i '").unwrap();
+    let (script, _) = rest.split_once('\'').unwrap();
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kube-vip.yaml");
-    let manifest = |image: &str| format!("  - image: {image}\n    name: kube-vip\n  - image: busybox:1\n");
     let expected = manifest(concat!("docker.io/library/vipcast:", env!("CARGO_PKG_VERSION")));
     for image in [
         "ghcr.io/kube-vip/kube-vip:v1.2.1",

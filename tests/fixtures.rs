@@ -1,6 +1,7 @@
-//! Replays `bgp-fixtures/`: what real routers sent is read as it was meant, and written again as the same.
+//! Replays the messages captured from real routers in `bgp-fixtures/`. Each must decode to the summary in its `means`
+//! field and encode back to an equivalent message. The README there describes the file format.
 
-#![expect(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "a test may panic, and says where")]
+#![expect(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 #[path = "../bgp-fixtures/format.rs"]
 mod format;
@@ -34,25 +35,27 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|octet| format!("{octet:02x}")).collect()
 }
 
-/// Said of a route whose next hop is a loopback address, as OpenBGPD 7.7 sends for IPv6 over IPv4: it is checked and
-/// counts as withdrawn (RFC 4271 §6.3, RFC 7606 §7.11).
-const NO_NEXT_HOP: &str = " by way of nobody";
+/// The suffix that marks a route with a loopback next hop in `means`. OpenBGPD 7.7 sends such IPv6 routes over IPv4, and
+/// vipcast treats them as withdrawn (RFC 4271 §6.3, RFC 7606 §7.11).
+const LOOPBACK_NEXT_HOP: &str = " by way of nobody";
 
-/// A message in the fixtures' own notation. Of an UPDATE we keep how many routes there are, not which.
+/// Formats a message like a `means` field. UPDATEs show prefix counts, because vipcast does not keep received prefixes.
 fn describe(message: &Message) -> String {
     match message {
         Message::Open(open) => {
-            let capabilities: Vec<String> = open.capabilities.iter().map(capability).collect();
+            let capabilities: Vec<String> = open.capabilities.iter().map(describe_capability).collect();
             let capabilities = capabilities.join(" ");
             format!("OPEN as {} hold {} id {} capabilities [{capabilities}]", open.asn, open.hold_time, open.id)
         }
         Message::Update(ReceivedUpdate { announced, withdrawn, outcome }) => {
-            let way = match outcome {
+            let suffix = match outcome {
                 Outcome::Accepted => "",
-                Outcome::TreatAsWithdraw(why) if why == "MP_REACH_NLRI (14) has no usable next hop" => NO_NEXT_HOP,
+                Outcome::TreatAsWithdraw(reason) if reason == "MP_REACH_NLRI (14) has no usable next hop" => {
+                    LOOPBACK_NEXT_HOP
+                }
                 other => panic!("{other:?}"),
             };
-            format!("UPDATE announces {announced} withdraws {withdrawn}{way}")
+            format!("UPDATE announces {announced} withdraws {withdrawn}{suffix}")
         }
         Message::Notification(notification) => {
             let Notification { code, subcode, data } = notification;
@@ -69,7 +72,8 @@ fn describe(message: &Message) -> String {
     }
 }
 
-fn capability(capability: &Capability) -> String {
+/// Formats a capability as `code=value`, with the value in hexadecimal.
+fn describe_capability(capability: &Capability) -> String {
     match capability {
         Capability::Multiprotocol(Family::Ipv4Unicast) => "1=00010001".to_owned(),
         Capability::Multiprotocol(Family::Ipv6Unicast) => "1=00020001".to_owned(),
@@ -80,21 +84,22 @@ fn capability(capability: &Capability) -> String {
     }
 }
 
-/// The prefixes in the brackets behind a word of `means`.
-fn listed(means: &str, word: &str) -> Vec<String> {
-    let list = means.split_once(&format!("{word} [")).and_then(|(_, rest)| rest.split_once(']'));
-    list.map(|(list, _)| list.split_whitespace().map(str::to_owned).collect()).unwrap_or_default()
+/// Parses the list `LABEL [PREFIX ...]` in a `means` field. A missing list is empty.
+fn expected_prefixes(summary: &str, label: &str) -> Vec<String> {
+    let Some((_, rest)) = summary.split_once(&format!("{label} [")) else { return Vec::new() };
+    let (list, _) = rest.split_once(']').unwrap();
+    list.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The text of `means`, with routes counted.
-fn counted(means: &str) -> String {
-    if means.starts_with("UPDATE") {
-        let count = |word| listed(means, word).len();
-        let way = if means.ends_with(NO_NEXT_HOP) { NO_NEXT_HOP } else { "" };
-        format!("UPDATE announces {} withdraws {}{way}", count("announces"), count("withdraws"))
-    } else {
-        means.to_owned()
+/// Replaces the prefix lists in a `means` field with their lengths, to match [`describe`].
+fn with_prefix_counts(summary: &str) -> String {
+    if !summary.starts_with("UPDATE") {
+        return summary.to_owned();
     }
+    let announced = expected_prefixes(summary, "announces").len();
+    let withdrawn = expected_prefixes(summary, "withdraws").len();
+    let suffix = if summary.ends_with(LOOPBACK_NEXT_HOP) { LOOPBACK_NEXT_HOP } else { "" };
+    format!("UPDATE announces {announced} withdraws {withdrawn}{suffix}")
 }
 
 #[test]
@@ -104,18 +109,27 @@ fn every_message_decodes_as_documented() {
         let bytes = &fixture.bytes;
         assert_eq!(frame_len(bytes), Ok(Some(bytes.len())), "{}", fixture.name);
         let message = decode(bytes, &session(fixture)).unwrap_or_else(|error| panic!("{}: {error}", fixture.name));
-        assert_eq!(describe(&message), counted(fixture.one("means")), "{}", fixture.name);
+        assert_eq!(describe(&message), with_prefix_counts(fixture.one("means")), "{}", fixture.name);
     }
-    let mut routers: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (router, name) in messages.iter().filter_map(|fixture| fixture.name.split_once('/')) {
-        routers.entry(router).or_default().insert(name.trim_end_matches(".txt"));
-    }
-    let expected = MORE.map(|(router, more)| (router, EVERY_ROUTER.iter().chain(more).copied().collect()));
-    assert_eq!(routers, BTreeMap::from(expected));
 }
 
-/// The messages that `testbed fixtures` asks of every router.
-const EVERY_ROUTER: &[&str] = &[
+#[test]
+fn every_router_has_the_expected_fixtures() {
+    let messages = fixtures("message");
+    let mut actual: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (router, name) in messages.iter().filter_map(|fixture| fixture.name.split_once('/')) {
+        actual.entry(router).or_default().insert(name.trim_end_matches(".txt"));
+    }
+    let mut expected: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (router, extra_messages) in EXTRA_MESSAGES {
+        let names = COMMON_MESSAGES.iter().chain(extra_messages).copied().collect();
+        expected.insert(router, names);
+    }
+    assert_eq!(actual, expected);
+}
+
+/// The messages that `testbed fixtures` captures from every router.
+const COMMON_MESSAGES: &[&str] = &[
     "open",
     "keepalive",
     "announce-ipv4",
@@ -130,7 +144,7 @@ const EVERY_ROUTER: &[&str] = &[
 ];
 
 /// Messages that only some routers send: gobgpd cannot request a route refresh, and not all send End-of-RIB.
-const MORE: [(&str, &[&str]); 5] = [
+const EXTRA_MESSAGES: [(&str, &[&str]); 5] = [
     ("bird", &["route-refresh", "end-of-rib-ipv4", "end-of-rib-ipv6"]),
     ("exabgp", &["route-refresh", "end-of-rib-ipv4"]),
     ("frr", &["route-refresh"]),
@@ -142,54 +156,70 @@ const MORE: [(&str, &[&str]); 5] = [
 fn messages_other_than_updates_round_trip() {
     for fixture in fixtures("message") {
         let session = session(&fixture);
-        let again = match decode(&fixture.bytes, &session).unwrap() {
+        let outgoing = match decode(&fixture.bytes, &session).unwrap() {
             Message::Update(_) => continue,
             Message::Open(open) => Outgoing::Open(open),
             Message::Notification(notification) => Outgoing::Notification(notification),
             Message::Keepalive => Outgoing::Keepalive,
             Message::RouteRefresh(family) => Outgoing::RouteRefresh(family.unwrap()),
         };
-        let bytes = encode(&again, &session);
-        // Some put each capability into a parameter of its own; what they mean is the same.
-        if !matches!(again, Outgoing::Open(_)) {
+        let bytes = encode(&outgoing, &session);
+        // Some routers put each capability in a separate parameter, so OPENs are equivalent but not identical.
+        if !matches!(outgoing, Outgoing::Open(_)) {
             assert_eq!(bytes, fixture.bytes, "{}", fixture.name);
         }
         assert_eq!(describe(&decode(&bytes, &session).unwrap()), fixture.one("means"), "{}", fixture.name);
     }
 }
 
-/// An UPDATE as another codec reads it; its attributes in an order of their own, since those on the wire differ.
-fn third_party(bytes: &[u8]) -> ParsedUpdate {
+/// Decodes an UPDATE with rustbgpd-wire. Sorts the attributes, because their order on the wire differs between senders.
+fn decode_independently(bytes: &[u8]) -> ParsedUpdate {
     let decoded = decode_message(&mut Bytes::copy_from_slice(bytes), rustbgpd_wire::MAX_MESSAGE_LEN).unwrap();
     let rustbgpd_wire::Message::Update(update) = decoded else { panic!("{decoded:?}") };
-    let mut parsed = update.parse(true, false, &[]).unwrap();
+    let four_octet_as = true;
+    let add_path = false;
+    let mut parsed = update.parse(four_octet_as, add_path, &[]).unwrap();
     parsed.attributes.sort_by_key(|attribute| format!("{attribute:?}"));
     parsed
 }
 
 /// The prefixes that an UPDATE announces and withdraws.
-fn prefixes(update: &ParsedUpdate) -> [Vec<String>; 2] {
+#[derive(Debug, PartialEq)]
+struct Prefixes {
+    announced: Vec<String>,
+    withdrawn: Vec<String>,
+}
+
+/// Collects the prefixes from an UPDATE's IPv4 fields and its multiprotocol attributes.
+fn prefixes(update: &ParsedUpdate) -> Prefixes {
     let mut announced: Vec<String> = update.announced.iter().map(|entry| entry.prefix.to_string()).collect();
     let mut withdrawn: Vec<String> = update.withdrawn.iter().map(|entry| entry.prefix.to_string()).collect();
     for attribute in &update.attributes {
         match attribute {
-            PathAttribute::MpReachNlri(mp) => announced.extend(mp.announced.iter().map(|it| it.prefix.to_string())),
-            PathAttribute::MpUnreachNlri(mp) => withdrawn.extend(mp.withdrawn.iter().map(|it| it.prefix.to_string())),
+            PathAttribute::MpReachNlri(mp) => {
+                announced.extend(mp.announced.iter().map(|entry| entry.prefix.to_string()))
+            }
+            PathAttribute::MpUnreachNlri(mp) => {
+                withdrawn.extend(mp.withdrawn.iter().map(|entry| entry.prefix.to_string()))
+            }
             _ => {}
         }
     }
-    [announced, withdrawn]
+    Prefixes { announced, withdrawn }
 }
 
-/// The route that an UPDATE of one prefix tells of, or its withdrawal.
-fn update(parsed: &ParsedUpdate) -> Update {
-    let prefix = |text: &String| text.parse::<IpNetwork>().unwrap();
-    let [announced, withdrawn] = prefixes(parsed);
-    let announced = match (announced.as_slice(), withdrawn.as_slice()) {
-        ([one], []) => prefix(one),
-        ([], [one]) => return Update::Withdraw(prefix(one)),
-        other => panic!("{other:?}"),
-    };
+/// Converts an UPDATE with exactly one prefix to vipcast's representation.
+fn to_update(parsed: &ParsedUpdate) -> Update {
+    let Prefixes { announced, withdrawn } = prefixes(parsed);
+    match (announced.as_slice(), withdrawn.as_slice()) {
+        ([prefix], []) => Update::Announce(to_route(prefix.parse().unwrap(), parsed)),
+        ([], [prefix]) => Update::Withdraw(prefix.parse().unwrap()),
+        other => panic!("expected exactly one prefix, got {other:?}"),
+    }
+}
+
+/// Converts an UPDATE's path attributes. Panics on an attribute that vipcast cannot send.
+fn to_route(prefix: IpNetwork, parsed: &ParsedUpdate) -> Route {
     let mut as_path = Vec::new();
     let mut med = None;
     let mut local_pref = None;
@@ -210,74 +240,102 @@ fn update(parsed: &ParsedUpdate) -> Update {
             }
             PathAttribute::Med(value) => med = Some(*value),
             PathAttribute::LocalPref(value) => local_pref = Some(*value),
-            PathAttribute::Communities(all) => communities.extend(all.iter().copied().map(Community::Standard)),
-            PathAttribute::LargeCommunities(all) => communities.extend(all.iter().map(|large| Community::Large {
-                asn: large.global_admin,
-                first: large.local_data1,
-                second: large.local_data2,
+            PathAttribute::Communities(values) => communities.extend(values.iter().copied().map(Community::Standard)),
+            PathAttribute::LargeCommunities(values) => communities.extend(values.iter().map(|large| {
+                Community::Large { asn: large.global_admin, first: large.local_data1, second: large.local_data2 }
             })),
             other => panic!("{other:?}"),
         }
     }
     let communities: Communities = communities.into_iter().collect();
     let next_hop = next_hop.unwrap();
-    Update::Announce(Route { prefix: announced, next_hop, as_path, med, local_pref, communities })
+    Route { prefix, next_hop, as_path, med, local_pref, communities }
 }
 
 #[test]
 fn reencoded_routes_match_an_independent_codec() {
-    let mut seen = 0;
-    for fixture in fixtures("message").iter().filter(|fixture| fixture.one("means").starts_with("UPDATE announces")) {
-        let theirs = third_party(&fixture.bytes);
-        let means = fixture.one("means");
-        assert_eq!(prefixes(&theirs), [listed(means, "announces"), listed(means, "withdraws")], "{}", fixture.name);
-        let ours = encode(&Outgoing::Update(update(&theirs)), &session(fixture));
-        let ours = third_party(&ours);
-        assert_eq!(prefixes(&ours), prefixes(&theirs), "{}", fixture.name);
-        // ExaBGP sends attributes with a withdrawal, which mean nothing there.
-        if listed(means, "withdraws").is_empty() {
-            assert_eq!(ours, theirs, "{}", fixture.name);
+    /// The `announce-*` and `withdraw-*` entries of `COMMON_MESSAGES`.
+    const UPDATES_PER_ROUTER: usize = 6;
+    let mut updates = fixtures("message");
+    updates.retain(|fixture| fixture.one("means").starts_with("UPDATE announces"));
+    assert_eq!(updates.len(), EXTRA_MESSAGES.len() * UPDATES_PER_ROUTER);
+
+    for fixture in &updates {
+        let summary = fixture.one("means");
+        let expected = Prefixes {
+            announced: expected_prefixes(summary, "announces"),
+            withdrawn: expected_prefixes(summary, "withdraws"),
+        };
+        let captured = decode_independently(&fixture.bytes);
+        assert_eq!(prefixes(&captured), expected, "{}", fixture.name);
+
+        let bytes = encode(&Outgoing::Update(to_update(&captured)), &session(fixture));
+        let reencoded = decode_independently(&bytes);
+        assert_eq!(prefixes(&reencoded), expected, "{}", fixture.name);
+        // ExaBGP sends path attributes with a withdrawal, where they have no meaning.
+        if expected.withdrawn.is_empty() {
+            assert_eq!(reencoded, captured, "{}", fixture.name);
         }
-        seen += 1;
     }
-    assert_eq!(seen, 5 * 6);
 }
 
-/// The digest that RFC 2385 §2.0 asks for, and the one in the segment.
-fn digests(fixture: &Fixture, key: &str) -> ([u8; 16], [u8; 16]) {
-    const CHECKSUM: std::ops::Range<usize> = 16..18;
-    let segment = &fixture.bytes;
-    let octets = |field: &str| match fixture.one(field).parse().unwrap() {
+/// The length of a TCP header without options.
+const TCP_FIXED_HEADER_LEN: usize = 20;
+
+/// The length of a segment's TCP header with options, from its data offset field.
+fn tcp_header_len(segment: &[u8]) -> usize {
+    usize::from(segment[12] >> 4) * 4
+}
+
+fn address_octets(address: &str) -> Vec<u8> {
+    match address.parse().unwrap() {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
-    };
-    let source = octets("source");
-    let destination = octets("destination");
-    let mut text = [source.as_slice(), &destination].concat();
-    // The pseudo-header: RFC 793 §3.1, RFC 8200 §8.1.
-    if source.len() == 4 {
-        text.extend([0, 6]);
-        text.extend(u16::try_from(segment.len()).unwrap().to_be_bytes());
-    } else {
-        text.extend(u32::try_from(segment.len()).unwrap().to_be_bytes());
-        text.extend([0, 0, 0, 6]);
     }
-    // The header without options, its checksum taken for zero.
-    let mut header = segment[..20].to_vec();
-    header[CHECKSUM].fill(0);
-    text.extend(header);
-    let data = usize::from(segment[12] >> 4) * 4;
-    text.extend(&segment[data..]);
-    text.extend(key.as_bytes());
-    (md5::compute(text).0, option(&segment[20..data]))
 }
 
-/// The TCP option of kind 19.
-fn option(mut options: &[u8]) -> [u8; 16] {
+/// The TCP pseudo-header of a captured segment (RFC 793 §3.1, RFC 8200 §8.1).
+fn pseudo_header(fixture: &Fixture) -> Vec<u8> {
+    const PROTOCOL_TCP: u8 = 6;
+    let source = address_octets(fixture.one("source"));
+    let destination = address_octets(fixture.one("destination"));
+    let is_ipv4 = source.len() == 4;
+    let mut header = [source, destination].concat();
+    if is_ipv4 {
+        header.extend([0, PROTOCOL_TCP]);
+        header.extend(u16::try_from(fixture.bytes.len()).unwrap().to_be_bytes());
+    } else {
+        header.extend(u32::try_from(fixture.bytes.len()).unwrap().to_be_bytes());
+        header.extend([0, 0, 0, PROTOCOL_TCP]);
+    }
+    header
+}
+
+/// Computes the TCP-MD5 digest of a captured segment under `key` (RFC 2385 §2.0).
+fn compute_digest(fixture: &Fixture, key: &str) -> [u8; 16] {
+    const CHECKSUM: std::ops::Range<usize> = 16..18;
+    let segment = &fixture.bytes;
+    // The digest covers the header without its options and with a checksum of zero.
+    let mut header = segment[..TCP_FIXED_HEADER_LEN].to_vec();
+    header[CHECKSUM].fill(0);
+
+    let mut input = pseudo_header(fixture);
+    input.extend(header);
+    input.extend(&segment[tcp_header_len(segment)..]);
+    input.extend(key.as_bytes());
+    md5::compute(input).0
+}
+
+/// Extracts the digest from a segment's TCP-MD5 option (RFC 2385 §3.0).
+fn received_digest(segment: &[u8]) -> [u8; 16] {
+    const NO_OPERATION: u8 = 1;
+    const MD5_SIGNATURE: u8 = 19;
+    const MD5_SIGNATURE_LEN: u8 = 18;
+    let mut options = &segment[TCP_FIXED_HEADER_LEN..tcp_header_len(segment)];
     loop {
         match options {
-            [1, rest @ ..] => options = rest,
-            [19, 18, digest @ ..] => return digest[..16].try_into().unwrap(),
+            [NO_OPERATION, rest @ ..] => options = rest,
+            [MD5_SIGNATURE, MD5_SIGNATURE_LEN, digest @ ..] => return digest[..16].try_into().unwrap(),
             [_, length, ..] => options = &options[usize::from(*length)..],
             _ => panic!("no MD5 option in {options:02x?}"),
         }
@@ -287,16 +345,16 @@ fn option(mut options: &[u8]) -> [u8; 16] {
 #[test]
 fn only_the_correct_md5_key_verifies() {
     let segments = fixtures("segment");
-    let mut wrong = 0;
     for fixture in &segments {
-        let key = fixture.one("key");
-        let signed_with = fixture.one("signed-with");
-        for tried in [key, signed_with, "correct-hors", "correct-horse ", "Correct-horse", ""] {
-            let (computed, carried) = digests(fixture, tried);
-            assert_eq!(computed == carried, tried == signed_with, "{} under {tried:?}", fixture.name);
+        let signing_key = fixture.one("signed-with");
+        for key in [fixture.one("key"), signing_key, "correct-hors", "correct-horse ", "Correct-horse", ""] {
+            let verifies = compute_digest(fixture, key) == received_digest(&fixture.bytes);
+            assert_eq!(verifies, key == signing_key, "{} with key {key:?}", fixture.name);
         }
-        wrong += usize::from(key != signed_with);
     }
-    // Of each router two over IPv4, one over IPv6, and one that was signed with another key.
-    assert_eq!((segments.len(), wrong), (20, 5));
+
+    // Each of the five routers has two segments over IPv4, one over IPv6, and one signed with the wrong key.
+    assert_eq!(segments.len(), 20);
+    let wrongly_signed = segments.iter().filter(|fixture| fixture.one("key") != fixture.one("signed-with"));
+    assert_eq!(wrongly_signed.count(), 5);
 }

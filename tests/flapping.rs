@@ -1,7 +1,7 @@
 //! Measures how often the lease moves while health checks flap for ten minutes. Three nodes run their health gates and
 //! electors on a virtual clock, against an API that never fails.
 
-#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may panic, and says where")]
+#![expect(clippy::unwrap_used, clippy::indexing_slicing, reason = "a panic fails the test")]
 
 use std::time::Duration;
 
@@ -14,12 +14,14 @@ use vipcast::health::{Gate, Outcome, Rules, State};
 use vipcast::time::Instant;
 use vipcast::vip::Fitness as NodeHealth;
 
-const STEP: u64 = 20;
-/// All nodes are healthy until then.
-const WARM_UP: u64 = 30_000;
-const END: u64 = WARM_UP + 600_000;
+/// The tick of the virtual clock. All times are in milliseconds since the start of the run.
+const STEP_MS: u64 = 20;
+/// All health checks pass until this time, so that a leader is elected before the flapping starts.
+const WARM_UP_MS: u64 = 30_000;
+const END_MS: u64 = WARM_UP_MS + 600_000;
 const RULES: Rules = Rules { period: Duration::from_secs(1), fall: 3, rise: 2 };
 const SEEDS: u64 = 20;
+const NODES: usize = 3;
 
 /// SplitMix64.
 struct Rng(u64);
@@ -37,100 +39,138 @@ struct Node {
     name: String,
     gate: Gate,
     elector: Elector,
-    others: Table,
+    /// Its view of the candidate Leases, in which the nodes publish their health.
+    candidates: Table,
+    /// The health that it last published.
     health: NodeHealth,
     published_at: u64,
 }
 
-struct World {
+impl Node {
+    fn new(name: &str, config: &LeaseConfig) -> Self {
+        let start = moment_at(0).now;
+        Self {
+            name: name.to_owned(),
+            gate: Gate::new(RULES, start),
+            elector: Elector::new(config.clone(), name, instance(name, "x")),
+            candidates: Table::new(start, name),
+            health: NodeHealth::Unknown,
+            published_at: 0,
+        }
+    }
+}
+
+/// A change of the lease holder.
+#[derive(Debug)]
+struct Takeover {
+    time: u64,
+    holder: String,
+}
+
+/// The nodes, the API server and the virtual clock.
+struct Cluster {
     rng: Rng,
     now: u64,
     nodes: Vec<Node>,
-    object: Option<Record>,
+    /// The election Lease as the API server stores it.
+    lease: Option<Record>,
     revision: u64,
-    /// The holders, one after the other, each with the time it took over.
-    holders: Vec<(u64, String)>,
-    /// Whether the nodes' checks fail as often as not.
-    flaps: [bool; 3],
+    /// In chronological order, starting with the initial election.
+    takeovers: Vec<Takeover>,
+    /// For each node, whether its health checks fail with a probability of 50% after the warm-up.
+    flaps: [bool; NODES],
 }
 
-fn at(millis: u64) -> Moment {
+/// Converts virtual time to readings of the monotonic clock and the wall clock.
+fn moment_at(millis: u64) -> Moment {
     let wall = MicroTime(1_700_000_000_000_000 + i64::try_from(millis).unwrap() * 1000);
     Moment { now: Instant::from_boot(Duration::from_millis(millis)), wall }
 }
 
-impl World {
-    fn new(seed: u64, flaps: [bool; 3]) -> Self {
-        let seconds = Duration::from_secs;
+impl Cluster {
+    fn new(seed: u64, flaps: [bool; NODES]) -> Self {
         let config = LeaseConfig {
             name: "lock".to_owned(),
             namespace: "ns".to_owned(),
-            duration: seconds(5),
-            renew_deadline: seconds(3),
-            retry_period: seconds(1),
+            duration: Duration::from_secs(5),
+            renew_deadline: Duration::from_secs(3),
+            retry_period: Duration::from_secs(1),
         };
-        let node = |name: &str| Node {
-            name: name.to_owned(),
-            gate: Gate::new(RULES, at(0).now),
-            elector: Elector::new(config.clone(), name, instance(name, "x")),
-            others: Table::new(at(0).now, name),
-            health: NodeHealth::Unknown,
-            published_at: 0,
-        };
-        let nodes = ["n1", "n2", "n3"].map(node).into();
-        Self { rng: Rng(seed), now: 0, nodes, object: None, revision: 1, holders: Vec::new(), flaps }
+        let nodes = ["n1", "n2", "n3"].map(|name| Node::new(name, &config)).into();
+        Self { rng: Rng(seed), now: 0, nodes, lease: None, revision: 1, takeovers: Vec::new(), flaps }
     }
 
+    /// Runs to the end, and asserts that some node is the leader at every tick after the warm-up.
     fn run(&mut self) {
         for node in &mut self.nodes {
-            node.others.replace(at(0).now, &Version::default(), Vec::new());
+            node.candidates.replace(moment_at(0).now, &Version::default(), Vec::new());
         }
         self.notify_watches();
-        while self.now < END {
-            self.now += STEP;
-            (0..3).for_each(|n| self.step(n));
-            if self.now > WARM_UP {
-                let entitled = (0..3).any(|n| self.term(n).is_some());
-                assert!(entitled, "no node is entitled to announce at {} ms, {:?}", self.now, self.holders);
+        while self.now < END_MS {
+            self.now += STEP_MS;
+            for n in 0..NODES {
+                self.step(n);
+            }
+            if self.now > WARM_UP_MS {
+                let has_leader = (0..NODES).any(|n| self.term(n).is_some());
+                assert!(has_leader, "no leader at {} ms, {:?}", self.now, self.takeovers);
             }
         }
     }
 
+    /// The number of takeovers after the initial election.
     fn moves(&self) -> usize {
-        self.holders.len() - 1
+        self.takeovers.len() - 1
     }
 
+    /// Advances node `n` by one tick.
     fn step(&mut self, n: usize) {
-        let now = self.now;
-        let moment = at(self.now);
-        if self.nodes[n].gate.next_check() <= moment.now {
-            let fails = self.flaps[n] && now > WARM_UP && self.rng.next_u64().is_multiple_of(2);
-            let outcome = if fails { Outcome::Failed("500".to_owned()) } else { Outcome::Good };
-            let jitter = self.rng.next_u64();
-            self.nodes[n].gate.take(moment.now, moment.now, outcome, jitter);
+        self.check_health_if_due(n);
+        self.publish_health_if_due(n);
+        let moment = moment_at(self.now);
+        self.nodes[n].elector.handle_timeout(moment);
+        if let Some(term) = self.term(n) {
+            self.nodes[n].elector.announced(moment, term);
         }
+        self.serve_requests(n);
+    }
+
+    fn check_health_if_due(&mut self, n: usize) {
+        let now = moment_at(self.now).now;
+        if now < self.nodes[n].gate.next_check() {
+            return;
+        }
+        let is_flapping = self.flaps[n] && self.now > WARM_UP_MS;
+        let outcome = if is_flapping { self.random_outcome() } else { Outcome::Good };
+        let jitter = self.rng.next_u64();
+        self.nodes[n].gate.take(now, now, outcome, jitter);
+    }
+
+    fn random_outcome(&mut self) -> Outcome {
+        let fails = self.rng.next_u64().is_multiple_of(2);
+        if fails { Outcome::Failed("500".to_owned()) } else { Outcome::Good }
+    }
+
+    /// Publishes the node's health when it changes, and otherwise once per renewal period.
+    fn publish_health_if_due(&mut self, n: usize) {
+        let now = self.now;
         let health = match self.nodes[n].gate.health().state {
             State::Good => NodeHealth::Fit,
             State::Bad => NodeHealth::Unfit,
             State::Off | State::Unknown => NodeHealth::Unknown,
         };
-        let due = now >= self.nodes[n].published_at + u64::try_from(PERIOD.as_millis()).unwrap();
-        if due || self.nodes[n].health != health {
+        let is_renewal_due = now >= self.nodes[n].published_at + u64::try_from(PERIOD.as_millis()).unwrap();
+        if is_renewal_due || self.nodes[n].health != health {
             self.nodes[n].health = health;
             self.nodes[n].published_at = now;
-            self.nodes[n].elector.set_fitness(moment, health);
+            self.nodes[n].elector.set_fitness(moment_at(now), health);
             self.publish(n);
         }
-        self.nodes[n].elector.handle_timeout(moment);
-        if let Some(term) = self.term(n) {
-            self.nodes[n].elector.announced(moment, term);
-        }
-        self.serve(n);
     }
 
     /// Writes the node's candidate Lease, which all others read at once.
     fn publish(&mut self, n: usize) {
-        let moment = at(self.now);
+        let moment = moment_at(self.now);
         let name = self.nodes[n].name.clone();
         let note = Note {
             heard_by: 0,
@@ -142,61 +182,63 @@ impl World {
             version: Version::default(),
         };
         for node in &mut self.nodes {
-            node.others.set(moment.now, note.clone());
-            node.elector.set_others(moment, node.others.others(moment.now));
+            node.candidates.set(moment.now, note.clone());
+            node.elector.set_others(moment, node.candidates.others(moment.now));
         }
     }
 
+    /// The node's term, if it is the leader.
     fn term(&self, n: usize) -> Option<u64> {
-        match self.nodes[n].elector.leadership(at(self.now).now) {
+        match self.nodes[n].elector.leadership(moment_at(self.now).now) {
             Leadership::Held { term, .. } => Some(term),
             Leadership::Follower { .. } => None,
         }
     }
 
     /// Answers the node's API requests.
-    fn serve(&mut self, n: usize) {
-        let moment = at(self.now);
+    fn serve_requests(&mut self, n: usize) {
+        let moment = moment_at(self.now);
         while let Some(action) = self.nodes[n].elector.poll_action() {
             let input = match action {
                 Action::Report(_) => continue,
-                Action::Get { attempt } => Input::Got { attempt, result: Ok(self.object.clone()) },
+                Action::Get { attempt } => Input::Got { attempt, result: Ok(self.lease.clone()) },
                 Action::Create { attempt, record } => {
                     let result =
-                        if self.object.is_none() { Ok(self.put(record)) } else { Err(WriteError::AlreadyExists) };
+                        if self.lease.is_none() { Ok(self.store(record)) } else { Err(WriteError::AlreadyExists) };
                     Input::Wrote { attempt, result }
                 }
                 Action::Update { attempt, record } => {
-                    let same = self.object.as_ref().is_some_and(|object| object.version == record.version);
-                    let result = if same { Ok(self.put(record)) } else { Err(WriteError::Conflict) };
+                    let is_current = self.lease.as_ref().is_some_and(|lease| lease.version == record.version);
+                    let result = if is_current { Ok(self.store(record)) } else { Err(WriteError::Conflict) };
                     Input::Wrote { attempt, result }
                 }
             };
-            let wrote = matches!(input, Input::Wrote { result: Ok(_), .. });
+            let is_written = matches!(input, Input::Wrote { result: Ok(_), .. });
             self.nodes[n].elector.handle(moment, input);
-            if wrote {
+            if is_written {
                 self.notify_watches();
             }
         }
     }
 
-    fn put(&mut self, mut record: Record) -> Record {
+    /// Stores the Lease under a new version, and records a takeover if the holder has changed.
+    fn store(&mut self, mut record: Record) -> Record {
         self.revision += 1;
         record.version = Version(self.revision.to_string());
         record.uid = "uid".to_owned();
         let holder = record.spec.holder().unwrap_or_default().to_owned();
-        if self.holders.last().is_none_or(|(_, last)| *last != holder) {
-            self.holders.push((self.now, holder));
+        if self.takeovers.last().is_none_or(|last| last.holder != holder) {
+            self.takeovers.push(Takeover { time: self.now, holder });
         }
-        self.object = Some(record.clone());
+        self.lease = Some(record.clone());
         record
     }
 
     /// Delivers the stored Lease to all watches.
     fn notify_watches(&mut self) {
-        let moment = at(self.now);
+        let moment = moment_at(self.now);
         for node in &mut self.nodes {
-            let seen = Input::Seen { version: Version(self.revision.to_string()), record: self.object.clone() };
+            let seen = Input::Seen { version: Version(self.revision.to_string()), record: self.lease.clone() };
             node.elector.handle(moment, seen);
         }
     }
@@ -205,24 +247,29 @@ impl World {
 #[test]
 fn one_flapping_node_causes_at_most_one_move() {
     for seed in 0..SEEDS {
-        let place = usize::try_from(seed % 3).unwrap();
-        let mut world = World::new(seed, [0, 1, 2].map(|n| n == place));
-        world.run();
-        assert!(world.moves() <= 1, "seed {seed}: {:?}", world.holders);
+        let mut flaps = [false; NODES];
+        flaps[usize::try_from(seed).unwrap() % NODES] = true;
+        let mut cluster = Cluster::new(seed, flaps);
+        cluster.run();
+        assert!(cluster.moves() <= 1, "seed {seed}: {:?}", cluster.takeovers);
     }
 }
 
 #[test]
 fn dwell_time_limits_moves_without_outage_when_all_nodes_flap() {
-    let mut most = 0;
+    const FLAP_WINDOW_MS: u64 = 45_000;
+    let mut max_moves = 0;
     for seed in 0..SEEDS {
-        let mut world = World::new(seed, [true; 3]);
-        world.run();
+        let mut cluster = Cluster::new(seed, [true; NODES]);
+        cluster.run();
         let dwell = u64::try_from(DWELL.as_millis()).unwrap();
         // A leader whose takeover was the third within 45 s stays for the dwell time.
-        let apart = world.holders[1..].windows(4).all(|it| it[2].0 - it[0].0 >= 45_000 || it[3].0 - it[2].0 >= dwell);
-        assert!(apart, "seed {seed}: {:?}", world.holders);
-        most = most.max(world.moves());
+        for window in cluster.takeovers[1..].windows(4) {
+            let is_damped = window[2].time - window[0].time < FLAP_WINDOW_MS;
+            let tenure = window[3].time - window[2].time;
+            assert!(!is_damped || tenure >= dwell, "seed {seed}: {:?}", cluster.takeovers);
+        }
+        max_moves = max_moves.max(cluster.moves());
     }
-    assert!(most > 5, "too few moves to test the dwell time: {most}");
+    assert!(max_moves > 5, "too few moves to test the dwell time: {max_moves}");
 }

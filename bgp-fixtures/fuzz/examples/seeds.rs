@@ -1,13 +1,14 @@
-//! Writes the targets' first corpora: `seeds DIRECTORY` makes a directory of inputs for each target.
+//! `seeds DIRECTORY` writes the initial corpus of each fuzz target to `DIRECTORY/TARGET/`.
 
 use std::fs;
 use std::path::Path;
 
 fn main() {
-    let root = std::env::args().nth(1).expect("seeds DIRECTORY");
-    for (target, name, bytes) in vipcast_fuzz::seeds::seeds(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..")) {
-        let directory = Path::new(&root).join(target);
+    let corpus = std::env::args().nth(1).expect("usage: seeds DIRECTORY");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for seed in vipcast_fuzz::seeds::all(&fixtures) {
+        let directory = Path::new(&corpus).join(seed.target);
         fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join(name), bytes).unwrap();
+        fs::write(directory.join(seed.name), seed.bytes).unwrap();
     }
 }

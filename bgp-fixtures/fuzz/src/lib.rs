@@ -1,147 +1,168 @@
-//! What must hold for any bytes, one function a target. A target panics where it does not hold.
+//! The fuzz targets. Each is a function that feeds arbitrary bytes to a decoder and panics if an invariant is violated.
 //!
-//! `tests/fuzz.rs` of vipcast includes this file and calls the same functions: a short smoke that needs no fuzzer.
+//! The binaries in `fuzz_targets/` run them under libFuzzer. vipcast's `tests/fuzz.rs` includes this file and runs them as
+//! a smoke test, which needs no fuzzer.
 
+mod option_seeds;
 pub mod seeds;
-pub mod words;
 
 use vipcast::config::options::OPTIONS;
 use vipcast::config::{Command, Facts, RawConfig, check};
 use vipcast::wire::arp::{LENGTH, Mac, Packet};
 use vipcast::wire::bfd;
 use vipcast::wire::bgp::{
-    Capability, HEADER_LEN, Inbox, MAX_LEN, Message, MessageType, Notification, Outcome, Outgoing, Session, decode,
-    encode, frame_len,
+    Capability, HEADER_LEN, Inbox, MAX_LEN, Message, MessageType, Notification, Open, Outcome, Outgoing, Session,
+    decode, encode, frame_len,
 };
 use vipcast::wire::dhcp::{self, Answer, Client};
 use vipcast::wire::ndp;
 use vipcast::wire::udp::Datagram;
 
-/// A target: its name, and what it does with bytes.
-pub type Target = (&'static str, fn(&[u8]));
-
-/// All of them.
-pub const TARGETS: &[Target] = &[
-    ("message", message),
-    ("open", open),
-    ("update", update),
-    ("notification", notification),
-    ("stream", stream),
-    ("text", text),
-    ("bfd", bfd),
-    ("ndp", ndp),
-    ("arp", arp),
-    ("dhcp", dhcp),
-];
-
-/// The DHCP client that answers are for, and its question.
-pub const ASKING: (Mac, u32) = (Mac([2, 0, 0, 0, 0, 7]), 0x0012_3456);
-
-/// Everything that changes the form of messages.
-fn sessions() -> [Session; 4] {
-    let session = |four_octet_as, ibgp| Session { four_octet_as, ibgp };
-    [session(true, false), session(true, true), session(false, false), session(false, true)]
+/// A fuzz target.
+pub struct Target {
+    /// The name of its binary and of its corpus directory.
+    pub name: &'static str,
+    /// Checks one input.
+    pub run: fn(&[u8]),
 }
 
-/// Bytes as they come: the header decides what they are.
+/// All fuzz targets.
+pub const TARGETS: &[Target] = &[
+    Target { name: "message", run: message },
+    Target { name: "open", run: open },
+    Target { name: "update", run: update },
+    Target { name: "notification", run: notification },
+    Target { name: "stream", run: stream },
+    Target { name: "text", run: text },
+    Target { name: "bfd", run: bfd },
+    Target { name: "ndp", run: ndp },
+    Target { name: "arp", run: arp },
+    Target { name: "dhcp", run: dhcp },
+];
+
+/// The DHCP decoder ignores replies to other clients and transactions, so the target and its seeds share these values.
+const DHCP_CLIENT_MAC: Mac = Mac([2, 0, 0, 0, 0, 7]);
+const DHCP_TRANSACTION_ID: u32 = 0x0012_3456;
+
+/// Every combination of the session parameters that affect the encoding of BGP messages.
+const SESSIONS: [Session; 4] = [
+    Session { four_octet_as: true, ibgp: false },
+    Session { four_octet_as: true, ibgp: true },
+    Session { four_octet_as: false, ibgp: false },
+    Session { four_octet_as: false, ibgp: true },
+];
+
+/// Fuzzes a expected BGP message, including its header.
 pub fn message(bytes: &[u8]) {
     if let Ok(Some(length)) = frame_len(bytes) {
         assert!((HEADER_LEN..=MAX_LEN).contains(&length) && length <= bytes.len(), "a message of {length} octets");
-        for session in sessions() {
-            judge(&bytes[..length], &session);
+        for session in SESSIONS {
+            check_frame(&bytes[..length], &session);
         }
     }
-    // What no `frame_len` has cut is refused, not read.
-    for session in sessions() {
-        judge(bytes, &session);
+    // The decoder must also cope with input that `frame_len` has not delimited.
+    for session in SESSIONS {
+        check_frame(bytes, &session);
     }
 }
 
-/// The body of an OPEN.
+/// Fuzzes the body of an OPEN.
 pub fn open(body: &[u8]) {
-    framed(MessageType::Open, body);
+    check_body(MessageType::Open, body);
 }
 
-/// The body of an UPDATE.
+/// Fuzzes the body of an UPDATE.
 pub fn update(body: &[u8]) {
-    framed(MessageType::Update, body);
+    check_body(MessageType::Update, body);
 }
 
-/// The body of a NOTIFICATION.
+/// Fuzzes the body of a NOTIFICATION.
 pub fn notification(body: &[u8]) {
-    framed(MessageType::Notification, body);
+    check_body(MessageType::Notification, body);
 }
 
-fn framed(kind: MessageType, body: &[u8]) {
+/// Prepends a valid header, so that every input reaches the decoder for `kind`.
+fn check_body(kind: MessageType, body: &[u8]) {
     let body = &body[..body.len().min(MAX_LEN - HEADER_LEN)];
-    let mut frame = vec![0xff; 16];
-    frame.extend(u16::try_from(HEADER_LEN + body.len()).unwrap_or(u16::MAX).to_be_bytes());
+    let length = u16::try_from(HEADER_LEN + body.len()).unwrap_or(u16::MAX);
+    let marker = [0xff; 16];
+    let mut frame = marker.to_vec();
+    frame.extend(length.to_be_bytes());
     frame.push(kind.octet());
     frame.extend(body);
-    for session in sessions() {
-        judge(&frame, &session);
+    for session in SESSIONS {
+        check_frame(&frame, &session);
     }
 }
 
-/// Decodes; what the peer or the log would be told of it is one short line, and what we can send we read as the same.
-fn judge(frame: &[u8], session: &Session) {
+/// Decodes a frame. Any error text must be loggable, and a message that vipcast can also send must round-trip.
+fn check_frame(frame: &[u8], session: &Session) {
     let decoded = decode(frame, session);
-    let again = match &decoded {
-        Err(notification) => {
-            one_line(&notification.to_string());
-            Some(Outgoing::Notification(notification.clone()))
-        }
-        Ok(Message::Notification(notification)) => {
-            one_line(&notification.to_string());
+    let outgoing = match &decoded {
+        Err(notification) | Ok(Message::Notification(notification)) => {
+            assert_loggable(&notification.to_string());
             Some(Outgoing::Notification(notification.clone()))
         }
         Ok(Message::Update(update)) => {
             if let Outcome::AttributeDiscard(text) | Outcome::TreatAsWithdraw(text) = &update.outcome {
-                one_line(text);
+                assert_loggable(text);
             }
             None
         }
-        Ok(Message::Open(open)) => {
-            let octets = |capability: &Capability| match capability {
-                Capability::Multiprotocol(_) | Capability::FourOctetAs(_) => 6,
-                Capability::ExtendedNextHop => 8,
-                Capability::RouteRefresh => 2,
-                Capability::Other { value, .. } => 2 + value.len(),
-            };
-            // We send one parameter of 255 octets at most.
-            let fits = open.capabilities.iter().map(octets).sum::<usize>() <= 253;
-            fits.then(|| Outgoing::Open(open.clone()))
-        }
+        Ok(Message::Open(open)) if is_encodable(open) => Some(Outgoing::Open(open.clone())),
+        Ok(Message::Open(_)) => None,
         Ok(Message::Keepalive) => Some(Outgoing::Keepalive),
         Ok(Message::RouteRefresh(family)) => family.map(Outgoing::RouteRefresh),
     };
-    let Some(again) = again else { return };
-    let bytes = encode(&again, session);
-    assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())), "{again:?}");
+    let Some(outgoing) = outgoing else { return };
+    let bytes = encode(&outgoing, session);
+    assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())), "{outgoing:?}");
     let expected = decoded.unwrap_or_else(Message::Notification);
-    assert_eq!(decode(&bytes, session), Ok(expected), "{again:?}");
+    assert_eq!(decode(&bytes, session), Ok(expected), "{outgoing:?}");
 }
 
-fn one_line(text: &str) {
-    assert!(!text.contains(char::is_control) && text.len() < 3000, "{text:?}");
+/// Whether the capabilities fit in the single optional parameter that vipcast sends.
+fn is_encodable(open: &Open) -> bool {
+    /// The optional parameters have at most 255 octets, of which the parameter's type and length take two.
+    const MAX_CAPABILITIES_LEN: usize = 253;
+    let length: usize = open.capabilities.iter().map(encoded_len).sum();
+    length <= MAX_CAPABILITIES_LEN
 }
 
-/// A stream gives the same messages, and ends with the same error, wherever it is cut.
-pub fn stream(bytes: &[u8]) {
-    /// Every byte of the longest message, and of the next one's header.
-    const CUTS: usize = MAX_LEN + HEADER_LEN;
-    let whole = taken([bytes]);
-    assert_eq!(taken(bytes.chunks(1)), whole, "octet by octet");
-    for at in 0..=bytes.len().min(CUTS) {
-        assert_eq!(taken([&bytes[..at], &bytes[at..]]), whole, "cut at {at}");
+/// The length of a capability on the wire, including its code and length octets (RFC 5492 §4).
+fn encoded_len(capability: &Capability) -> usize {
+    match capability {
+        Capability::Multiprotocol(_) | Capability::FourOctetAs(_) => 6,
+        Capability::ExtendedNextHop => 8,
+        Capability::RouteRefresh => 2,
+        Capability::Other { value, .. } => 2 + value.len(),
     }
 }
 
-/// What is taken of a stream that arrives in these pieces, and the error that ends it.
-fn taken<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<Notification>) {
-    let (mut inbox, mut frames) = (Inbox::default(), Vec::new());
-    for piece in pieces {
-        inbox.push(piece);
+/// Text derived from network input must stay on one log line of bounded length.
+fn assert_loggable(text: &str) {
+    const MAX_TEXT_LEN: usize = 3000;
+    assert!(!text.contains(char::is_control) && text.len() < MAX_TEXT_LEN, "{text:?}");
+}
+
+/// Fuzzes BGP framing. A TCP stream must yield the same frames and the same error however it is segmented.
+pub fn stream(bytes: &[u8]) {
+    /// Covers every offset in the longest message and in the header that follows it.
+    const MAX_SPLIT_OFFSET: usize = MAX_LEN + HEADER_LEN;
+    let expected = read_frames([bytes]);
+    assert_eq!(read_frames(bytes.chunks(1)), expected, "octet by octet");
+    for offset in 0..=bytes.len().min(MAX_SPLIT_OFFSET) {
+        let (head, tail) = bytes.split_at(offset);
+        assert_eq!(read_frames([head, tail]), expected, "split at {offset}");
+    }
+}
+
+/// Returns the frames of a stream that arrives in these segments, and the framing error that ends it, if any.
+fn read_frames<'a>(segments: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Option<Notification>) {
+    let mut inbox = Inbox::default();
+    let mut frames = Vec::new();
+    for segment in segments {
+        inbox.push(segment);
         loop {
             match inbox.next_frame() {
                 Ok(Some(frame)) => frames.push(frame.to_vec()),
@@ -153,87 +174,107 @@ fn taken<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Vec<u8>>, Optio
     (frames, None)
 }
 
-/// A BFD control packet: what is taken is written again as the same.
+/// Fuzzes a BFD control packet. An accepted packet must round-trip.
 pub fn bfd(bytes: &[u8]) {
     match bfd::decode(bytes) {
         Ok(packet) => assert_eq!(bfd::decode(&packet.encode()), Ok(packet)),
-        Err(discard) => one_line(&discard.to_string()),
+        Err(discard) => assert_loggable(&discard.to_string()),
     }
 }
 
-/// An ICMPv6 message of anybody on the link: only what RFC 4861 §6.1 takes is a neighbour's word, and it says what its
-/// octets say.
+/// Fuzzes an ICMPv6 message. An accepted message must pass the hop limit, code and length checks of RFC 4861 §6.1 and
+/// §7.1, and its fields must match the octets at their offsets.
 pub fn ndp(bytes: &[u8]) {
     for hop_limit in [None, Some(0), Some(254), Some(255)] {
         let Some(message) = ndp::decode(bytes, hop_limit) else { continue };
-        assert_eq!(bytes[1], 0, "a code that nobody defined");
-        let at = |at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
+        assert_eq!(bytes[1], 0, "accepted an undefined ICMP code");
+        let icmp_type = bytes[0];
         match message {
             ndp::Message::EchoReply { identifier, sequence } => {
-                assert_eq!((bytes[0], at(4), at(6)), (ndp::ECHO_REPLY, identifier, sequence));
+                assert_eq!((icmp_type, u16_at(bytes, 4), u16_at(bytes, 6)), (ndp::ECHO_REPLY, identifier, sequence));
             }
             ndp::Message::RouterSolicitation => {
-                assert_eq!((bytes[0], hop_limit), (ndp::ROUTER_SOLICITATION, Some(255)));
+                assert_eq!((icmp_type, hop_limit), (ndp::ROUTER_SOLICITATION, Some(255)));
                 assert!(bytes.len() >= 8, "{} octets", bytes.len());
             }
             ndp::Message::RouterAdvertisement { lifetime } => {
-                let said = (bytes[0], u64::from(at(6)), hop_limit);
-                assert_eq!(said, (ndp::ROUTER_ADVERTISEMENT, lifetime.as_secs(), Some(255)));
+                let actual = (icmp_type, u64::from(u16_at(bytes, 6)), hop_limit);
+                assert_eq!(actual, (ndp::ROUTER_ADVERTISEMENT, lifetime.as_secs(), Some(255)));
                 assert!(bytes.len() >= 16, "{} octets", bytes.len());
             }
             ndp::Message::NeighborAdvertisement { target, mac, .. } => {
-                assert_eq!((bytes[0], hop_limit), (ndp::NEIGHBOR_ADVERTISEMENT, Some(255)));
+                assert_eq!((icmp_type, hop_limit), (ndp::NEIGHBOR_ADVERTISEMENT, Some(255)));
                 assert_eq!(bytes[8..24], target.octets());
-                assert!(mac.is_none_or(|mac| bytes[24..32] == [&[2, 1], &mac.0[..]].concat()));
+                if let Some(mac) = mac {
+                    // The target link-layer address option has type 2 and a length of one 8-octet unit.
+                    assert_eq!(bytes[24..26], [2, 1]);
+                    assert_eq!(bytes[26..32], mac.0);
+                }
             }
         }
     }
 }
 
-/// An ARP packet of anybody on the link: what is taken is written again as the same.
+fn u16_at(bytes: &[u8], offset: usize) -> u16 {
+    u16::from_be_bytes([bytes[offset], bytes[offset + 1]])
+}
+
+/// Fuzzes an ARP packet. An accepted packet must encode to the same octets, without any padding.
 pub fn arp(bytes: &[u8]) {
     if let Some(packet) = Packet::decode(bytes) {
         assert_eq!(packet.encode(), bytes[..LENGTH]);
     }
 }
 
-/// A packet of anybody on the link to a DHCP client: its datagram is written again as the same, and a server's words fit on a line.
+/// Fuzzes an IP packet sent to a DHCP client. The datagram must round-trip, and a server's error text must be loggable.
 pub fn dhcp(packet: &[u8]) {
     let Some(datagram) = Datagram::decode(packet) else { return };
     assert_eq!(Datagram::decode(&datagram.encode()), Some(datagram));
-    let (mac, transaction) = ASKING;
-    let client = Client { name: "api".to_owned(), mac };
+    let client = Client { name: "api".to_owned(), mac: DHCP_CLIENT_MAC };
     for is_v6 in [false, true] {
-        if let Some(Answer::Refused(words)) = dhcp::decode(&client, is_v6, transaction, datagram.payload) {
-            one_line(&words);
+        let reply = dhcp::decode(&client, is_v6, DHCP_TRANSACTION_ID, datagram.payload);
+        if let Some(Answer::Refused(reason)) = reply {
+            assert_loggable(&reason);
         }
     }
 }
 
-/// Lines `flag value` on top of a good configuration: a configuration, or mistakes that each fit on a line.
+/// Fuzzes option parsing with `flag value` lines. Every error and warning must be a single line.
 pub fn text(bytes: &[u8]) {
-    const BASE: &[(&str, &str)] = &[
+    let Ok(text) = str::from_utf8(bytes) else { return };
+    let raw = raw_config(text);
+    let findings = match check(&raw, Command::Manager, &Facts::default()) {
+        Ok(checked) => checked.warnings,
+        Err(errors) => {
+            assert!(!errors.0.is_empty());
+            errors.0
+        }
+    };
+    for finding in findings.iter().chain(&raw.conflicts()) {
+        let message = finding.to_string();
+        assert!(!message.contains(char::is_control), "{message:?}");
+    }
+}
+
+/// Applies `flag value` lines on top of a valid configuration. Unknown flags and malformed lines are skipped.
+fn raw_config(text: &str) -> RawConfig {
+    const VALID_FLAGS: &[(&str, &str)] = &[
         ("bgp", "true"),
         ("controlplane", "true"),
         ("address", "10.88.0.40"),
         ("nodeName", "n1"),
         ("bgppeers", "10.0.0.1:65001"),
     ];
-    let Ok(text) = str::from_utf8(bytes) else { return };
-    let given: Vec<(&str, &str)> = text.lines().filter_map(|line| line.split_once(' ')).collect();
-    let base = BASE.iter().copied().filter(|(flag, _)| !given.iter().any(|(other, _)| other == flag));
-    let named = |flag: &str| OPTIONS.iter().copied().find(|spec| spec.flag == flag);
-    let words = base.chain(given.iter().copied()).filter_map(|(flag, value)| Some((named(flag)?, value.to_owned())));
-    let raw = RawConfig::new(words, Vec::new());
-    let findings = match check(&raw, Command::Manager, &Facts::default()) {
-        Ok(checked) => checked.warnings,
-        Err(mistakes) => {
-            assert!(!mistakes.0.is_empty());
-            mistakes.0
+    let overrides: Vec<(&str, &str)> = text.lines().filter_map(|line| line.split_once(' ')).collect();
+    let mut flags: Vec<(&str, &str)> = VALID_FLAGS.to_vec();
+    flags.retain(|(flag, _)| !overrides.iter().any(|(overridden, _)| overridden == flag));
+    flags.extend(overrides);
+
+    let mut options = Vec::new();
+    for (flag, value) in flags {
+        if let Some(spec) = OPTIONS.iter().copied().find(|spec| spec.flag == flag) {
+            options.push((spec, value.to_owned()));
         }
-    };
-    for finding in findings.iter().chain(&raw.conflicts()) {
-        let said = finding.to_string();
-        assert!(!said.contains(char::is_control), "{said:?}");
     }
+    RawConfig::new(options, Vec::new())
 }

@@ -1,7 +1,7 @@
-//! What `text` begins with: a flag and a value a line.
+//! Seed inputs for the `text` target, which fuzzes option parsing.
 
-/// Each is one input.
-pub const LINES: &[&str] = &[
+/// Each input has one `flag value` pair per line. Some are invalid, so that the fuzzer also starts from error paths.
+pub const INPUTS: &[&str] = &[
     "bgppeers 10.0.0.1:65001:secret:false:1790,[2001:db8::1]:4200000001::true",
     "bgppeers 10.0.0.1:65001,10.0.0.1:65002\naddress 10.0.0.1",
     "address 10.88.0.40,fd88::40\nsourceIP 10.77.0.1",
