@@ -124,7 +124,7 @@ fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, set: &R
 }
 
 fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
-    matches!(facts.desired(vip, now), Some(DesiredVip::Announce(announcement)) if announcement.via == Via::Flags)
+    matches!(facts.desired(vip, now), Some(DesiredVip::Announce(announcement)) if announcement.via == Via::Configured)
 }
 
 /// Whether a route that a claim names has yet to reach the route set.

@@ -21,7 +21,7 @@ pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<St
         selector: selector.unwrap_or_else(|| previous.selector.clone()),
         preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
         fails_back: annotations.switch(FAIL_BACK).unwrap_or(previous.fails_back),
-        near: BTreeSet::new(),
+        egress_nodes: BTreeSet::new(),
         selects_interface: annotations.text(INTERFACE) == "auto",
         groups: None,
     }

@@ -32,7 +32,7 @@ impl Claim {
         let owner = Owner::ControlPlane;
         let interface = Interface::Usual;
         let attributes = Attributes::default();
-        Self { vip, owner, nodes, interface, attributes, is_new: false, via: Via::Flags, weight: None }
+        Self { vip, owner, nodes, interface, attributes, is_new: false, via: Via::Configured, weight: None }
     }
 }
 

@@ -55,7 +55,7 @@ impl Announcement {
             preference: Preference::default(),
             interface: Interface::default(),
             attributes: Attributes::default(),
-            via: Via::Flags,
+            via: Via::Configured,
             weight: None,
         }
     }

@@ -23,7 +23,7 @@ pub(crate) enum Role {
         is_defended: bool,
     },
     /// The address may be assigned to this node, so a binding from a previous process stays.
-    Await,
+    Pending,
     /// Another node owns the address; this node could serve it.
     Standby,
     /// Another node owns the address; this node could not serve it.

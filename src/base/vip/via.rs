@@ -14,7 +14,7 @@ use crate::wire::bgp::Communities;
 pub(crate) enum Via {
     /// Every mechanism that the flags enable.
     #[default]
-    Flags,
+    Configured,
     /// ARP and NDP alone.
     Lan,
     /// These BGP routes alone. The address is not bound, and may have a claim of another kind as well.
@@ -31,7 +31,7 @@ impl Via {
     pub(crate) fn routes(&self) -> &[Route] {
         match self {
             Self::Routes(routes) => routes,
-            Self::Flags | Self::Lan => &[],
+            Self::Configured | Self::Lan => &[],
         }
     }
 }

@@ -189,7 +189,7 @@ impl Released for Announcement {
             preference: self.preference,
             interface: self.interface.clone(),
             attributes: self.attributes.clone(),
-            via: vip::Via::Flags,
+            via: vip::Via::Configured,
             weight: None,
         }
     }

@@ -125,7 +125,7 @@ impl RenderPass<'_> {
 
         if *self.inventory != output.inventory {
             output.inventory.clone_from(self.inventory);
-            output.placements.turn = write_position(&self.agent.settings().node, self.inventory);
+            output.placements.write_position = write_position(&self.agent.settings().node, self.inventory);
         }
         output.tables = self.tables;
         output.context = self.context;

@@ -49,7 +49,7 @@ pub(crate) struct Placer {
     /// Whether `output` is older than its inputs.
     is_outdated: bool,
     /// Whether this node's addresses stay bound after the process exits.
-    lingers: bool,
+    stays_bound: bool,
 }
 
 impl Placer {
@@ -63,7 +63,7 @@ impl Placer {
             profile: None,
             output: Output::default(),
             is_outdated: true,
-            lingers: false,
+            stays_bound: false,
         }
     }
 
@@ -84,8 +84,8 @@ impl Placer {
         self.reconciled.desired.is_incomplete
     }
 
-    pub(crate) const fn lingers(&self) -> bool {
-        self.lingers
+    pub(crate) const fn stays_bound(&self) -> bool {
+        self.stays_bound
     }
 
     /// Applies the Services. Returns whether they affect the profile.
@@ -180,7 +180,7 @@ impl Placer {
     fn grant(&self, now: Instant, role: Role, standby: Option<Grant>) -> RoleGrant {
         // Another process has this node's name. If it runs on this host, the bound addresses belong to it.
         let membership = self.agent.membership();
-        if membership.has_local_twin() {
+        if membership.is_taken_on_this_host() {
             return RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign));
         }
         if membership.is_taken() {
@@ -189,7 +189,7 @@ impl Placer {
 
         match self.agent.role_grant(now, role, standby) {
             // The addresses stay bound for the next process.
-            RoleGrant::Own { .. } if self.lingers => RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign)),
+            RoleGrant::Own { .. } if self.stays_bound => RoleGrant::Uniform(Grant::Withdraw(Leftovers::Foreign)),
             grant => grant,
         }
     }
@@ -197,7 +197,7 @@ impl Placer {
     /// Decides whether the addresses without a successor stay bound after the process exits.
     pub(crate) fn decide_lingering(&mut self, now: Instant) {
         let uses_arp = self.agent.settings().announce_mode.uses_arp();
-        self.lingers = uses_arp && self.has_valid_membership(now) && self.output.is_serving();
+        self.stays_bound = uses_arp && self.has_valid_membership(now) && self.output.is_serving();
     }
 
     /// Whether every address that has a successor has moved.

@@ -152,7 +152,7 @@ mod tests {
     /// A queue in which the first write to `web-0` has started.
     fn writing() -> (WriteQueue, View) {
         let mut view = View::new("n1".to_owned());
-        let placements = Placements { turn: Some(0), ..Placements::default() };
+        let placements = Placements { write_position: Some(0), ..Placements::default() };
         view.update(&numbered_services(1).desired, &placements, &[(Nodes::All, None)].into());
         let mut queue = WriteQueue::default();
         queue.update(START, &view, &name("web-0"));

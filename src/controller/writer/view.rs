@@ -79,7 +79,7 @@ impl View {
         if is_leader {
             return Some(Duration::ZERO);
         }
-        Some(shared_delay(self.placements.turn, verdict.name.hash_with(&self.node)))
+        Some(shared_delay(self.placements.write_position, verdict.name.hash_with(&self.node)))
     }
 }
 

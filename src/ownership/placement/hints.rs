@@ -30,7 +30,7 @@ pub(crate) struct Hints {
     /// Whether the addresses return to a more preferred node once it is healthy again.
     pub(crate) fails_back: bool,
     /// The nodes with pods that need the address for egress. They rank before all others.
-    pub(crate) near: BTreeSet<String>,
+    pub(crate) egress_nodes: BTreeSet<String>,
     /// Whether the interface is chosen by subnet.
     pub(crate) selects_interface: bool,
     /// A node has to be in one of these. `None` if the Service needs no advertisement.
@@ -39,8 +39,8 @@ pub(crate) struct Hints {
 
 impl Hints {
     /// Makes the address follow the pods on these nodes.
-    pub(crate) fn following(&self, near: BTreeSet<String>) -> Self {
-        Self { fails_back: true, near, ..self.clone() }
+    pub(crate) fn following(&self, egress_nodes: BTreeSet<String>) -> Self {
+        Self { fails_back: true, egress_nodes, ..self.clone() }
     }
 
     /// Whether [`Self::preference`] can differ between nodes.
@@ -49,7 +49,7 @@ impl Hints {
     }
 
     fn has_own_preference(&self) -> bool {
-        !self.preferred.is_empty() || !self.near.is_empty()
+        !self.preferred.is_empty() || !self.egress_nodes.is_empty()
     }
 
     /// Whether the advertisements allow a node.
@@ -69,7 +69,7 @@ impl Hints {
         }
 
         let position = self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS);
-        let is_near = self.near.is_empty() || self.near.contains(node);
+        let is_near = self.egress_nodes.is_empty() || self.egress_nodes.contains(node);
         // The other nodes rank behind every position that a near one can have.
         if is_near { position } else { MAX_ITEMS + 1 + position }
     }

@@ -143,7 +143,7 @@ impl Membership {
     }
 
     /// Whether another process on this host holds the Lease, so that bound addresses are not this process's to remove.
-    pub(crate) const fn has_local_twin(&self) -> bool {
+    pub(crate) const fn is_taken_on_this_host(&self) -> bool {
         matches!(self.stored, StoredLease::Taken { is_same_host: true, .. })
     }
 

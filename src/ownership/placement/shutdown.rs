@@ -30,7 +30,7 @@ pub(crate) enum ShutdownProgress {
     HandedOver,
     Stopped {
         /// Whether addresses without a successor stay bound until they expire.
-        lingers: bool,
+        stays_bound: bool,
     },
     Released,
 }
@@ -63,7 +63,7 @@ impl ShutdownHandle {
     /// no outage. If so, no lease that covers them may be released.
     pub(crate) async fn stop(&mut self) -> bool {
         self.enter(ShutdownStage::Stop, STEP_TIMEOUT, |reply| matches!(reply, ShutdownProgress::Stopped { .. })).await;
-        *self.reply.get() == ShutdownProgress::Stopped { lingers: true }
+        *self.reply.get() == ShutdownProgress::Stopped { stays_bound: true }
     }
 
     /// Ends this node's epoch. Call it after unbinding.

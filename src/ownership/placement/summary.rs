@@ -17,7 +17,7 @@ pub(crate) struct Placements {
     pub(crate) conflicts: Map<IpAddr, String>,
     /// Without an election any node may write to a Service, and nodes take turns. This is this node's position, or
     /// `None` if the Nodes are unknown.
-    pub(crate) turn: Option<usize>,
+    pub(crate) write_position: Option<usize>,
     /// Whether this node has no BGP session or carrier.
     pub(crate) is_disconnected: bool,
     /// Why placement does not work on this node.

@@ -78,11 +78,11 @@ impl Driver {
 
     /// Reports how far the shutdown has come.
     pub(super) fn report_shutdown(&self, stage: ShutdownStage) {
-        let lingers = self.placer.lingers();
+        let stays_bound = self.placer.stays_bound();
         let progress = match stage {
             ShutdownStage::HandOver if self.placer.is_handed_over(now()) => ShutdownProgress::HandedOver,
             ShutdownStage::Release if self.is_released() => ShutdownProgress::Released,
-            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { lingers },
+            ShutdownStage::Stop | ShutdownStage::Release => ShutdownProgress::Stopped { stays_bound },
             ShutdownStage::Run | ShutdownStage::HandOver => return,
         };
         self.shutdown_progress.set(progress);

@@ -34,7 +34,7 @@ impl RenderPass<'_> {
                     interface: demand.binding.clone(),
                     attributes: verdict.request.attributes.clone().unwrap_or_default(),
                     // With pool objects only ARP and NDP are placed. BGP routes have a separate claim.
-                    via: if verdict.pool_request.is_some() { Via::Lan } else { Via::Flags },
+                    via: if verdict.pool_request.is_some() { Via::Lan } else { Via::Configured },
                     ..Claim::new(Vip::new(address), Nodes::Placed(assignment(demand)))
                 });
             }
@@ -64,7 +64,7 @@ impl RenderPass<'_> {
     /// The role for an address that this node does not serve.
     fn passive_role(&self, demand: &Demand) -> Role {
         // An address that is not placed yet may come to this node.
-        let Some(entry) = self.entry(demand.address) else { return Role::Await };
+        let Some(entry) = self.entry(demand.address) else { return Role::Pending };
         // This node has a duty that it cannot fulfil.
         if self.tables.duties.contains_key(&demand.address) {
             return Role::Idle;
@@ -75,7 +75,7 @@ impl RenderPass<'_> {
         }
         // The plan names this node, but the duty has not begun.
         if *entry.owner == *self.node() {
-            return Role::Await;
+            return Role::Pending;
         }
 
         let profile = self.context.profile.as_ref();

@@ -33,7 +33,7 @@ impl Agent {
         match role {
             Role::Serve { tenure, limit } => self.owner_grant(now, tenure, limit),
             Role::Interim { is_defended } => self.interim_grant(now, is_defended),
-            Role::Await => KEEP_LEFTOVERS,
+            Role::Pending => KEEP_LEFTOVERS,
             Role::Standby => standby.map_or(REMOVE_LEFTOVERS, RoleGrant::Uniform),
             Role::Idle => REMOVE_LEFTOVERS,
         }

@@ -145,11 +145,11 @@ impl Profile {
     /// The attributes of the route and of the peer together. `None` if the route is meant for other peers.
     fn attributes_of(&self, announcement: &Announcement, names: &BTreeSet<PeerName>) -> Option<Attributes> {
         match &announcement.via {
-            Via::Flags if announcement.attributes.is_for(&self.peer) => {
+            Via::Configured if announcement.attributes.is_for(&self.peer) => {
                 Some(announcement.attributes.over(&self.attributes))
             }
             Via::Routes(routes) => Some(vip::Route::merge(routes, names)?.over(&self.attributes)),
-            Via::Flags | Via::Lan => None,
+            Via::Configured | Via::Lan => None,
         }
     }
 
