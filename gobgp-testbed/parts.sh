@@ -215,7 +215,7 @@ build_machine() {
     rm -rf "$directory"
     mkdir -p "$directory"
     quiet "fetching Debian's kernel" fetch_kernel "$directory"
-    quiet "building the initramfs" first_root "$directory" "$bin/machine.initrd"
+    quiet "building the initramfs" build_initramfs "$directory" "$bin/machine.initrd"
     cp "$directory"/boot/vmlinuz-* "$bin/machine.kernel"
     rm -r "$directory"
     echo "$stamp" >"$bin/.machine.initrd.stamp"
@@ -228,8 +228,8 @@ fetch_kernel() (
     dpkg-deb -x ./*.deb .
 )
 
-# first_root DIRECTORY INITRD: builds an initramfs with only the modules that the VM loads and their dependencies.
-first_root() (
+# build_initramfs DIRECTORY INITRD: builds an initramfs with only the modules that the VM loads and their dependencies.
+build_initramfs() (
     cd "$1"
     local release
     release=$(ls lib/modules)

@@ -20,11 +20,11 @@ use vipcast::wire::bgp::{
 };
 
 fn fixtures(kind: &str) -> Vec<Fixture> {
-    read_all(Path::new("bgp-fixtures")).into_iter().filter(|fixture| fixture.one("kind") == kind).collect()
+    read_all(Path::new("bgp-fixtures")).into_iter().filter(|fixture| fixture.value("kind") == kind).collect()
 }
 
 fn session(fixture: &Fixture) -> Session {
-    match fixture.one("session") {
+    match fixture.value("session") {
         "external, four-octet AS" => Session { four_octet_as: true, ibgp: false },
         "internal, four-octet AS" => Session { four_octet_as: true, ibgp: true },
         other => panic!("{}: session {other:?}", fixture.name),
@@ -109,7 +109,7 @@ fn every_message_decodes_as_documented() {
         let bytes = &fixture.bytes;
         assert_eq!(frame_len(bytes), Ok(Some(bytes.len())), "{}", fixture.name);
         let message = decode(bytes, &session(fixture)).unwrap_or_else(|error| panic!("{}: {error}", fixture.name));
-        assert_eq!(describe(&message), with_prefix_counts(fixture.one("means")), "{}", fixture.name);
+        assert_eq!(describe(&message), with_prefix_counts(fixture.value("means")), "{}", fixture.name);
     }
 }
 
@@ -168,7 +168,7 @@ fn messages_other_than_updates_round_trip() {
         if !matches!(outgoing, Outgoing::Open(_)) {
             assert_eq!(bytes, fixture.bytes, "{}", fixture.name);
         }
-        assert_eq!(describe(&decode(&bytes, &session).unwrap()), fixture.one("means"), "{}", fixture.name);
+        assert_eq!(describe(&decode(&bytes, &session).unwrap()), fixture.value("means"), "{}", fixture.name);
     }
 }
 
@@ -257,11 +257,11 @@ fn reencoded_routes_match_an_independent_codec() {
     /// The `announce-*` and `withdraw-*` entries of `COMMON_MESSAGES`.
     const UPDATES_PER_ROUTER: usize = 6;
     let mut updates = fixtures("message");
-    updates.retain(|fixture| fixture.one("means").starts_with("UPDATE announces"));
+    updates.retain(|fixture| fixture.value("means").starts_with("UPDATE announces"));
     assert_eq!(updates.len(), EXTRA_MESSAGES.len() * UPDATES_PER_ROUTER);
 
     for fixture in &updates {
-        let summary = fixture.one("means");
+        let summary = fixture.value("means");
         let expected = Prefixes {
             announced: expected_prefixes(summary, "announces"),
             withdrawn: expected_prefixes(summary, "withdraws"),
@@ -297,8 +297,8 @@ fn address_octets(address: &str) -> Vec<u8> {
 /// The TCP pseudo-header of a captured segment (RFC 793 §3.1, RFC 8200 §8.1).
 fn pseudo_header(fixture: &Fixture) -> Vec<u8> {
     const PROTOCOL_TCP: u8 = 6;
-    let source = address_octets(fixture.one("source"));
-    let destination = address_octets(fixture.one("destination"));
+    let source = address_octets(fixture.value("source"));
+    let destination = address_octets(fixture.value("destination"));
     let is_ipv4 = source.len() == 4;
     let mut header = [source, destination].concat();
     if is_ipv4 {
@@ -346,8 +346,8 @@ fn received_digest(segment: &[u8]) -> [u8; 16] {
 fn only_the_correct_md5_key_verifies() {
     let segments = fixtures("segment");
     for fixture in &segments {
-        let signing_key = fixture.one("signed-with");
-        for key in [fixture.one("key"), signing_key, "correct-hors", "correct-horse ", "Correct-horse", ""] {
+        let signing_key = fixture.value("signed-with");
+        for key in [fixture.value("key"), signing_key, "correct-hors", "correct-horse ", "Correct-horse", ""] {
             let verifies = compute_digest(fixture, key) == received_digest(&fixture.bytes);
             assert_eq!(verifies, key == signing_key, "{} with key {key:?}", fixture.name);
         }
@@ -355,6 +355,6 @@ fn only_the_correct_md5_key_verifies() {
 
     // Each of the five routers has two segments over IPv4, one over IPv6, and one signed with the wrong key.
     assert_eq!(segments.len(), 20);
-    let wrongly_signed = segments.iter().filter(|fixture| fixture.one("key") != fixture.one("signed-with"));
+    let wrongly_signed = segments.iter().filter(|fixture| fixture.value("key") != fixture.value("signed-with"));
     assert_eq!(wrongly_signed.count(), 5);
 }

@@ -76,7 +76,7 @@ fn bgp_seeds(fixtures: &Path) -> Vec<Seed> {
     let mut seeds = Vec::new();
     let mut streams: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for fixture in format::read_all(fixtures) {
-        if fixture.one("kind") != "message" {
+        if fixture.value("kind") != "message" {
             continue;
         }
         let (router, _) = fixture.name.split_once('/').unwrap();
