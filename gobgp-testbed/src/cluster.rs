@@ -12,10 +12,10 @@ use crate::lab::{Lab, Net, VIP};
 use crate::parts::api::{Api, LEASE_EVENTS, LEASES, Lease, NODES, VIPCAST_USER};
 use crate::parts::apiserver::{self, ApiServer};
 use crate::parts::etcd::Etcd;
-use crate::parts::pki::{Pair, Pki};
+use crate::parts::pki::{KeyPairFiles, Pki};
 use crate::parts::router::Router;
 use crate::parts::service::{EVENTS, SERVICES, SLICES};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::{Site, step};
 use crate::wait;
 
@@ -37,8 +37,8 @@ pub struct Cluster {
     pub stacked: Option<Etcd>,
     /// Certificates and kubeconfigs.
     pub pki: Pki,
-    admin: Pair,
-    user: Pair,
+    admin: KeyPairFiles,
+    user: KeyPairFiles,
     /// The hosts, routers and vipcast instances. Dropped last.
     pub site: Site,
 }
@@ -198,7 +198,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If there is no such node.
-    pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<Spec> {
+    pub fn spec(&self, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
         let spec = self.site.spec(number, routers).without("leaderElection=false").switch("leaderElection");
         // A fourth node has no API server to check.
         let spec = if number <= SERVERS { spec.without("controlPlaneHealthCheckAddress") } else { spec };
@@ -213,7 +213,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If there is no such node.
-    pub fn lan_spec(&self, number: u8, device: &str) -> Result<Spec> {
+    pub fn lan_spec(&self, number: u8, device: &str) -> Result<VipcastSpec> {
         Ok(self.spec(number, &[])?.without("bgp").switch("arp").flag("interface", device))
     }
 

@@ -15,8 +15,8 @@ use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::{Spec, socket};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::{VipcastSpec, socket};
 use crate::process::Process;
 use crate::site::{Site, check_tools, step};
 use crate::{clock, paths};
@@ -65,7 +65,7 @@ impl Network {
         if options.fabric {
             return step("a spine and three leaves", || Fabric::start(site, Layout::THREE_RACKS)).map(Self::ThreeRacks);
         }
-        step("BIRD", || site.router(Kind::Bird, Conf::new(Kind::Bird))).map(Self::OneRouter)
+        step("BIRD", || site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))).map(Self::OneRouter)
     }
 
     /// The client's router.
@@ -85,7 +85,7 @@ impl Network {
     }
 
     /// Adds a node's peer.
-    fn peered(&self, spec: Spec, node: u8) -> Spec {
+    fn peered(&self, spec: VipcastSpec, node: u8) -> VipcastSpec {
         match self {
             Self::OneRouter(router) => spec.plain_peer(router.kind().address(), router.asn()),
             Self::ThreeRacks(fabric) => fabric.peered(spec, node),
@@ -106,7 +106,7 @@ impl Backend {
         if options.kubernetes {
             return Ok(Self::Kubernetes(Box::new(Cluster::start(site)?)));
         }
-        site.lab.client_via(Kind::Bird.number())?;
+        site.lab.client_via(RouterKind::Bird.number())?;
         Ok(Self::Members(Box::new(site)))
     }
 
@@ -117,7 +117,7 @@ impl Backend {
         }
     }
 
-    fn spec(&self, number: u8) -> Result<Spec> {
+    fn spec(&self, number: u8) -> Result<VipcastSpec> {
         match self {
             Self::Members(site) => Ok(site.spec(number, &[]).member_election(number)),
             Self::Kubernetes(cluster) => cluster.spec(number, &[]),

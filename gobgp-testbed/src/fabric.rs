@@ -24,8 +24,8 @@ use crate::host::Host;
 use crate::lab::{Lab, Net, VIP};
 use crate::outcome::SetupFailed;
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Kind, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Router, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -50,7 +50,7 @@ impl Fabric {
     ///
     /// # Errors
     /// As [`Fabric::start`].
-    pub fn build(site: &mut Site, kind: Kind, hold: u16, bfd: Option<Bfd>) -> Result<Self> {
+    pub fn build(site: &mut Site, kind: RouterKind, hold: u16, bfd: Option<Bfd>) -> Result<Self> {
         let attachment = Attachment::SharedLan;
         Self::start(site, Layout { kind, hold, bfd, racks: &[1, 2, 2], attachment, ..Layout::THREE_RACKS })
     }
@@ -103,7 +103,7 @@ impl Fabric {
 
     /// Adds the AS number and peers of a node: its leaves, or its host router.
     #[must_use]
-    pub fn peered(&self, spec: Spec, node: u8) -> Spec {
+    pub fn peered(&self, spec: VipcastSpec, node: u8) -> VipcastSpec {
         let layout = &self.layout;
         let mut spec = spec.flag("localAS", layout.local_as(node));
         if layout.attachment != Attachment::SharedLan {
@@ -115,7 +115,7 @@ impl Fabric {
             let peer = format!("{}:{}", host_router::LISTEN, layout.external_as(node));
             return spec.peer_text(peer).flag("sourceIP", host_router::SOURCE);
         }
-        self.peers(node).into_iter().fold(spec, Spec::peer_text)
+        self.peers(node).into_iter().fold(spec, VipcastSpec::peer_text)
     }
 
     /// A node's leaves in the syntax of `--bgppeers`.
@@ -219,7 +219,7 @@ impl Fabric {
     ///
     /// # Errors
     /// If a router has another best path. The error names the router and the path.
-    pub fn expect_all_toward(&self, node: u8) -> Result<[Path; 3]> {
+    pub fn expect_all_toward(&self, node: u8) -> Result<[BgpPath; 3]> {
         let local = Leaf::first(self.layout.rack_of(node));
         let remote = self.leaves.iter().find(|(leaf, _)| leaf.rack != local.rack);
         let (remote, remote_router) = remote.context("the fabric has only one rack")?;
@@ -235,7 +235,7 @@ impl Fabric {
     ///
     /// # Errors
     /// If the wait times out.
-    pub fn wait_all_toward(&self, node: u8, within: Duration) -> Result<[Path; 3]> {
+    pub fn wait_all_toward(&self, node: u8, within: Duration) -> Result<[BgpPath; 3]> {
         wait::until(&format!("leaves and spine to forward to n{node}"), within, || self.expect_all_toward(node))
     }
 
@@ -263,7 +263,7 @@ impl Fabric {
 }
 
 /// The router's best path to the VIP, which must have this next hop.
-fn best_path_via(router: &Router, next_hop: IpAddr) -> Result<Path> {
+fn best_path_via(router: &Router, next_hop: IpAddr) -> Result<BgpPath> {
     let paths = router.paths(PREFIX)?;
     let best = paths.iter().find(|path| path.best && path.next_hop == next_hop).cloned();
     best.with_context(|| format!("{} has {paths:?}", router.host().name()))
@@ -274,7 +274,7 @@ impl Drop for Fabric {
         // Later scenarios reuse the nodes, so undo the routes of `setup::attach_node`.
         for (node, number) in self.nodes.iter().zip(1..) {
             if self.layout.attachment == Attachment::SharedLan {
-                let _ = node.ip(&format!("route replace default via {}", Net::Data.v4(Kind::Bird.number())));
+                let _ = node.ip(&format!("route replace default via {}", Net::Data.v4(RouterKind::Bird.number())));
             }
             if self.layout.host_router.is_some() {
                 let _ = node.ip(&format!("route del local {} dev lo", host_router::pod_network(number)));

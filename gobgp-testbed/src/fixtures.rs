@@ -15,11 +15,12 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::host::capture;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::paths::cached;
 use crate::site::{Site, check_tools};
 
-const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Frr, Kind::Bird, Kind::Openbgpd, Kind::Exabgp];
+const KINDS: [RouterKind; 5] =
+    [RouterKind::Gobgpd, RouterKind::Frr, RouterKind::Bird, RouterKind::Openbgpd, RouterKind::Exabgp];
 
 /// Regenerates `<directory>/<router>/<name>.txt` for all routers, or the named ones.
 ///
@@ -43,7 +44,7 @@ pub fn refresh(directory: &Path, routers: &[&str]) -> Result<()> {
 }
 
 /// Records all fixtures of one router, and replaces the content of its directory with them.
-fn refresh_router(site: &mut Site, kind: Kind, directory: &Path) -> Result<()> {
+fn refresh_router(site: &mut Site, kind: RouterKind, directory: &Path) -> Result<()> {
     println!("{kind} ...");
     let version = version(kind)?;
     let fixtures = sessions::record_all(site, kind)?;
@@ -62,16 +63,16 @@ fn refresh_router(site: &mut Site, kind: Kind, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn version(kind: Kind) -> Result<String> {
+fn version(kind: RouterKind) -> Result<String> {
     match kind {
-        Kind::Gobgpd => {
+        RouterKind::Gobgpd => {
             let output = capture(Command::new(cached("gobgpd")?).arg("--version"))?;
             Ok(output.trim().replace("gobgpd", "GoBGP"))
         }
-        Kind::Frr => debian_version("FRR", "frr"),
-        Kind::Bird => debian_version("BIRD", "bird2"),
-        Kind::Openbgpd => debian_version("OpenBGPD", "openbgpd"),
-        Kind::Exabgp => debian_version("ExaBGP", "exabgp"),
+        RouterKind::Frr => debian_version("FRR", "frr"),
+        RouterKind::Bird => debian_version("BIRD", "bird2"),
+        RouterKind::Openbgpd => debian_version("OpenBGPD", "openbgpd"),
+        RouterKind::Exabgp => debian_version("ExaBGP", "exabgp"),
     }
 }
 

@@ -72,7 +72,7 @@ impl Host {
     ///
     /// # Errors
     /// If it cannot be written.
-    pub fn names(&self, lines: &str) -> Result<()> {
+    pub fn set_hosts_file(&self, lines: &str) -> Result<()> {
         self.write_etc("hosts", &format!("127.0.0.1 localhost\n{lines}"))
     }
 

@@ -18,7 +18,7 @@ use anyhow::{Result, anyhow, ensure};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Lab, MIDDLE, Net};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::check_tools;
 use crate::{clock, wait};
@@ -26,7 +26,8 @@ use cell::{Cell, cells};
 use document::CellResult;
 
 /// The routers in the matrix.
-const KINDS: [Kind; 5] = [Kind::Gobgpd, Kind::Bird, Kind::Frr, Kind::Openbgpd, Kind::Exabgp];
+const KINDS: [RouterKind; 5] =
+    [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr, RouterKind::Openbgpd, RouterKind::Exabgp];
 /// The host number of `near` and of `distant`, each on its own network.
 const VIPCAST_HOST: u8 = 99;
 /// The hold time that the router offers, in seconds.
@@ -99,7 +100,7 @@ impl Trial {
 }
 
 /// Tests all session types of one router concurrently.
-fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
+fn test_router(lab: &Lab, kind: RouterKind) -> Result<Vec<(Cell, CellResult)>> {
     let _middle = lab.forwarding_host("middle", &[(Net::Data, MIDDLE), (Net::Far, MIDDLE)])?;
     let near = lab.host("near", &[(Net::Data, VIPCAST_HOST)])?;
     let distant = lab.host("distant", &[(Net::Far, VIPCAST_HOST)])?;
@@ -110,7 +111,7 @@ fn test_router(lab: &Lab, kind: Kind) -> Result<Vec<(Cell, CellResult)>> {
 
     let cells = cells();
     let neighbors = cells.iter().map(|cell| cell.neighbor(kind)).collect();
-    let router = Router::start(kind, &host, Conf { hold: ROUTER_HOLD, neighbors, ..Conf::new(kind) })?;
+    let router = Router::start(kind, &host, RouterConfig { hold: ROUTER_HOLD, neighbors, ..RouterConfig::new(kind) })?;
 
     let mut trials = Vec::new();
     for cell in cells {

@@ -21,7 +21,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::kubevip::Environment;
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::{keepalived, kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, wait};
@@ -74,7 +74,7 @@ impl<'a> Lan<'a> {
     /// If a program fails to start.
     pub fn start(cluster: &'a mut Cluster, speaker: Speaker, extra_env: Environment) -> Result<Self> {
         // The gateway for the routed client. It only forwards, so BIRD itself does not run.
-        cluster.site.router_host(Kind::Bird)?;
+        cluster.site.router_host(RouterKind::Bird)?;
         let neighbor = cluster.site.host("neighbour", NEIGHBOR_HOST)?;
         let _arp_flusher = if speaker.binds() {
             None

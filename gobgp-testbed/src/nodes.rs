@@ -7,7 +7,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 
 use crate::lab::{Cut, Net};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 
@@ -58,7 +58,7 @@ pub struct Nodes {
 /// The latest vipcast process on one node, and its flags.
 #[derive(Debug)]
 struct Instance {
-    spec: Spec,
+    spec: VipcastSpec,
     process: Rc<Process>,
 }
 
@@ -67,7 +67,7 @@ impl Nodes {
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn start(&mut self, site: &mut Site, number: u8, spec: Spec) -> Result<()> {
+    pub fn start(&mut self, site: &mut Site, number: u8, spec: VipcastSpec) -> Result<()> {
         let process = site.vipcast(number, &spec)?;
         self.instances.insert(number, Instance { spec, process });
         Ok(())

@@ -10,8 +10,8 @@ use crate::clock;
 use crate::host::{Host, capture};
 use crate::lab::{Lab, NODE_AS, Net, VIP};
 use crate::parts::node::{self, Node};
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::{self, Spec};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::{self, VipcastSpec};
 use crate::process::Process;
 
 /// The VIP as routers see it.
@@ -22,7 +22,7 @@ pub const PREFIX: &str = "10.88.0.40/32";
 pub struct Site {
     vipcasts: Vec<Rc<Process>>,
     routers: Vec<Rc<Router>>,
-    router_hosts: BTreeMap<Kind, Host>,
+    router_hosts: BTreeMap<RouterKind, Host>,
     other_hosts: BTreeMap<u8, Host>,
     /// The hosts on which the current scenario started a kubeadm node.
     full_nodes: Vec<Host>,
@@ -58,8 +58,8 @@ impl Site {
     /// The flags of an anycast node: the VIP on `lo`, and these routers as peers with a hold time of 9 s and a
     /// keepalive interval of 3 s. The health check is off, because a site has no API server.
     #[must_use]
-    pub fn spec(&self, number: u8, routers: &[&Router]) -> Spec {
-        let spec = Spec::manager()
+    pub fn spec(&self, number: u8, routers: &[&Router]) -> VipcastSpec {
+        let spec = VipcastSpec::manager()
             .switch("bgp")
             .switch("controlplane")
             // As in kube-vip, a Boolean flag is disabled only with "=".
@@ -79,7 +79,7 @@ impl Site {
     ///
     /// # Errors
     /// If it does not start.
-    pub fn router(&mut self, kind: Kind, conf: Conf) -> Result<Rc<Router>> {
+    pub fn router(&mut self, kind: RouterKind, conf: RouterConfig) -> Result<Rc<Router>> {
         let host = self.router_host(kind)?;
         let router = Rc::new(Router::start(kind, &host, conf)?);
         self.routers.push(Rc::clone(&router));
@@ -90,7 +90,7 @@ impl Site {
     ///
     /// # Errors
     /// If it does not start.
-    pub fn router_on(&mut self, host: &Host, kind: Kind, conf: Conf) -> Result<Rc<Router>> {
+    pub fn router_on(&mut self, host: &Host, kind: RouterKind, conf: RouterConfig) -> Result<Rc<Router>> {
         let router = Rc::new(Router::start(kind, host, conf)?);
         self.routers.push(Rc::clone(&router));
         Ok(router)
@@ -100,7 +100,7 @@ impl Site {
     ///
     /// # Errors
     /// If a network command fails.
-    pub fn router_host(&mut self, kind: Kind) -> Result<Host> {
+    pub fn router_host(&mut self, kind: RouterKind) -> Result<Host> {
         if let Some(host) = self.router_hosts.get(&kind) {
             return Ok(host.clone());
         }
@@ -151,7 +151,7 @@ impl Site {
     ///
     /// # Errors
     /// If the program is missing.
-    pub fn vipcast(&mut self, number: u8, spec: &Spec) -> Result<Rc<Process>> {
+    pub fn vipcast(&mut self, number: u8, spec: &VipcastSpec) -> Result<Rc<Process>> {
         let process = Rc::new(spec.start(self.node(number)?)?);
         self.vipcasts.push(Rc::clone(&process));
         Ok(process)
@@ -191,7 +191,7 @@ impl Site {
                 host.ip(&format!("{family} route flush proto bgp"))?;
             }
         }
-        self.lab.client_via(Kind::Bird.number())?;
+        self.lab.client_via(RouterKind::Bird.number())?;
 
         for (node, number) in self.lab.nodes.iter().zip(1..) {
             self.lab.restore_carrier(node, Net::Data)?;

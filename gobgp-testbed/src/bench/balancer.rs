@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use super::usage::resident_megabytes;
 use crate::host::Host;
 use crate::parts::load::Workload;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::{Site, check_tools};
 use crate::{paths, wait};
@@ -118,7 +118,7 @@ pub fn run() -> Result<()> {
     check_tools()?;
     let description = super::description()?;
     let mut site = Site::build()?;
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
 
     let server = node.spawn("server", &paths::current_exe()?, |command| {

@@ -12,14 +12,14 @@ use crate::clock;
 use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
-use crate::scenarios::bfd::{FAST, NODE, Pair, log_time};
+use crate::scenarios::bfd::{BfdPeering, FAST, NODE, log_time};
 use crate::site::Site;
 
 pub use false_positives::soak;
 
-const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
+const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// The number of injected link failures.
 const CUTS: u32 = 20;
 /// Allowed delay beyond the detection time. It applies to the median, because samples include the time taken to
@@ -47,21 +47,21 @@ pub fn detection() -> Result<()> {
 
 /// Cuts the node's link repeatedly, and measures the time until vipcast logs that each session is down.
 fn measure_detection(site: &mut Site) -> Result<()> {
-    let pairs = Pair::start(site, &KINDS, FAST)?;
+    let peerings = BfdPeering::start(site, &KINDS, FAST)?;
     let node = site.node(NODE)?.clone();
-    let mut times: Vec<Vec<Duration>> = vec![Vec::new(); pairs.len()];
+    let mut times: Vec<Vec<Duration>> = vec![Vec::new(); peerings.len()];
     for _ in 0..CUTS {
-        let mark = pairs.first().context("no BFD session")?.vipcast.log().mark();
+        let mark = peerings.first().context("no BFD session")?.vipcast.log().mark();
         // The measurement includes the time that `nft` takes.
         let start = clock::now();
         site.lab.cut(&node, Net::Data, Cut::Both)?;
-        for (pair, times) in pairs.iter().zip(&mut times) {
-            let line = pair.wait_log(mark, event("bfd_down"))?;
+        for (peering, times) in peerings.iter().zip(&mut times) {
+            let line = peering.wait_log(mark, event("bfd_down"))?;
             times.push(log_time(&line)?.saturating_sub(start));
         }
         site.lab.heal(&node, Net::Data, Cut::Both)?;
-        for pair in &pairs {
-            pair.wait_up()?;
+        for peering in &peerings {
+            peering.wait_up()?;
         }
     }
 
@@ -69,14 +69,14 @@ fn measure_detection(site: &mut Site) -> Result<()> {
     println!(
         "time to detect a link failure without carrier loss, {CUTS} runs, configured detection time {detection} ms:"
     );
-    for (pair, times) in pairs.iter().zip(times) {
-        report_detection(pair.router.kind(), times, detection)?;
+    for (peering, times) in peerings.iter().zip(times) {
+        report_detection(peering.router.kind(), times, detection)?;
     }
     Ok(())
 }
 
 /// Prints the detection times for one router, and checks their median against the configured time in milliseconds.
-fn report_detection(router: Kind, times: Vec<Duration>, detection_ms: u32) -> Result<()> {
+fn report_detection(router: RouterKind, times: Vec<Duration>, detection_ms: u32) -> Result<()> {
     let (median, worst) = median_and_worst(times).unwrap_or_default();
     let median_ms = median.as_secs_f64() * 1000.0;
     let worst_ms = worst.as_secs_f64() * 1000.0;
@@ -94,8 +94,8 @@ fn report_detection(router: Kind, times: Vec<Duration>, detection_ms: u32) -> Re
 /// Prints the CPU use of the BFD thread with two sessions at this interval.
 fn measure_cpu(site: &mut Site, ms: u16) -> Result<()> {
     let timers = Bfd { tx: ms, rx: ms, multiplier: 10 };
-    let pairs = Pair::start(site, &KINDS, timers)?;
-    let vipcast = &pairs.first().context("no BFD session")?.vipcast;
+    let peerings = BfdPeering::start(site, &KINDS, timers)?;
+    let vipcast = &peerings.first().context("no BFD session")?.vipcast;
     let before = bfd_cpu_time(vipcast)?;
     sleep(WINDOW);
     let used = bfd_cpu_time(vipcast)?.saturating_sub(before);

@@ -6,8 +6,8 @@ use anyhow::Result;
 
 use crate::host::Host;
 use crate::lab::{Lab, Net};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 
 /// The hold time on both sides of a collector's sessions, in seconds.
 pub(super) const HOLD: u16 = 90;
@@ -41,22 +41,22 @@ impl Collector {
 
     /// Starts BIRD on that host, with these nodes as its peers.
     pub(super) fn start(self, host: &Host, nodes: &[IpAddr]) -> Result<Router> {
-        let conf = Conf {
+        let conf = RouterConfig {
             router_id: Net::Data.v4(self.host_number()),
             hold: HOLD,
             no_kernel_routes: true,
             neighbors: nodes.iter().copied().map(Neighbor::new).collect(),
-            ..Conf::new(Kind::Bird)
+            ..RouterConfig::new(RouterKind::Bird)
         };
-        Router::start(Kind::Bird, host, conf)
+        Router::start(RouterKind::Bird, host, conf)
     }
 }
 
 /// Adds the first `count` collectors to vipcast's peers.
-pub(super) fn add_peers(spec: Spec, count: u8) -> Spec {
+pub(super) fn add_peers(spec: VipcastSpec, count: u8) -> VipcastSpec {
     let mut spec = spec.flag("bgpHoldTimer", HOLD);
     for collector in Collector::first(count) {
-        spec = spec.plain_peer(collector.address(), Kind::Bird.asn());
+        spec = spec.plain_peer(collector.address(), RouterKind::Bird.asn());
     }
     spec
 }

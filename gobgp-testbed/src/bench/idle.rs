@@ -12,7 +12,7 @@ use super::{RUNS, TIMEOUT, baseline};
 use crate::cluster::Cluster;
 use crate::heartbeats::{self, Role};
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
 
@@ -27,7 +27,7 @@ const LEADER: CostMetrics = CostMetrics { memory: &LEADER_MEMORY, cpu: &LEADER_C
 const FOLLOWER: CostMetrics = CostMetrics { memory: &FOLLOWER_MEMORY, cpu: &FOLLOWER_CPU };
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
-    let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let router = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let background_rate = measure_gobgpd(cluster, &router, results)?;
     let vipcasts = start_vipcasts(cluster, &router)?;
     let leader = cluster.wait_leader(TIMEOUT)?;
@@ -68,7 +68,7 @@ fn start_vipcasts(cluster: &mut Cluster, router: &Router) -> Result<Vec<Rc<Proce
 fn measure_gobgpd(cluster: &Cluster, router: &Router, results: &mut Measurements) -> Result<f64> {
     let kind = router.kind();
     let conf = baseline::conf(1, &[kind.address()], kind.asn());
-    let speaker = Router::start(Kind::Gobgpd, cluster.site.node(1)?, conf)?;
+    let speaker = Router::start(RouterKind::Gobgpd, cluster.site.node(1)?, conf)?;
     speaker.originate(PREFIX, node_address(1), baseline::MED)?;
     router.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 

@@ -19,7 +19,7 @@ use crate::lab::node_address;
 use crate::parts::api::Api;
 use crate::parts::router::Router;
 use crate::parts::service::{Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -146,7 +146,7 @@ fn create_service(api: &Api, number: usize) -> Result<Service> {
 }
 
 /// The flags of a node that advertises only Services.
-fn spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<Spec> {
+fn spec(cluster: &Cluster, number: u8, advertisers: Advertisers) -> Result<VipcastSpec> {
     let mut spec = cluster
         .site
         .spec(number, &[])

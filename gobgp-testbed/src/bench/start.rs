@@ -17,8 +17,8 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::capture::{Capture, CapturedEvent, EventKind};
 use crate::parts::rib::{Change, Rib};
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -33,7 +33,7 @@ struct Fixture {
 }
 
 pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Result<()> {
-    let router = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let router = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = cluster.site.node(1)?.clone();
     let capture = Capture::start(&node, Net::Data)?;
     let rib = Rib::watch(&router)?;
@@ -51,7 +51,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
 
 impl Fixture {
     /// Measures startup without leader election, so only session setup delays the route.
-    fn measure_without_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
+    fn measure_without_lease(&self, spec: &VipcastSpec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -63,7 +63,7 @@ impl Fixture {
     }
 
     /// Measures startup with an uncontested Lease.
-    fn measure_with_lease(&self, spec: &Spec, results: &mut Measurements) -> Result<()> {
+    fn measure_with_lease(&self, spec: &VipcastSpec, results: &mut Measurements) -> Result<()> {
         self.wait_ready()?;
         let start = clock::now();
         let vipcast = spec.start(&self.node)?;
@@ -96,7 +96,7 @@ impl Fixture {
         let conf = baseline::conf(1, &[kind.address()], kind.asn());
 
         let start = clock::now();
-        let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
+        let speaker = Router::start(RouterKind::Gobgpd, &self.node, conf)?;
         speaker.originate(PREFIX, self.address, baseline::MED)?;
         self.measure_session(start, Program::Gobgpd, results)?;
 
@@ -151,13 +151,13 @@ impl Fixture {
 
     /// Returns when the node sent its first matching message.
     fn wait_sent(&self, name: &str, from: Duration, matches: impl Fn(EventKind) -> bool) -> Result<Duration> {
-        Ok(self.capture.wait(name, from, TIMEOUT, |event| event.from == self.address && matches(event.what))?.at)
+        Ok(self.capture.wait(name, from, TIMEOUT, |event| event.from == self.address && matches(event.kind))?.at)
     }
 }
 
 /// The time at which both ends had sent their first KEEPALIVE after `from`.
 fn established_at(events: &[CapturedEvent], from: Duration, node: IpAddr) -> Result<Duration> {
-    let keepalives = events.iter().filter(|event| event.at >= from && event.what == EventKind::Keepalive);
+    let keepalives = events.iter().filter(|event| event.at >= from && event.kind == EventKind::Keepalive);
     let sent = keepalives.clone().find(|event| event.from == node);
     let received = keepalives.clone().find(|event| event.from != node);
     let (sent, received) = sent.zip(received).with_context(|| format!("no session in {events:?}"))?;

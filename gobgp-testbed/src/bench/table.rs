@@ -17,7 +17,7 @@ use crate::events::{event, field};
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_host_number, node_ipv4};
 use crate::parts::capture::{Capture, EventKind};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
@@ -128,8 +128,8 @@ impl<'a> Fixture<'a> {
     /// Measures how long gobgpd takes to advertise the same routes, and to withdraw them on command.
     fn measure_gobgpd(&self, results: &mut Measurements) -> Result<()> {
         let peers: Vec<IpAddr> = self.collectors().map(Collector::address).collect();
-        let conf = Conf { hold: collector::HOLD, ..baseline::conf(NODE, &peers, Kind::Bird.asn()) };
-        let speaker = Router::start(Kind::Gobgpd, &self.node, conf)?;
+        let conf = RouterConfig { hold: collector::HOLD, ..baseline::conf(NODE, &peers, RouterKind::Bird.asn()) };
+        let speaker = Router::start(RouterKind::Gobgpd, &self.node, conf)?;
         speaker.originate_all(node_ipv4(NODE), &vips())?;
 
         let routers = self.start_routers()?;
@@ -158,7 +158,7 @@ impl<'a> Fixture<'a> {
     fn millis_until_full(&self, routers: &[Router]) -> Result<f64> {
         let full_times = wait_route_count(routers, VIPS)?;
         let mut syns = self.capture.events()?;
-        syns.retain(|event| event.what == EventKind::Syn);
+        syns.retain(|event| event.kind == EventKind::Syn);
 
         let mut longest = 0.0_f64;
         for (collector, full_at) in self.collectors().zip(full_times) {

@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 
 use crate::lab::{NODE_AS, Net, Uplink, Wiring, node_host_number};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 
 pub(super) const SPINE_AS: u32 = 65100;
 /// The AS of [`HostRouter::OnlyPeer`].
@@ -23,7 +23,7 @@ const HOST_AS: u32 = 65001;
 #[derive(Debug, Clone, Copy)]
 pub struct Layout {
     /// The implementation of the leaves and the spine.
-    pub kind: Kind,
+    pub kind: RouterKind,
     /// The routers' hold time, in seconds.
     pub hold: u16,
     /// BFD between the leaves and vipcast.
@@ -141,7 +141,7 @@ impl Leaf {
 impl Layout {
     /// Three BIRD leaves with one node each, in one AS, with a hold time of 9 s and no BFD.
     pub const THREE_RACKS: Self = Self {
-        kind: Kind::Bird,
+        kind: RouterKind::Bird,
         hold: 9,
         bfd: None,
         racks: &[1, 2, 3],

@@ -10,7 +10,7 @@ use super::host_router;
 use super::layout::{Attachment, HostRouter, Layout, Leaf, SPINE_AS};
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::Site;
 
 /// The spine's host number on the client network.
@@ -104,14 +104,14 @@ pub(super) fn attach_node(site: &mut Site, layout: &Layout, number: u8) -> Resul
         // The node answers in place of its pods.
         host.ip(&format!("route replace local {} dev lo", host_router::pod_network(number)))?;
         let text = Some(host_router::config(layout, role, number));
-        site.router_on(&host, Kind::Bird, Conf { text, ..Conf::new(Kind::Bird) })?;
+        site.router_on(&host, RouterKind::Bird, RouterConfig { text, ..RouterConfig::new(RouterKind::Bird) })?;
     }
     Ok(())
 }
 
-fn conf(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> Conf {
+fn conf(layout: &Layout, asn: u32, router_id: Ipv4Addr, neighbors: Vec<Neighbor>) -> RouterConfig {
     let keepalive = Some(KEEPALIVE.min(layout.hold / 3));
-    Conf { asn, router_id, hold: layout.hold, keepalive, neighbors, ..Conf::new(layout.kind) }
+    RouterConfig { asn, router_id, hold: layout.hold, keepalive, neighbors, ..RouterConfig::new(layout.kind) }
 }
 
 /// A neighbor entry for another router, to which the nodes' routes are exported.

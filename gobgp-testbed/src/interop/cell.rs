@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use super::GRACEFUL_SHUTDOWN_DELAY;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
-use crate::parts::router::{Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::wait::Fatal;
 
 const PASSWORD: &str = "correct-horse";
@@ -123,12 +123,12 @@ impl Cell {
     }
 
     /// vipcast's AS.
-    fn asn(self, kind: Kind) -> u32 {
+    fn asn(self, kind: RouterKind) -> u32 {
         if self.internal { kind.asn() } else { NODE_AS }
     }
 
     /// The router's neighbor entry for the session.
-    pub(super) fn neighbor(self, kind: Kind) -> Neighbor {
+    pub(super) fn neighbor(self, kind: RouterKind) -> Neighbor {
         Neighbor {
             asn: self.asn(kind),
             password: self.md5.router_password(),
@@ -145,12 +145,12 @@ impl Cell {
     }
 
     /// vipcast's command line.
-    pub(super) fn spec(self, kind: Kind) -> Spec {
+    pub(super) fn spec(self, kind: RouterKind) -> VipcastSpec {
         let router = if self.v6 { kind.address6() } else { kind.address() };
         let [v4, v6] = self.vips();
         // Only eBGP sessions are limited to one hop by default.
         let multihop = self.multihop && !self.internal;
-        Spec::manager()
+        VipcastSpec::manager()
             .switch("bgp")
             .switch("controlplane")
             .flag("controlPlaneHealthCheckAddress", "off")

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use super::cell::{Cell, HOLD_TIMES, Md5};
 use crate::host::capture;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::paths;
 
 /// The result of one session.
@@ -45,7 +45,7 @@ impl CellResult {
 }
 
 /// Renders the table of one router, followed by the reasons for any failures.
-pub(super) fn table(kind: Kind, version: &str, results: &[(Cell, CellResult)]) -> String {
+pub(super) fn table(kind: RouterKind, version: &str, results: &[(Cell, CellResult)]) -> String {
     let mut text = format!("## {kind}\n\n{version}\n\n| session |");
     let holds = |key: &str| HOLD_TIMES.map(|hold| format!(" {key}hold {hold} |")).concat();
     let _ = writeln!(text, "{}{} wrong key | key on vipcast only | key on router only |", holds(""), holds("MD5, "));
@@ -89,16 +89,16 @@ fn key_name(md5: Md5) -> &'static str {
 }
 
 /// The router's version, from its package or its own output.
-pub(super) fn version(kind: Kind) -> Result<String> {
+pub(super) fn version(kind: RouterKind) -> Result<String> {
     let package = match kind {
-        Kind::Gobgpd => {
+        RouterKind::Gobgpd => {
             let output = capture(Command::new(paths::cached("gobgpd")?).arg("--version"))?;
             return Ok(format!("GoBGP, {}", output.trim()));
         }
-        Kind::Bird => "bird2",
-        Kind::Frr => "frr",
-        Kind::Openbgpd => "openbgpd",
-        Kind::Exabgp => "exabgp",
+        RouterKind::Bird => "bird2",
+        RouterKind::Frr => "frr",
+        RouterKind::Openbgpd => "openbgpd",
+        RouterKind::Exabgp => "exabgp",
     };
     let output = capture(Command::new("dpkg-query").args(["-W", "-f", "${Version}", package]))?;
     Ok(format!("Debian's {package} {output}"))

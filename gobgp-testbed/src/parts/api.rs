@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::https::HttpsClient;
-use super::pki::Pair;
+use super::pki::KeyPairFiles;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::wait::{self, Fatal};
@@ -43,7 +43,7 @@ pub struct Api {
     /// The CA certificate.
     pub ca: PathBuf,
     /// The user.
-    pub client: Pair,
+    pub client: KeyPairFiles,
 }
 
 impl Api {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::https::HttpsClient;
-use super::pki::{Pair, Pki};
+use super::pki::{KeyPairFiles, Pki};
 use crate::host::Host;
 use crate::paths;
 use crate::process::Process;
@@ -36,7 +36,7 @@ impl ReadyWatch {
 pub struct ApiServer {
     host: Host,
     address: Ipv4Addr,
-    certificate: Pair,
+    certificate: KeyPairFiles,
     etcd: String,
     ca: String,
     service_account_key: String,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::router::{Kind, Router};
+use super::router::{Router, RouterKind};
 use super::{bird, frr};
 use crate::wait;
 
@@ -51,9 +51,9 @@ impl Router {
     /// If the router has no BFD, or its CLI fails or prints unexpected output.
     pub fn bfd_sessions(&self) -> Result<Vec<Session>> {
         match self.kind() {
-            Kind::Frr => frr::bfd_sessions(self.host()),
-            Kind::Bird => bird::bfd_sessions(self.host()),
-            kind @ (Kind::Gobgpd | Kind::Openbgpd | Kind::Exabgp) => {
+            RouterKind::Frr => frr::bfd_sessions(self.host()),
+            RouterKind::Bird => bird::bfd_sessions(self.host()),
+            kind @ (RouterKind::Gobgpd | RouterKind::Openbgpd | RouterKind::Exabgp) => {
                 bail!("the testbed does not support BFD on {kind}")
             }
         }

@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::bfd;
-use super::router::{Conf, Path, Session};
+use super::router::{BgpPath, RouterConfig, Session};
 use crate::host::{Host, capture};
 use crate::paths::debian;
 use crate::process::Process;
@@ -19,7 +19,7 @@ fn socket(host: &Host) -> PathBuf {
     host.file("bird.ctl")
 }
 
-pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
+pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let file = host.file("bird.conf");
     std::fs::write(&file, config::render(conf))?;
     // A killed BIRD leaves its socket behind.
@@ -36,14 +36,14 @@ pub(crate) fn query(host: &Host, args: &[&str]) -> Result<String> {
 }
 
 /// Rewrites the configuration and reloads it.
-pub(super) fn reload(host: &Host, conf: &Conf) -> Result<()> {
+pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     std::fs::write(host.file("bird.conf"), config::render(conf))?;
     let output = query(host, &["configure"])?;
     ensure!(output.contains("Reconfigur"), "unexpected birdc output: {output:?}");
     Ok(())
 }
 
-/// Enables or disables the static protocol with the routes of [`Conf::flood`].
+/// Enables or disables the static protocol with the routes of [`RouterConfig::flood`].
 pub(super) fn flap(host: &Host, announced: bool) -> Result<()> {
     let output = query(host, &[if announced { "enable" } else { "disable" }, "flood"])?;
     ensure!(output.contains("flood: "), "unexpected birdc output: {output:?}");
@@ -55,7 +55,7 @@ pub(super) fn count(host: &Host) -> Result<usize> {
     output::parse_count(&query(host, &["show", "route", "count", "table", "master4", "where", "source = RTS_BGP"])?)
 }
 
-pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
+pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     match query(host, &["show", "route", "all", "for", prefix]) {
         // birdc treats an empty result as an error.
         Err(error) if error.to_string().contains("Network not found") => Ok(Vec::new()),

@@ -58,7 +58,7 @@ pub struct CapturedEvent {
     /// The receiver.
     pub to: IpAddr,
     /// The event.
-    pub what: EventKind,
+    pub kind: EventKind,
 }
 
 /// A whole message, header included.

@@ -59,11 +59,11 @@ pub struct CandidateConfig<'a> {
 
 /// A running candidate.
 #[derive(Debug)]
-pub struct Contender {
+pub struct Candidate {
     process: Process,
 }
 
-impl Contender {
+impl Candidate {
     /// Starts a candidate. Its log is `<host>-contend-<lease>.log`.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ impl Server {
     /// If it cannot be read.
     pub fn leases(&self) -> Result<Vec<IpAddr>> {
         let mut leases = Vec::new();
-        for text in self.record()? {
+        for text in self.lease_file_contents()? {
             match self.kind {
                 Kind::Dnsmasq => leases.extend(dnsmasq::parse_leases(&text)),
                 Kind::Kea => leases.extend(kea::parse_leases(&text)),
@@ -79,7 +79,7 @@ impl Server {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn record(&self) -> Result<Vec<String>> {
+    pub fn lease_file_contents(&self) -> Result<Vec<String>> {
         let mut contents = Vec::new();
         for file in &self.lease_files {
             let text = fs::read_to_string(file).with_context(|| format!("failed to read {}", file.display()))?;

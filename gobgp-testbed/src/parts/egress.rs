@@ -8,10 +8,10 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::pods::{Pod, PodNetwork};
-use super::router::{Conf, Kind, Router};
+use super::router::{Router, RouterConfig, RouterKind};
 use super::service::{ADDRESSES, Service};
 use super::source_server::{self, SourceServer};
-use super::vipcast::Spec;
+use super::vipcast::VipcastSpec;
 use crate::cluster::Cluster;
 use crate::lab::{CLIENT_HOST, Net};
 use crate::process::Process;
@@ -59,7 +59,7 @@ impl EgressFixture {
     /// # Errors
     /// If a program is missing or a network command fails.
     pub fn start(cluster: &mut Cluster, mode: AnnounceMode) -> Result<Self> {
-        let router = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+        let router = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         cluster.api(1)?.grant_events()?;
         let vips = match mode {
             AnnounceMode::Arp => [Net::Data.v4(ARP_VIP_HOST).into(), Net::Data.v6(ARP_VIP_HOST).into()],
@@ -73,7 +73,7 @@ impl EgressFixture {
     ///
     /// # Errors
     /// If there is no such node.
-    pub fn spec(&self, cluster: &Cluster, number: u8) -> Result<Spec> {
+    pub fn spec(&self, cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
         let spec = match self.mode {
             AnnounceMode::Arp => cluster.lan_spec(number, Net::Data.device())?,
             AnnounceMode::Bgp => cluster.spec(number, &[&self.router])?.switch("servicesElection"),

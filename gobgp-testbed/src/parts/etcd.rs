@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::pki::{Pair, Pki};
+use super::pki::{KeyPairFiles, Pki};
 use crate::host::{Host, capture};
 use crate::paths;
 use crate::process::Process;
@@ -33,7 +33,7 @@ pub type MemberHost = (Host, Ipv4Addr);
 pub struct Etcd {
     member_hosts: Vec<MemberHost>,
     /// The CA and a client certificate, if etcd requires one.
-    pub client: Option<(PathBuf, Pair)>,
+    pub client: Option<(PathBuf, KeyPairFiles)>,
     /// The members' processes, in the order of their hosts.
     pub members: Vec<Process>,
 }

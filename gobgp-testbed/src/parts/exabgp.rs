@@ -13,7 +13,7 @@ use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use serde_json::Value;
 
 use super::communities;
-use super::router::{Conf, Family, Neighbor, Origin, Path, Session};
+use super::router::{BgpPath, Family, Neighbor, Origin, RouterConfig, Session};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::paths::{current_exe, debian};
@@ -37,7 +37,7 @@ fn commands(host: &Host) -> PathBuf {
     host.file("exabgp.commands")
 }
 
-pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
+pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let program = debian("/usr/sbin/exabgp", "exabgp")?;
     let file = host.file("exabgp.conf");
     std::fs::write(&file, config(host, conf)?)?;
@@ -57,7 +57,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     Ok(process)
 }
 
-fn config(host: &Host, conf: &Conf) -> Result<String> {
+fn config(host: &Host, conf: &RouterConfig) -> Result<String> {
     let mut text = format!(
         "process events {{ run {current_exe} exabgp-log {event_log}; encoder json; }}\n\
          process commands {{ run /usr/bin/tail -n +1 -f {commands}; encoder text; }}\n",
@@ -75,7 +75,7 @@ fn config(host: &Host, conf: &Conf) -> Result<String> {
     Ok(text)
 }
 
-fn neighbor_section(conf: &Conf, neighbor: &Neighbor, local: &str) -> String {
+fn neighbor_section(conf: &RouterConfig, neighbor: &Neighbor, local: &str) -> String {
     let extended = if neighbor.extended_next_hop { "nexthop enable;" } else { "" };
     let name = neighbor.address.to_string().replace(['.', ':'], "-");
     let mut text = format!(
@@ -147,14 +147,14 @@ fn peer(event: &Value) -> Option<IpAddr> {
     event.pointer("/neighbor/address/peer")?.as_str()?.parse().ok()
 }
 
-pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
+pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     replay(&events(host)?, prefix)
 }
 
 /// Returns the latest path from each peer that is not withdrawn. `ExaBGP` selects no best path, so all count as best.
-fn replay(events: &[Value], prefix: &str) -> Result<Vec<Path>> {
+fn replay(events: &[Value], prefix: &str) -> Result<Vec<BgpPath>> {
     let family = format!("{} unicast", Family::of_prefix(prefix).keyword());
-    let mut table: Vec<(IpAddr, Path)> = Vec::new();
+    let mut table: Vec<(IpAddr, BgpPath)> = Vec::new();
     for event in events {
         let Some(peer) = peer(event) else { continue };
         let update = event.pointer("/neighbor/message/update").unwrap_or(&Value::Null);
@@ -182,9 +182,9 @@ fn contains_prefix(list: &Value, prefix: &str) -> bool {
     list.items_at("").iter().any(|entry| entry.text_at("/nlri") == prefix)
 }
 
-fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<Path> {
+fn path(prefix: &str, next_hop: &str, attributes: &Value) -> Result<BgpPath> {
     let asns = attributes.items_at("/as-path").iter();
-    Ok(Path {
+    Ok(BgpPath {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("exabgp wrote the next hop {next_hop:?}"))?,
         as_path: asns.filter_map(|asn| u32::try_from(asn.as_u64()?).ok()).collect(),
@@ -242,7 +242,7 @@ mod tests {
         let withdrawn =
             event("update", r#""message":{"update":{"withdraw":{"ipv4 unicast":[{"nlri":"10.88.0.40/32"}]}}}"#);
         let down = event("state", r#""state":"down","reason":"peer reset""#);
-        let expected = Path {
+        let expected = BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
             next_hop: [10, 77, 0, 11].into(),
             as_path: vec![65000],

@@ -4,7 +4,7 @@ mod config;
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::fs::chown;
-use std::path::{self, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::bfd;
 use super::communities;
-use super::router::{Conf, Family, Origin, Path, Session};
+use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
 use super::vty;
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
@@ -30,7 +30,7 @@ fn directory(host: &Host) -> PathBuf {
 }
 
 /// Starts the daemons that `conf` needs. bgpd is the last of the returned processes.
-pub(super) fn start(host: &Host, conf: &Conf) -> Result<Vec<Process>> {
+pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Vec<Process>> {
     let dir = directory(host);
     std::fs::create_dir_all(&dir)?;
     chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
@@ -75,7 +75,7 @@ fn spawn_daemon(host: &Host, name: &str, extra_args: &[&str]) -> Result<Process>
     })
 }
 
-fn wait_for_socket(daemon: &Process, socket: &path::Path) -> Result<()> {
+fn wait_for_socket(daemon: &Process, socket: &Path) -> Result<()> {
     wait::until("a daemon's socket", Duration::from_secs(10), || {
         daemon.alive()?;
         ensure!(socket.exists(), "{} does not exist", socket.display());
@@ -83,22 +83,22 @@ fn wait_for_socket(daemon: &Process, socket: &path::Path) -> Result<()> {
     })
 }
 
-pub(super) fn set_password(host: &Host, conf: &Conf, neighbor: IpAddr, password: &str) -> Result<()> {
+pub(super) fn set_password(host: &Host, conf: &RouterConfig, neighbor: IpAddr, password: &str) -> Result<()> {
     let router = format!("router bgp {}", conf.asn);
     let neighbor = format!("neighbor {neighbor} password {password}");
     vty::execute(host, "bgpd", &["configure terminal", &router, &neighbor]).map(drop)
 }
 
-pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
+pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let family = Family::of_prefix(prefix).keyword();
     let output = vty::query(host, "bgpd", &format!("show bgp {family} unicast {prefix} json"))?;
     output.items_at("/paths").iter().map(|entry| path(prefix, entry)).collect()
 }
 
-fn path(prefix: &str, entry: &Value) -> Result<Path> {
+fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     let next_hop = entry.text_at("/nexthops/0/ip");
     let asns = entry.text_at("/aspath/string").split_whitespace();
-    Ok(Path {
+    Ok(BgpPath {
         prefix: prefix.to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("a path without next hop: {entry}"))?,
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
@@ -185,7 +185,7 @@ mod tests {
             "bestpath":{"overall":true},"nexthops":[{"ip":"10.77.0.11","afi":"ipv4","used":true}],
             "community":{"string":"65000:1 no-export","list":["65000:1","noExport"]},
             "extendedCommunity":{"string":"RT:65000:1"},"largeCommunity":{"string":"65000:1:2","list":["65000:1:2"]}});
-        let expected = Path {
+        let expected = BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
             next_hop: [10, 77, 0, 11].into(),
             as_path: vec![65000],

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::communities;
-use super::router::{Conf, Family, Origin, Path, Session};
+use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::paths::cached;
@@ -24,7 +24,7 @@ pub(super) const MULTI_EXIT_DISC: u64 = 4;
 const LOCAL_PREF: u64 = 5;
 const MP_REACH_NLRI: u64 = 14;
 
-pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
+pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let file = host.file("gobgpd.toml");
     std::fs::write(&file, config(conf))?;
     host.spawn("gobgpd", &cached("gobgpd")?, |command| {
@@ -34,7 +34,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
     })
 }
 
-fn config(conf: &Conf) -> String {
+fn config(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return text.clone();
     }
@@ -104,17 +104,17 @@ pub(super) fn delete_all(host: &Host) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
+pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let family = Family::of_prefix(prefix).keyword();
     parse_paths(&query(host, &["global", "rib", "-a", family])?, prefix)
 }
 
-fn parse_paths(table: &Value, prefix: &str) -> Result<Vec<Path>> {
+fn parse_paths(table: &Value, prefix: &str) -> Result<Vec<BgpPath>> {
     let entries = table.get(prefix).and_then(Value::as_array);
     entries.into_iter().flatten().map(|entry| path(prefix, entry)).collect()
 }
 
-fn path(prefix: &str, entry: &Value) -> Result<Path> {
+fn path(prefix: &str, entry: &Value) -> Result<BgpPath> {
     let next_hop = attribute(entry, NEXT_HOP).get("nexthop");
     let next_hop = next_hop.or(attribute(entry, MP_REACH_NLRI).get("nexthop")).and_then(Value::as_str);
     let segments = attribute(entry, AS_PATH).items_at("/as_paths");
@@ -125,7 +125,7 @@ fn path(prefix: &str, entry: &Value) -> Result<Path> {
         Some(_) => Origin::Incomplete,
     };
 
-    Ok(Path {
+    Ok(BgpPath {
         prefix: prefix.to_owned(),
         next_hop: next_hop.with_context(|| format!("a path without next hop: {entry}"))?.parse()?,
         as_path: asns.filter_map(|asn| u32::try_from(asn.as_u64()?).ok()).collect(),
@@ -183,7 +183,7 @@ mod tests {
             {"type":4,"metric":100},{"type":3,"nexthop":"10.77.0.11"},{"type":8,"communities":[4_259_840_001_u32]},
             {"type":16,"value":[{"type":0,"subtype":2,"value":"65000:1"}]},
             {"type":32,"value":[{"ASN":65000,"LocalData1":1,"LocalData2":2}]}],"stale":false}]});
-        let expected = Path {
+        let expected = BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
             next_hop: IpAddr::from([10, 77, 0, 11]),
             as_path: vec![65000],

@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::pki::Pair;
+use super::pki::KeyPairFiles;
 use crate::host::Host;
 
 /// A server and the credentials for it.
@@ -24,7 +24,7 @@ pub struct HttpsClient<'a> {
     /// The CA certificate.
     pub ca: &'a Path,
     /// The client certificate, or `None` for anonymous requests.
-    pub client: Option<&'a Pair>,
+    pub client: Option<&'a KeyPairFiles>,
 }
 
 impl HttpsClient<'_> {
@@ -69,7 +69,7 @@ impl HttpsClient<'_> {
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
-        let Some(Pair { certificate, key }) = self.client else {
+        let Some(KeyPairFiles { certificate, key }) = self.client else {
             return Ok(builder.with_no_client_auth());
         };
 

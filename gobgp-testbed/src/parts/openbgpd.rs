@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::communities;
-use super::router::{Conf, Family, Origin, Path, Session};
+use super::router::{BgpPath, Family, Origin, RouterConfig, Session};
 use super::router_commands::{PREFIX4, PREFIX6};
 use crate::host::{Host, capture};
 use crate::json::Lookup as _;
@@ -24,7 +24,7 @@ fn socket(host: &Host) -> PathBuf {
     host.file("bgpd.sock")
 }
 
-pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
+pub(super) fn start(host: &Host, conf: &RouterConfig) -> Result<Process> {
     let program = debian("/usr/sbin/bgpd", "openbgpd")?;
     let file = write_config(host, conf)?;
     std::fs::create_dir_all(CHROOT)?;
@@ -34,7 +34,7 @@ pub(super) fn start(host: &Host, conf: &Conf) -> Result<Process> {
 }
 
 /// Writes the configuration. `OpenBGPD` rejects a world-readable file.
-fn write_config(host: &Host, conf: &Conf) -> Result<PathBuf> {
+fn write_config(host: &Host, conf: &RouterConfig) -> Result<PathBuf> {
     let file = host.file("bgpd.conf");
     std::fs::write(&file, config(conf, &socket(host).display().to_string()))?;
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600))?;
@@ -42,12 +42,12 @@ fn write_config(host: &Host, conf: &Conf) -> Result<PathBuf> {
 }
 
 /// Rewrites the configuration and reloads it.
-pub(super) fn reload(host: &Host, conf: &Conf) -> Result<()> {
+pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     write_config(host, conf)?;
     bgpctl(host, &["reload"]).map(drop)
 }
 
-fn config(conf: &Conf, socket: &str) -> String {
+fn config(conf: &RouterConfig, socket: &str) -> String {
     if let Some(text) = &conf.text {
         return format!("socket \"{socket}\"\n{text}");
     }
@@ -102,16 +102,16 @@ fn query(host: &Host, args: &[&str]) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| format!("bgpctl printed {text:?}"))
 }
 
-pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<Path>> {
+pub(super) fn paths(host: &Host, prefix: &str) -> Result<Vec<BgpPath>> {
     let output = query(host, &["show", "rib", "detail"])?;
     let entries = output.get("rib").and_then(Value::as_array).into_iter().flatten();
     entries.filter(|entry| entry.text_at("/prefix") == prefix).map(path).collect()
 }
 
-fn path(entry: &Value) -> Result<Path> {
+fn path(entry: &Value) -> Result<BgpPath> {
     let next_hop = entry.text_at("/exit_nexthop");
     let asns = entry.text_at("/aspath").split_whitespace();
-    Ok(Path {
+    Ok(BgpPath {
         prefix: entry.text_at("/prefix").to_owned(),
         next_hop: next_hop.parse().with_context(|| format!("a path without next hop: {entry}"))?,
         as_path: asns.filter_map(|asn| asn.parse().ok()).collect(),
@@ -148,7 +148,7 @@ mod tests {
         let entry = serde_json::json!({"prefix":"10.88.0.40/32","aspath":"65000","exit_nexthop":"10.77.0.11","valid":true,
             "best":true,"source":"external","origin":"incomplete","metric":100,"localpref":100,
             "communities":["65000:1"],"extended_communities":["rt 65000:1"],"large_communities":["65000:1:2"]});
-        let expected = Path {
+        let expected = BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
             next_hop: [10, 77, 0, 11].into(),
             as_path: vec![65000],

@@ -30,7 +30,7 @@ impl Origin {
 
 /// A path in the router's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Path {
+pub struct BgpPath {
     /// `10.88.0.40/32`
     pub prefix: String,
     /// The next hop.

@@ -16,7 +16,7 @@ pub const SERVICE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 1);
 
 /// A certificate and its key, as files.
 #[derive(Debug, Clone)]
-pub struct Pair {
+pub struct KeyPairFiles {
     /// PEM.
     pub certificate: PathBuf,
     /// PEM, readable by its owner only.
@@ -69,7 +69,7 @@ impl Pki {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn api_server(&self, node: &str, advertised: Ipv4Addr, endpoint: Ipv4Addr) -> Result<Pair> {
+    pub fn api_server(&self, node: &str, advertised: Ipv4Addr, endpoint: Ipv4Addr) -> Result<KeyPairFiles> {
         let names = [
             node,
             "kubernetes",
@@ -90,7 +90,7 @@ impl Pki {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn web_server(&self, name: &str, address: IpAddr) -> Result<Pair> {
+    pub fn web_server(&self, name: &str, address: IpAddr) -> Result<KeyPairFiles> {
         let mut params = CertificateParams::default();
         params.subject_alt_names.push(SanType::IpAddress(address));
         params.distinguished_name.push(DnType::CommonName, name);
@@ -102,7 +102,7 @@ impl Pki {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn client(&self, user: &str, group: Option<&str>) -> Result<Pair> {
+    pub fn client(&self, user: &str, group: Option<&str>) -> Result<KeyPairFiles> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
         if let Some(group) = group {
@@ -116,7 +116,7 @@ impl Pki {
     ///
     /// # Errors
     /// If a file cannot be written.
-    pub fn expired_client(&self, user: &str) -> Result<Pair> {
+    pub fn expired_client(&self, user: &str) -> Result<KeyPairFiles> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -124,14 +124,16 @@ impl Pki {
         self.issue(user, params)
     }
 
-    fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair> {
+    fn issue(&self, name: &str, mut params: CertificateParams) -> Result<KeyPairFiles> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
 
-        let pair =
-            Pair { certificate: self.dir.join(format!("{name}.crt")), key: self.dir.join(format!("{name}.key")) };
+        let pair = KeyPairFiles {
+            certificate: self.dir.join(format!("{name}.crt")),
+            key: self.dir.join(format!("{name}.key")),
+        };
         fs::write(&pair.certificate, certificate.pem())?;
         write_private(&pair.key, &key.serialize_pem())?;
         Ok(pair)
@@ -141,7 +143,7 @@ impl Pki {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn kubeconfig(&self, file: &Path, server: &str, client: &Pair) -> Result<()> {
+    pub fn kubeconfig(&self, file: &Path, server: &str, client: &KeyPairFiles) -> Result<()> {
         let text = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: testbed\n\
              clusters:\n- name: testbed\n  cluster:\n    server: {server}\n    certificate-authority: {}\n\

@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use super::router::Kind;
+use super::router::RouterKind;
 use crate::lab::Net;
 
 /// The router that the adapted commands peer with. It is also the client's gateway.
-pub const ROUTER: Kind = Kind::Bird;
+pub const ROUTER: RouterKind = RouterKind::Bird;
 
 /// Reads a file, given its path from the repository root.
 ///

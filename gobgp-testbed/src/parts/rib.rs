@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::gobgpd::{NEXT_HOP, attribute};
-use super::router::{Kind, Router};
+use super::router::{Router, RouterKind};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::{clock, paths, wait};
@@ -45,7 +45,7 @@ impl Rib {
     /// # Errors
     /// If the router is not gobgpd or the monitor does not start.
     pub fn watch(router: &Router) -> Result<Self> {
-        ensure!(router.kind() == Kind::Gobgpd, "only gobgpd's table can be watched");
+        ensure!(router.kind() == RouterKind::Gobgpd, "only gobgpd's table can be watched");
         let mut command = router.host().command(paths::cached("gobgp")?);
         command.args(["-j", "monitor", "global", "rib"]).stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().context("failed to start gobgp monitor")?;

@@ -1,7 +1,8 @@
 //! A common interface to all router implementations.
 //!
-//! A [`Router`] passes each call to the driver for its [`Kind`], which renders the [`Conf`] in that program's syntax
-//! and parses the output of its CLI. [`super::bfd`] and [`super::router_commands`] add further methods.
+//! A [`Router`] passes each call to the driver for its [`RouterKind`], which renders the [`RouterConfig`] in that
+//! program's syntax and parses the output of its CLI. [`super::bfd`] and [`super::router_commands`] add further
+//! methods.
 
 mod conf;
 mod kind;
@@ -14,22 +15,22 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::mrt;
 pub use super::neighbor::Neighbor;
-pub use super::path::{Origin, Path, Session};
+pub use super::path::{BgpPath, Origin, Session};
 use super::{bird, exabgp, frr, gobgpd, openbgpd};
 use crate::host::Host;
 use crate::outcome::SetupFailed;
 use crate::process::{Log, Process};
 use crate::wait;
 
-pub use conf::{Conf, Family};
-pub use kind::Kind;
+pub use conf::{Family, RouterConfig};
+pub use kind::RouterKind;
 
 /// A running router.
 #[derive(Debug)]
 pub struct Router {
-    kind: Kind,
+    kind: RouterKind,
     host: Host,
-    conf: RefCell<Conf>,
+    conf: RefCell<RouterConfig>,
     processes: RefCell<Vec<Process>>,
 }
 
@@ -38,7 +39,7 @@ impl Router {
     ///
     /// # Errors
     /// If the program is missing, fails to start or does not respond.
-    pub fn start(kind: Kind, host: &Host, conf: Conf) -> Result<Self> {
+    pub fn start(kind: RouterKind, host: &Host, conf: RouterConfig) -> Result<Self> {
         let router = Self { kind, host: host.clone(), conf: RefCell::new(conf), processes: RefCell::default() };
         router.launch().context(SetupFailed)?;
         Ok(router)
@@ -47,11 +48,11 @@ impl Router {
     fn launch(&self) -> Result<()> {
         let conf = self.conf.borrow().clone();
         let processes = match self.kind {
-            Kind::Gobgpd => vec![gobgpd::start(&self.host, &conf)?],
-            Kind::Bird => vec![bird::start(&self.host, &conf)?],
-            Kind::Frr => frr::start(&self.host, &conf)?,
-            Kind::Openbgpd => vec![openbgpd::start(&self.host, &conf)?],
-            Kind::Exabgp => vec![exabgp::start(&self.host, &conf)?],
+            RouterKind::Gobgpd => vec![gobgpd::start(&self.host, &conf)?],
+            RouterKind::Bird => vec![bird::start(&self.host, &conf)?],
+            RouterKind::Frr => frr::start(&self.host, &conf)?,
+            RouterKind::Openbgpd => vec![openbgpd::start(&self.host, &conf)?],
+            RouterKind::Exabgp => vec![exabgp::start(&self.host, &conf)?],
         };
         self.processes.replace(processes);
 
@@ -69,7 +70,7 @@ impl Router {
 
     /// The router's implementation.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> RouterKind {
         self.kind
     }
 
@@ -148,13 +149,13 @@ impl Router {
     ///
     /// # Errors
     /// If the CLI fails or prints unexpected output.
-    pub fn paths(&self, prefix: &str) -> Result<Vec<Path>> {
+    pub fn paths(&self, prefix: &str) -> Result<Vec<BgpPath>> {
         match self.kind {
-            Kind::Gobgpd => gobgpd::paths(&self.host, prefix),
-            Kind::Bird => bird::paths(&self.host, prefix),
-            Kind::Frr => frr::paths(&self.host, prefix),
-            Kind::Openbgpd => openbgpd::paths(&self.host, prefix),
-            Kind::Exabgp => exabgp::paths(&self.host, prefix),
+            RouterKind::Gobgpd => gobgpd::paths(&self.host, prefix),
+            RouterKind::Bird => bird::paths(&self.host, prefix),
+            RouterKind::Frr => frr::paths(&self.host, prefix),
+            RouterKind::Openbgpd => openbgpd::paths(&self.host, prefix),
+            RouterKind::Exabgp => exabgp::paths(&self.host, prefix),
         }
         .with_context(|| format!("failed to read the table of {}", self.kind))
     }
@@ -163,7 +164,7 @@ impl Router {
     ///
     /// # Errors
     /// As [`Router::paths`].
-    pub fn best(&self, prefix: &str) -> Result<Option<Path>> {
+    pub fn best(&self, prefix: &str) -> Result<Option<BgpPath>> {
         Ok(self.paths(prefix)?.into_iter().find(|path| path.best))
     }
 
@@ -173,11 +174,11 @@ impl Router {
     /// If the CLI fails or prints unexpected output.
     pub fn sessions(&self) -> Result<Vec<Session>> {
         match self.kind {
-            Kind::Gobgpd => gobgpd::sessions(&self.host),
-            Kind::Bird => bird::sessions(&self.host),
-            Kind::Frr => frr::sessions(&self.host),
-            Kind::Openbgpd => openbgpd::sessions(&self.host),
-            Kind::Exabgp => exabgp::sessions(&self.host, &self.conf.borrow().neighbors),
+            RouterKind::Gobgpd => gobgpd::sessions(&self.host),
+            RouterKind::Bird => bird::sessions(&self.host),
+            RouterKind::Frr => frr::sessions(&self.host),
+            RouterKind::Openbgpd => openbgpd::sessions(&self.host),
+            RouterKind::Exabgp => exabgp::sessions(&self.host, &self.conf.borrow().neighbors),
         }
         .with_context(|| format!("failed to read the sessions of {}", self.kind))
     }
@@ -197,10 +198,10 @@ impl Router {
     /// If there is no such session, or the router does not report this (OpenBGPD, ExaBGP).
     pub fn session_marker(&self, peer: IpAddr) -> Result<String> {
         match self.kind {
-            Kind::Gobgpd => gobgpd::session_marker(&self.host, peer),
-            Kind::Bird => bird::session_marker(&self.host, peer),
-            Kind::Frr => frr::session_marker(&self.host, peer),
-            Kind::Openbgpd | Kind::Exabgp => bail!("{} does not report session restarts", self.kind),
+            RouterKind::Gobgpd => gobgpd::session_marker(&self.host, peer),
+            RouterKind::Bird => bird::session_marker(&self.host, peer),
+            RouterKind::Frr => frr::session_marker(&self.host, peer),
+            RouterKind::Openbgpd | RouterKind::Exabgp => bail!("{} does not report session restarts", self.kind),
         }
     }
 
@@ -208,7 +209,7 @@ impl Router {
     ///
     /// # Errors
     /// If the wait times out. The error lists the paths.
-    pub fn wait_best(&self, prefix: &str, next_hop: IpAddr, within: Duration) -> Result<Path> {
+    pub fn wait_best(&self, prefix: &str, next_hop: IpAddr, within: Duration) -> Result<BgpPath> {
         wait::until(&format!("{prefix} via {next_hop} in {}", self.kind), within, || {
             let paths = self.paths(prefix)?;
             let best = paths.iter().find(|path| path.best && path.next_hop == next_hop);
@@ -251,19 +252,19 @@ impl Router {
         entry.password = Some(password.to_owned());
 
         match self.kind {
-            Kind::Bird => bird::reload(&self.host, &conf),
-            Kind::Frr => frr::set_password(&self.host, &conf, neighbor, password),
-            Kind::Openbgpd => openbgpd::reload(&self.host, &conf),
-            Kind::Gobgpd | Kind::Exabgp => bail!("{} cannot change a password at runtime", self.kind),
+            RouterKind::Bird => bird::reload(&self.host, &conf),
+            RouterKind::Frr => frr::set_password(&self.host, &conf, neighbor, password),
+            RouterKind::Openbgpd => openbgpd::reload(&self.host, &conf),
+            RouterKind::Gobgpd | RouterKind::Exabgp => bail!("{} cannot change a password at runtime", self.kind),
         }
     }
 
-    /// Advertises or withdraws all prefixes of [`Conf::flood`] at once. BIRD only.
+    /// Advertises or withdraws all prefixes of [`RouterConfig::flood`] at once. BIRD only.
     ///
     /// # Errors
     /// If the router is not BIRD or rejects the command.
     pub fn flap(&self, announced: bool) -> Result<()> {
-        ensure!(self.kind == Kind::Bird, "only BIRD can flood routes");
+        ensure!(self.kind == RouterKind::Bird, "only BIRD can flood routes");
         bird::flap(&self.host, announced)
     }
 
@@ -272,7 +273,7 @@ impl Router {
     /// # Errors
     /// If the router is not gobgpd or rejects the command.
     pub fn originate(&self, prefix: &str, next_hop: IpAddr, med: u32) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
+        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
         gobgpd::originate(&self.host, prefix, next_hop, med)
     }
 
@@ -281,7 +282,7 @@ impl Router {
     /// # Errors
     /// If the router is not gobgpd or rejects the command.
     pub fn originate_all(&self, next_hop: Ipv4Addr, prefixes: &[Ipv4Addr]) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
+        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
         let conf = self.conf.borrow();
         gobgpd::originate_all(&self.host, &mrt::table(conf.asn, conf.router_id, next_hop, prefixes))
     }
@@ -291,7 +292,7 @@ impl Router {
     /// # Errors
     /// If the router is not gobgpd or rejects the command.
     pub fn delete_all(&self) -> Result<()> {
-        ensure!(self.kind == Kind::Gobgpd, "only gobgpd can originate routes");
+        ensure!(self.kind == RouterKind::Gobgpd, "only gobgpd can originate routes");
         gobgpd::delete_all(&self.host)
     }
 
@@ -300,7 +301,7 @@ impl Router {
     /// # Errors
     /// If the router is not BIRD or its CLI fails.
     pub fn count(&self) -> Result<usize> {
-        ensure!(self.kind == Kind::Bird, "only BIRD can count routes");
+        ensure!(self.kind == RouterKind::Bird, "only BIRD can count routes");
         bird::count(&self.host)
     }
 

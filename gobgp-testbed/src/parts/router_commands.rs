@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Result, bail, ensure};
 
-use super::router::{Kind, Router};
+use super::router::{Router, RouterKind};
 use super::{bird, exabgp, openbgpd, vty};
 use crate::paths::cached;
 
@@ -34,7 +34,7 @@ impl Router {
     /// # Errors
     /// If the router is not `ExaBGP`, or not running.
     pub fn send_command(&self, command: &str) -> Result<()> {
-        ensure!(self.kind() == Kind::Exabgp, "only ExaBGP accepts API commands");
+        ensure!(self.kind() == RouterKind::Exabgp, "only ExaBGP accepts API commands");
         exabgp::send_command(self.host(), command)
     }
 
@@ -43,7 +43,7 @@ impl Router {
     /// # Errors
     /// If the router is not FRR or rejects a command.
     pub fn configure_bfdd(&self, commands: &[&str]) -> Result<String> {
-        ensure!(self.kind() == Kind::Frr, "only FRR has bfdd");
+        ensure!(self.kind() == RouterKind::Frr, "only FRR has bfdd");
         vty::execute(self.host(), "bfdd", commands)
     }
 
@@ -52,7 +52,7 @@ impl Router {
     /// # Errors
     /// If the router is not FRR or rejects a command.
     pub fn configure_bgpd(&self, commands: &[&str]) -> Result<String> {
-        ensure!(self.kind() == Kind::Frr, "only FRR accepts vty commands");
+        ensure!(self.kind() == RouterKind::Frr, "only FRR accepts vty commands");
         vty::execute(self.host(), "bgpd", commands)
     }
 
@@ -74,11 +74,11 @@ impl Router {
 
     fn apply_route_action(&self, action: RouteAction) -> Result<()> {
         match self.kind() {
-            Kind::Gobgpd => self.apply_to_gobgpd(action),
-            Kind::Bird => self.apply_to_bird(action),
-            Kind::Frr => self.apply_to_frr(action),
-            Kind::Openbgpd => self.apply_to_openbgpd(action),
-            Kind::Exabgp => self.apply_to_exabgp(action),
+            RouterKind::Gobgpd => self.apply_to_gobgpd(action),
+            RouterKind::Bird => self.apply_to_bird(action),
+            RouterKind::Frr => self.apply_to_frr(action),
+            RouterKind::Openbgpd => self.apply_to_openbgpd(action),
+            RouterKind::Exabgp => self.apply_to_exabgp(action),
         }
     }
 
@@ -185,12 +185,12 @@ impl Router {
     pub fn request_refresh(&self, peer: IpAddr) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
-            Kind::Gobgpd => bail!("gobgpd cannot send a ROUTE-REFRESH"),
+            RouterKind::Gobgpd => bail!("gobgpd cannot send a ROUTE-REFRESH"),
             // BIRD addresses sessions by protocol name. Only the first neighbor is supported.
-            Kind::Bird => bird::query(self.host(), &["reload", "in", "peer0"])?,
-            Kind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
-            Kind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
-            Kind::Exabgp => {
+            RouterKind::Bird => bird::query(self.host(), &["reload", "in", "peer0"])?,
+            RouterKind::Frr => vty::execute(self.host(), "bgpd", &[&format!("clear bgp ipv4 unicast {name} soft in")])?,
+            RouterKind::Openbgpd => openbgpd::bgpctl(self.host(), &["neighbor", &name, "refresh"])?,
+            RouterKind::Exabgp => {
                 self.send_command(&format!("neighbor {name} announce route-refresh ipv4 unicast"))?;
                 String::new()
             }
@@ -206,21 +206,21 @@ impl Router {
     pub fn shut_down(&self, peer: IpAddr, reason: &str) -> Result<()> {
         let name = peer.to_string();
         match self.kind() {
-            Kind::Gobgpd => {
+            RouterKind::Gobgpd => {
                 self.host().exec(cached("gobgp")?, &["neighbor", &name, "shutdown", "--reason", reason])?;
             }
-            Kind::Bird => {
+            RouterKind::Bird => {
                 bird::query(self.host(), &["disable", "peer0", &format!("\"{reason}\"")])?;
             }
-            Kind::Frr => {
+            RouterKind::Frr => {
                 let router = format!("router bgp {}", self.asn());
                 let shutdown = format!("neighbor {name} shutdown message {reason}");
                 vty::execute(self.host(), "bgpd", &["configure terminal", &router, &shutdown])?;
             }
-            Kind::Openbgpd => {
+            RouterKind::Openbgpd => {
                 openbgpd::bgpctl(self.host(), &["neighbor", &name, "down", reason])?;
             }
-            Kind::Exabgp => self.send_command(&format!("neighbor {name} teardown 2"))?,
+            RouterKind::Exabgp => self.send_command(&format!("neighbor {name} teardown 2"))?,
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::gobgpd::{API_PORT, MULTI_EXIT_DISC, attribute};
-use super::router::{Kind, Router};
+use super::router::{Router, RouterKind};
 use crate::json::Lookup as _;
 use crate::paths::cached;
 use crate::process::Process;
@@ -36,7 +36,7 @@ impl UpdateMonitor {
     /// # Errors
     /// If the router is not gobgpd or does not respond.
     pub fn start(router: &Router, prefix: &str) -> Result<Self> {
-        ensure!(router.kind() == Kind::Gobgpd, "only gobgpd can stream received updates");
+        ensure!(router.kind() == RouterKind::Gobgpd, "only gobgpd can stream received updates");
         let active = router.paths(prefix)?.len();
         let process = router.host().spawn("update-monitor", &cached("gobgp")?, |command| {
             command.args(["-j", "-p", API_PORT, "monitor", "adj-in", "--current"]);

@@ -14,7 +14,7 @@ use crate::{heartbeats, paths};
 
 /// A builder for vipcast's command line and environment.
 #[derive(Debug, Clone, Default)]
-pub struct Spec {
+pub struct VipcastSpec {
     /// The subcommand.
     command: String,
     /// By name, without dashes. A switch has no value.
@@ -28,7 +28,7 @@ pub struct Spec {
     program: Option<PathBuf>,
 }
 
-impl Spec {
+impl VipcastSpec {
     /// `vipcast manager` without any flag.
     #[must_use]
     pub fn manager() -> Self {
@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn spec_builds_expected_arguments() {
-        let spec = Spec::manager()
+        let spec = VipcastSpec::manager()
             .switch("bgp")
             .flag("localAS", 1)
             .flag("localAS", 65000)

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address, node_ipv4};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::wait;
 
@@ -32,7 +32,7 @@ impl ScopedAddress {
 
 /// kube-vip left the VIP bound on both the leader and a follower.
 pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     for number in [1, 2] {
         let node = cluster.site.node(number)?;
         node.ip(&format!("address add {VIP}/32 dev lo"))?;
@@ -63,7 +63,7 @@ pub(super) fn left_behind(cluster: &mut Cluster) -> Result<()> {
 
 /// A VIP that equals the node's own address is rejected, and the address is left untouched.
 pub(super) fn node_addresses(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node_ip = node_ipv4(3);
     let before = scopes(cluster.site.node(3)?, Net::Data.device())?;
     let spec = cluster.spec(3, &[&gobgpd])?.flag("address", node_ip).flag("interface", Net::Data.device());

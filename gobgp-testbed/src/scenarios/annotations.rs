@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Map, Value, json};
 
 use super::control::Control;
-use super::expect::{PREFIX6, Watch, expect_not_logged, external, fence, print_timing, timed, wait_paths};
+use super::expect::{PREFIX6, SessionWatch, expect_not_logged, external, fence, print_timing, timed, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, VIP, node_address, node_address6, node_ipv4};
 use crate::parts::api::NODES;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -79,18 +79,23 @@ fn annotate(cluster: &Cluster, name: &str, pairs: &[(&str, Value)]) -> Result<()
 }
 
 /// Starts a router that has node 1 as a neighbor at `address`.
-fn start_router(cluster: &mut Cluster, kind: Kind, address: IpAddr, password: Option<&str>) -> Result<Rc<Router>> {
+fn start_router(
+    cluster: &mut Cluster,
+    kind: RouterKind,
+    address: IpAddr,
+    password: Option<&str>,
+) -> Result<Rc<Router>> {
     let neighbors = vec![Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) }];
-    cluster.site.router(kind, Conf { neighbors, ..Conf::new(kind) })
+    cluster.site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })
 }
 
 /// The configuration of node 1. It has no peer and a wrong AS number, so both must come from the annotations.
-fn spec(cluster: &Cluster) -> Result<Spec> {
+fn spec(cluster: &Cluster) -> Result<VipcastSpec> {
     Ok(cluster.spec(1, &[])?.without("bgpRouterID").flag("localAS", 64999).flag("annotations", DOMAIN))
 }
 
 /// Like [`spec`], with leader election off.
-fn anycast_spec(cluster: &Cluster) -> Result<Spec> {
+fn anycast_spec(cluster: &Cluster) -> Result<VipcastSpec> {
     Ok(spec(cluster)?.without("leaderElection").switch("leaderElection=false"))
 }
 
@@ -127,7 +132,7 @@ fn expect_waiting_status(control: &Control, started: Duration, reason: &str) -> 
 /// complete.
 fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), Some(SECRET))?;
     let spec = spec(cluster)?;
     let vipcast = cluster.site.vipcast(1, &spec)?;
     let no_node_error = "no Node is named n1 or has the label kubernetes.io/hostname=n1; set --nodeName (vip_nodename) \
@@ -194,12 +199,12 @@ fn waits_for_annotations(cluster: &mut Cluster) -> Result<()> {
 /// The sessions that must not be affected by a change to another peer.
 struct OtherSessions<'a> {
     routers: [&'a Router; 2],
-    watches: [Watch<'a>; 2],
+    watches: [SessionWatch<'a>; 2],
 }
 
 impl<'a> OtherSessions<'a> {
     fn of(vipcast: &'a Process, routers: [&'a Router; 2]) -> Self {
-        Self { routers, watches: routers.map(|router| Watch::new(vipcast, router.kind().address())) }
+        Self { routers, watches: routers.map(|router| SessionWatch::new(vipcast, router.kind().address())) }
     }
 
     fn expect_unchanged(&self) -> Result<()> {
@@ -237,9 +242,9 @@ fn three_peers(gobgpd: &Router, frr: &Router, bird: &Router) -> Vec<(&'static st
 /// Changes, breaks and removes the annotations of FRR. The sessions with gobgpd and BIRD must not notice.
 fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), Some(SECRET))?;
-    let frr = start_router(cluster, Kind::Frr, node_address(1), Some(SECRET))?;
-    let bird = start_router(cluster, Kind::Bird, node_address(1), Some(OTHER_SECRET))?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), Some(SECRET))?;
+    let frr = start_router(cluster, RouterKind::Frr, node_address(1), Some(SECRET))?;
+    let bird = start_router(cluster, RouterKind::Bird, node_address(1), Some(OTHER_SECRET))?;
     create_node(cluster, "n1", "n1")?;
     annotate(cluster, "n1", &three_peers(&gobgpd, &frr, &bird))?;
     let spec = anycast_spec(cluster)?;
@@ -253,7 +258,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     let other_sessions = OtherSessions::of(&vipcast, [&gobgpd, &bird]);
 
     // A valid change restarts only the affected session.
-    let frr_watch = Watch::new(&vipcast, frr.kind().address());
+    let frr_watch = SessionWatch::new(&vipcast, frr.kind().address());
     let multihop = [("bgp-peers-1-peer-multi-hop", json!("true"))];
     timed(
         "annotation change to FRR session re-established",
@@ -264,7 +269,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
     other_sessions.expect_unchanged()?;
 
     // An invalid change is rejected and restarts nothing.
-    let frr_watch = Watch::new(&vipcast, frr.kind().address());
+    let frr_watch = SessionWatch::new(&vipcast, frr.kind().address());
     annotate(cluster, "n1", &[("bgp-peers-1-node-asn", json!("65099"))])?;
     let conflict = format!("{DOMAIN}/node-asn is {NODE_AS} and {DOMAIN}/bgp-peers-1-node-asn is 65099");
     let errors = format!("{conflict}; the local AS number must be the same for all peers");
@@ -288,7 +293,7 @@ fn follows_changes(cluster: &mut Cluster) -> Result<()> {
 /// The Node has another name than the host, and its hostname label differs in case. The BGP Identifier cannot be the
 /// IPv6 `src-ip`, so it is the node's IPv4 address.
 fn ipv6(cluster: &mut Cluster) -> Result<()> {
-    let bird = start_router(cluster, Kind::Bird, node_address6(1), None)?;
+    let bird = start_router(cluster, RouterKind::Bird, node_address6(1), None)?;
     create_node(cluster, "rack-7", "N1")?;
     create_node(cluster, "rack-8", "n2")?;
     let all = [
@@ -301,7 +306,7 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
 
     let spec = anycast_spec(cluster)?.flag("address", "10.88.0.40,fd88::40");
     let vipcast = cluster.site.vipcast(1, &spec)?;
-    let path = Path { prefix: PREFIX6.to_owned(), ..external(node_address6(1), None) };
+    let path = BgpPath { prefix: PREFIX6.to_owned(), ..external(node_address6(1), None) };
     wait_paths(&bird, PREFIX6, &[path])?;
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
 
@@ -313,7 +318,7 @@ fn ipv6(cluster: &mut Cluster) -> Result<()> {
 
 /// vipcast waits for its API server to read the annotations. A process that is still waiting exits cleanly on SIGTERM.
 fn api_late(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = start_router(cluster, Kind::Gobgpd, node_address(1), None)?;
+    let gobgpd = start_router(cluster, RouterKind::Gobgpd, node_address(1), None)?;
     create_node(cluster, "n1", "n1")?;
     let all = [
         ("node-asn", json!(NODE_AS.to_string())),

@@ -9,11 +9,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::TIMEOUT;
-use super::expect::{Watch, timed, wait_equal};
+use super::expect::{SessionWatch, timed, wait_equal};
 use crate::cluster::Cluster;
 use crate::json::Lookup as _;
 use crate::lab::{Net, VIP, node_address};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::wait;
 
 /// Returns the next hops of the VIP's route in the router's kernel.
@@ -53,7 +53,7 @@ fn expect_responders(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
 
 /// Runs [`expect_responders`] through each router that forwards traffic.
 fn expect_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
-    for kind in Kind::ALL.into_iter().filter(|kind| kind.forwards()) {
+    for kind in RouterKind::ALL.into_iter().filter(|kind| kind.forwards()) {
         cluster.site.lab.client_via(kind.number())?;
         expect_responders(cluster, nodes)?;
     }
@@ -63,10 +63,10 @@ fn expect_responders_via_each(cluster: &Cluster, nodes: &[u8]) -> Result<()> {
 /// Three nodes advertise the VIP to four routers and share its traffic. After one has shut down, the other two do.
 pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(cluster.site.router(kind, Conf { multipath: true, ..Conf::new(kind) })?);
+    for kind in RouterKind::ALL {
+        routers.push(cluster.site.router(kind, RouterConfig { multipath: true, ..RouterConfig::new(kind) })?);
     }
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         // There is only one client, so ECMP must hash on ports as well as addresses.
         cluster.site.router_host(kind)?.sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
     }
@@ -92,7 +92,7 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     let [n1, n2, n3] = vipcasts.as_slice() else { bail!("three vipcasts are needed") };
     let mut watches = Vec::new();
     for vipcast in [n2, n3] {
-        watches.extend(Kind::ALL.map(|kind| Watch::new(vipcast, kind.address())));
+        watches.extend(RouterKind::ALL.map(|kind| SessionWatch::new(vipcast, kind.address())));
     }
 
     timed(
@@ -105,5 +105,5 @@ pub(super) fn equal_paths(cluster: &mut Cluster) -> Result<()> {
     cluster.site.node(1)?.expect_unbound("lo", IpAddr::V4(VIP))?;
 
     expect_responders_via_each(cluster, &[2, 3])?;
-    watches.iter().try_for_each(Watch::expect_unchanged)
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)
 }

@@ -28,9 +28,9 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, next_node, node_address};
 use crate::parts::probe::{Probe, Reply};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::update_monitor::UpdateMonitor;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -90,10 +90,10 @@ fn fixture(cluster: &mut Cluster, leader: u8) -> Result<Fixture> {
 }
 
 /// Sets up a cluster led by `leader`, applying `configure` to each vipcast's configuration.
-fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(Spec) -> Spec) -> Result<Fixture> {
+fn fixture_with(cluster: &mut Cluster, leader: u8, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<Fixture> {
     cluster.wait_all_servers_listed()?;
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let monitor = UpdateMonitor::start(&gobgpd, PREFIX)?;
 
     // The leader starts first, so that it acquires the lease.

@@ -10,7 +10,7 @@ use super::expect::{PREFIX6, external, fence, wait_paths};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{NODE_AS, VIP, VIP6, node_address, node_address6};
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 
 /// A second VIP without per-VIP options.
@@ -18,44 +18,44 @@ const PLAIN_VIP: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 41);
 const PLAIN_PREFIX: &str = "10.88.0.41/32";
 
 /// Starts all four routers with node 1 as their peer. `asn` gives each router's AS number.
-fn routers(site: &mut Site, asn: impl Fn(Kind) -> u32) -> Result<Vec<Rc<Router>>> {
+fn routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32) -> Result<Vec<Rc<Router>>> {
     let neighbors = vec![Neighbor::new(node_address(1))];
-    let conf = |kind| Conf { asn: asn(kind), neighbors: neighbors.clone(), ..Conf::new(kind) };
-    Kind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
+    let conf = |kind| RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
+    RouterKind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
 }
 
 /// Starts node 1 with these per-peer and per-VIP options.
-fn start(site: &mut Site, asn: impl Fn(Kind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
+fn start(site: &mut Site, asn: impl Fn(RouterKind) -> u32, peers: &[String], vips: &[String]) -> Result<()> {
     let mut spec = site
         .spec(1, &[])
         .flag("address", format!("{VIP},{PLAIN_VIP},{VIP6}"))
         .flag("bgpPeerOptions", peers.join(","))
         .flag("vipOptions", vips.join(","));
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         spec = spec.plain_peer(kind.address(), asn(kind));
     }
     site.vipcast(1, &spec).map(drop)
 }
 
 /// Returns `path` with the VIP's communities and those configured for the peer in `asn`.
-fn with_communities(path: Path, vip_communities: &[&str], asn: u32) -> Path {
+fn with_communities(path: BgpPath, vip_communities: &[&str], asn: u32) -> BgpPath {
     let peer_communities = [format!("{asn}:1"), format!("{asn}:1:2"), format!("rt:{asn}:3")];
     let communities = vip_communities.iter().map(|&community| community.to_owned()).chain(peer_communities).collect();
-    Path { communities, ..path }
+    BgpPath { communities, ..path }
 }
 
 /// Per-peer and per-VIP communities of every type and notation are merged without duplicates.
 pub(super) fn communities(site: &mut Site) -> Result<()> {
     const IPV4_COMMUNITIES: &str =
         "no-export no-peer 65000:40 65002:1 4200000001:40:1 rt:4200000001:40 rt:10.0.0.1:40 soo:65000:40";
-    let routers = routers(site, Kind::asn)?;
-    let peer_options = Kind::ALL.map(|kind| {
+    let routers = routers(site, RouterKind::asn)?;
+    let peer_options = RouterKind::ALL.map(|kind| {
         let address = kind.address();
         let asn = kind.asn();
         format!("{address};community={asn}:1 {asn}:1:2 rt:{asn}:3")
     });
     let vips = [format!("{VIP};community={IPV4_COMMUNITIES}"), format!("{VIP6};community=65535:65282")];
-    start(site, Kind::asn, &peer_options, &vips)?;
+    start(site, RouterKind::asn, &peer_options, &vips)?;
 
     // Routers show the well-known communities by number: `no-export` is 65535:65281, and `no-peer` 65535:65284.
     let ipv4_communities = [
@@ -74,30 +74,30 @@ pub(super) fn communities(site: &mut Site) -> Result<()> {
         let expected = with_communities(route.clone(), &ipv4_communities, asn);
         wait_paths(router, PREFIX, &[expected])?;
 
-        let plain = Path { prefix: PLAIN_PREFIX.to_owned(), ..route.clone() };
+        let plain = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..route.clone() };
         wait_paths(router, PLAIN_PREFIX, &[with_communities(plain, &[], asn)])?;
 
-        let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..route };
+        let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..route };
         wait_paths(router, PREFIX6, &[with_communities(ipv6_path, &["65535:65282"], asn)])?;
     }
     Ok(())
 }
 
 /// The router's number, used to give each peer different metrics.
-fn router_number(kind: Kind) -> u32 {
+fn router_number(kind: RouterKind) -> u32 {
     u32::from(kind.number())
 }
 
 /// On eBGP, a VIP's MED and prepends take precedence over the peer's, and LOCAL_PREF is not sent.
 pub(super) fn metrics(site: &mut Site) -> Result<()> {
-    let routers = routers(site, Kind::asn)?;
-    let peer_options = Kind::ALL.map(|kind| {
+    let routers = routers(site, RouterKind::asn)?;
+    let peer_options = RouterKind::ALL.map(|kind| {
         let address = kind.address();
         let number = router_number(kind);
         format!("{address};med={};prepend={number};local-pref=500", 50 + number)
     });
     let vips = [format!("{VIP};med=7;prepend=2"), format!("{VIP6};med=0;prepend=0")];
-    start(site, Kind::asn, &peer_options, &vips)?;
+    start(site, RouterKind::asn, &peer_options, &vips)?;
 
     for router in &routers {
         let number = router_number(router.kind());
@@ -109,16 +109,16 @@ pub(super) fn metrics(site: &mut Site) -> Result<()> {
 }
 
 /// An eBGP path with the node's AS prepended `prepends` times.
-fn prepended(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> Path {
+fn prepended(prefix: &str, next_hop: IpAddr, med: u32, prepends: u32) -> BgpPath {
     let as_path = (0..=prepends).map(|_| NODE_AS).collect();
-    Path { prefix: prefix.to_owned(), as_path, ..external(next_hop, Some(med)) }
+    BgpPath { prefix: prefix.to_owned(), as_path, ..external(next_hop, Some(med)) }
 }
 
 /// On iBGP, LOCAL_PREF is sent and prepends are ignored.
 pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
     let routers = routers(site, |_| NODE_AS)?;
     let peer_options =
-        Kind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + router_number(kind)));
+        RouterKind::ALL.map(|kind| format!("{};local-pref={};prepend=3", kind.address(), 200 + router_number(kind)));
     let vips = [format!("{VIP};local-pref=7;med=9")];
     start(site, |_| NODE_AS, &peer_options, &vips)?;
 
@@ -126,22 +126,22 @@ pub(super) fn inside_the_as(site: &mut Site) -> Result<()> {
         let with_options = external(node_address(1), Some(9));
         wait_paths(router, PREFIX, &[over_ibgp(with_options, 7)])?;
 
-        let plain = Path { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
+        let plain = BgpPath { prefix: PLAIN_PREFIX.to_owned(), ..external(node_address(1), None) };
         wait_paths(router, PLAIN_PREFIX, &[over_ibgp(plain, 200 + router_number(router.kind()))])?;
     }
     Ok(())
 }
 
 /// Returns `path` as an iBGP peer receives it.
-fn over_ibgp(path: Path, local_pref: u32) -> Path {
-    Path { as_path: Vec::new(), local_pref: Some(local_pref), ..path }
+fn over_ibgp(path: BgpPath, local_pref: u32) -> BgpPath {
+    BgpPath { as_path: Vec::new(), local_pref: Some(local_pref), ..path }
 }
 
 /// With an election, a configured MED replaces the fencing MED for that peer only, and vipcast logs a warning.
 pub(super) fn under_a_lease(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let option = format!("{};med=5", Kind::Gobgpd.address());
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let option = format!("{};med=5", RouterKind::Gobgpd.address());
     let spec = cluster.spec(1, &[&gobgpd, &bird])?.flag("bgpPeerOptions", option);
     let vipcast = cluster.site.vipcast(1, &spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;

@@ -16,7 +16,7 @@ use crate::host::Host;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -46,7 +46,7 @@ const CONNECTIONS: usize = 30;
 fn run(cluster: &mut Cluster) -> Result<()> {
     // The server is frozen before vipcast starts, so vipcast has no history for it. Its kernel still accepts
     // connections.
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     cluster.server(2)?.process()?.freeze()?;
     start_balancer(cluster, &bird)?;
     wait_responders(cluster, &[1, 3])?;

@@ -15,7 +15,7 @@ use crate::events::Pattern;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 
@@ -58,7 +58,7 @@ pub(crate) fn multihop_peer(address: IpAddr, asn: u32, bfd: Bfd) -> String {
 }
 
 /// A BGP session between a router and the node, with BFD at both ends.
-pub(crate) struct Pair {
+pub(crate) struct BfdPeering {
     pub(crate) router: Rc<Router>,
     pub(crate) vipcast: Rc<Process>,
     /// The router's address.
@@ -67,28 +67,28 @@ pub(crate) struct Pair {
     pub(crate) node: IpAddr,
 }
 
-impl Pair {
+impl BfdPeering {
     /// Starts one router of each kind and one vipcast on the data network, with `timers` at both ends.
-    pub(crate) fn start(site: &mut Site, kinds: &[Kind], timers: Bfd) -> Result<Vec<Self>> {
+    pub(crate) fn start(site: &mut Site, kinds: &[RouterKind], timers: Bfd) -> Result<Vec<Self>> {
         let node = node_address(NODE);
         let mut routers = Vec::new();
         let mut spec = site.spec(NODE, &[]);
         for kind in kinds {
             let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
-            routers.push(site.router(*kind, Conf { neighbors, ..Conf::new(*kind) })?);
+            routers.push(site.router(*kind, RouterConfig { neighbors, ..RouterConfig::new(*kind) })?);
             spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), timers));
         }
         let vipcast = site.vipcast(NODE, &spec)?;
 
-        let mut pairs = Vec::new();
+        let mut peerings = Vec::new();
         for router in routers {
             let peer = router.kind().address();
-            pairs.push(Self { router, vipcast: Rc::clone(&vipcast), peer, node });
+            peerings.push(Self { router, vipcast: Rc::clone(&vipcast), peer, node });
         }
-        for pair in &pairs {
-            pair.wait_up()?;
+        for peering in &peerings {
+            peering.wait_up()?;
         }
-        Ok(pairs)
+        Ok(peerings)
     }
 
     /// Waits until the router reports BFD as up and has the node's route.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{PREFIX6, Watch, print_timing};
+use super::expect::{PREFIX6, SessionWatch, print_timing};
 use super::neighbors::ArpAndBgp;
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
@@ -18,9 +18,9 @@ use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::outcome::{skip, timing};
 use crate::parts::api::LEASE;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::rtnl;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -97,7 +97,7 @@ fn delete_device(node: &Host) -> Result<()> {
 
 /// Without an election, the route follows the existence of the interface.
 fn interface_recreated(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
     create_device(&node)?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]).flag("interface", DEVICE))?;
@@ -120,7 +120,7 @@ fn interface_recreated(site: &mut Site) -> Result<()> {
 
 /// The leader's interface is deleted, so it cannot bind the VIP and hands over.
 fn interface_gone(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let nodes = [cluster.site.node(1)?.clone(), cluster.site.node(2)?.clone()];
     let mut vipcasts = Vec::new();
     for (node, number) in nodes.iter().zip(1..) {
@@ -153,7 +153,7 @@ fn interface_gone(cluster: &mut Cluster) -> Result<()> {
 
 /// A way to prevent a node from serving an IPv6 address.
 struct Misconfiguration {
-    apply: fn(Spec) -> Spec,
+    apply: fn(VipcastSpec) -> VipcastSpec,
     /// Part of the reason that the node must report in its candidate Lease.
     reason: &'static str,
 }
@@ -169,7 +169,7 @@ const MISCONFIGURATIONS: [Misconfiguration; 3] = [
 
 /// Each misconfigured node takes the lease from the previous one and fails too. The last hands over to a working node.
 fn cannot_serve(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = cluster.site.node(1)?.clone();
     create_device(&node)?;
     node.sysctl(&[&format!("net.ipv6.conf.{DEVICE}.disable_ipv6=1")])?;
@@ -213,7 +213,7 @@ fn rtnl_held(cluster: &mut Cluster) -> Result<()> {
     // Wait for a second candidate, so that a handover would be possible.
     leader.wait_log(&event("candidates_changed").field_has("nodes", "n2"), TIMEOUT)?;
     let before = cluster.wait_holder("n1", TIMEOUT)?;
-    let session = Watch::new(leader, gobgpd.kind().address());
+    let session = SessionWatch::new(leader, gobgpd.kind().address());
 
     let start = clock::now();
     let Some(lock) = rtnl::hold(&cluster.site.lab.ops, LOCK_DURATION)? else {

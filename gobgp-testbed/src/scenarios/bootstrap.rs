@@ -22,9 +22,9 @@ use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::VIP;
 use crate::parts::apiserver::{self, ApiServer};
-use crate::parts::pki::Pair;
+use crate::parts::pki::KeyPairFiles;
 use crate::parts::router::Router;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::PREFIX;
 
 /// The scenarios of this module.
@@ -108,9 +108,9 @@ struct Kubeadm {
     /// `/etc/kubernetes`.
     dir: PathBuf,
     /// A client in the group that [`BINDING`] names.
-    admin: Pair,
+    admin: KeyPairFiles,
     /// A client in `system:masters`.
-    super_admin: Pair,
+    super_admin: KeyPairFiles,
 }
 
 impl Kubeadm {
@@ -129,12 +129,12 @@ impl Kubeadm {
     }
 
     /// Writes a kubeconfig whose server is the control-plane endpoint, that is, the VIP.
-    fn write(&self, cluster: &Cluster, name: &str, client: &Pair) -> Result<()> {
+    fn write(&self, cluster: &Cluster, name: &str, client: &KeyPairFiles) -> Result<()> {
         cluster.pki.kubeconfig(&self.dir.join(name), &format!("https://{VIP}:{}", apiserver::PORT), client)
     }
 
     /// The configuration of vipcast as a static pod on a node.
-    fn spec(&self, cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
+    fn spec(&self, cluster: &Cluster, number: u8, router: &Router) -> Result<VipcastSpec> {
         Ok(cluster.spec(number, &[router])?.flag("k8sConfigPath", self.admin_conf().display()))
     }
 }

@@ -4,12 +4,12 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::control::Control;
-use super::expect::{Watch, wait_equal};
+use super::expect::{SessionWatch, wait_equal};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::json::Lookup as _;
 use crate::lab::Net;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -24,12 +24,12 @@ pub(super) const CAPABILITIES: &[Scenario] = &[Scenario {
 /// Three peers: an ordinary one, an unnumbered one whose discovery needs a raw socket, and a passive one that needs
 /// port 179.
 fn without_capabilities(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let passive_peer = Kind::Frr.address();
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let passive_peer = RouterKind::Frr.address();
     let uplink = Net::Data.device();
     let spec = site
         .spec(1, &[&bird])
-        .plain_peer(passive_peer, Kind::Frr.asn())
+        .plain_peer(passive_peer, RouterKind::Frr.asn())
         .peer_text(format!("unnumbered:{uplink}"))
         .flag("bgpPeerOptions", format!("{passive_peer};connect=passive"))
         .drop_capability("net_raw")
@@ -40,7 +40,7 @@ fn without_capabilities(site: &mut Site) -> Result<()> {
     wait_equal(&bird, &[1])?;
 
     // The log names the capability that each of the other two peers lacks.
-    let reason = Watch::on_interface(&vipcast, uplink).wait_failure()?;
+    let reason = SessionWatch::on_interface(&vipcast, uplink).wait_failure()?;
     let net_raw = "NET_RAW";
     ensure!(reason.contains(net_raw), "the reason is {reason:?}");
 

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use super::preflight::inspect;
 use super::{Run, Scenario, TIMEOUT};
 use crate::lab::{self, node_address};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 
 pub(super) const COEXISTENCE: &[Scenario] = &[
@@ -64,7 +64,7 @@ pub(super) const COEXISTENCE: &[Scenario] = &[
 
 /// One altname is within the 15-byte limit of primary names, and one is beyond it.
 fn altnames(site: &mut Site) -> Result<()> {
-    let router = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let router = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     for (number, name) in [(1, "enp0s3"), (2, "uplink-with-a-long-altname")] {
         let node = site.node(number)?.clone();
         node.ip(&format!("link property add dev data0 altname {name}"))?;

@@ -13,12 +13,12 @@ use super::expect::counted_packets;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::VIP;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::wait;
 
 /// An invalid command line and the exact output that it must produce.
 struct ErrorCase {
-    spec: Spec,
+    spec: VipcastSpec,
     output: Vec<String>,
 }
 
@@ -27,7 +27,7 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
 
     // Use another node's API server, so that any attempt to reach it leaves this node and is counted.
-    let valid = Spec::manager()
+    let valid = VipcastSpec::manager()
         .switch("bgp")
         .switch("controlplane")
         .switch("leaderElection")
@@ -63,7 +63,7 @@ pub(super) fn config_errors(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn error_case(spec: Spec, output: &[&str]) -> ErrorCase {
+fn error_case(spec: VipcastSpec, output: &[&str]) -> ErrorCase {
     ErrorCase { spec, output: error_report(output) }
 }
 
@@ -108,7 +108,7 @@ fn peer_as_error(text: &str) -> String {
 }
 
 /// One case for each error.
-fn single_errors(valid: &Spec, interface_error: &str) -> Vec<ErrorCase> {
+fn single_errors(valid: &VipcastSpec, interface_error: &str) -> Vec<ErrorCase> {
     let wrong_flag = |name: &str, value: &str, output: &str| error_case(valid.clone().flag(name, value), &[output]);
     let with_peer = || valid.clone().flag("peerAddress", "10.77.0.2");
     vec![
@@ -138,7 +138,7 @@ fn single_errors(valid: &Spec, interface_error: &str) -> Vec<ErrorCase> {
 }
 
 /// One case with all errors that can occur together.
-fn combined_errors(valid: &Spec, interface_error: &str) -> ErrorCase {
+fn combined_errors(valid: &VipcastSpec, interface_error: &str) -> ErrorCase {
     let spec = valid
         .clone()
         .flag("address", "10.88.0.400")
@@ -176,11 +176,11 @@ fn unknown_flag() -> ErrorCase {
     let text = "error: unexpected argument '--adress' found\n\n  tip: a similar argument exists: '--address'\n\n\
         Usage: vipcast manager --address <IP>\n\nFor more information, try '--help'.";
     let output = text.lines().map(str::to_owned).collect();
-    ErrorCase { spec: Spec::manager().flag("adress", VIP), output }
+    ErrorCase { spec: VipcastSpec::manager().flag("adress", VIP), output }
 }
 
 /// Runs vipcast and checks that it exits with 1 after printing exactly `expected`. Returns the output.
-pub(super) fn expect_rejected(node: &Host, spec: &Spec, expected: &[String]) -> Result<String> {
+pub(super) fn expect_rejected(node: &Host, spec: &VipcastSpec, expected: &[String]) -> Result<String> {
     let process = spec.start_as("invalid", node)?;
     let status = process.wait_exit(TIMEOUT).with_context(|| format!("{:?}", spec.args()))?;
     let output = process.output();

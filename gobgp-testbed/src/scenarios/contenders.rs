@@ -21,7 +21,7 @@ use crate::lab::node_address;
 use crate::outcome::timing;
 use crate::parts::api::{LEASE, LEASES};
 use crate::parts::client_go::{Timing, Version};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -34,7 +34,7 @@ const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
 
 /// Three contests in parallel, each on its own Lease. They cover both client-go versions, timings and directions.
 pub(super) fn both_directions(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let mut contests = [
         Contest::begin(cluster, &gobgpd, 1, Version::Current, Timing::FAST)?,
         Contest::begin(cluster, &gobgpd, 2, Version::Old, Timing::FAST)?,
@@ -148,7 +148,7 @@ fn vipcast_dies(cluster: &mut Cluster, contests: &mut [Contest]) -> Result<()> {
 /// vipcast at 5/3/1 follows an old contender at 15/10/2, which freezes for longer than vipcast's own lease duration.
 pub(super) fn slower_contender(cluster: &mut Cluster) -> Result<()> {
     const FREEZE: Duration = Duration::from_secs(8);
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let mut contest = Contest::begin(cluster, &gobgpd, 1, Version::Old, Timing::SLOW)?;
     contest.start_contender(cluster)?.wait_event("started leading", TIMEOUT)?;
     contest.start_vipcast_with(cluster, Timing::FAST)?;
@@ -206,7 +206,7 @@ pub(super) fn release_shapes(cluster: &mut Cluster) -> Result<()> {
 /// Another client holds the Lease and then replaces its spec with `released_spec`.
 fn expect_takeover_after_release(cluster: &mut Cluster, release_form: &str, released_spec: Value) -> Result<()> {
     cluster.reset()?;
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let now = "2026-01-01T00:00:00.000000Z";
     let held = json!({"holderIdentity": "other", "leaseDurationSeconds": 15, "acquireTime": now, "renewTime": now,
         "leaseTransitions": 3});

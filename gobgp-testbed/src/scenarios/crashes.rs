@@ -10,8 +10,8 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::parts::api::Lease;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -42,11 +42,11 @@ struct Fixture {
 }
 
 /// Adds flags to every node.
-type Configure = fn(Spec) -> Spec;
+type Configure = fn(VipcastSpec) -> VipcastSpec;
 
 /// Starts n1 as the leader, then n2 and n3. Prints the time from the first start to the route.
 fn fixture(cluster: &mut Cluster, configure: Configure) -> Result<Fixture> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let started = clock::now();
     let n1 = start(cluster, &bird, 1, configure)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -71,14 +71,14 @@ fn current_lease(cluster: &Cluster) -> Result<Lease> {
 /// After one crash the leader resumes as fast as it starts. After a second within a minute, it lets the lease expire.
 fn resume_once(cluster: &mut Cluster) -> Result<()> {
     // With heartbeats, a successor would take the lease before the process is back.
-    let fixture = fixture(cluster, Spec::lease_timer_only)?;
+    let fixture = fixture(cluster, VipcastSpec::lease_timer_only)?;
     let before = current_lease(cluster)?.transitions();
 
     // First crash: n1 resumes its lease.
     fixture.n1.kill();
     fixture.bird.wait_gone(PREFIX, None, TIMEOUT)?;
     let started = clock::now();
-    let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
+    let n1 = start(cluster, &fixture.bird, 1, VipcastSpec::lease_timer_only)?;
     fixture.bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     print_timing("restart within the lease to the route in BIRD", clock::since(started));
 
@@ -90,7 +90,7 @@ fn resume_once(cluster: &mut Cluster) -> Result<()> {
     // Second crash: another node takes over.
     n1.kill();
     let killed = clock::now();
-    let n1 = start(cluster, &fixture.bird, 1, Spec::lease_timer_only)?;
+    let n1 = start(cluster, &fixture.bird, 1, VipcastSpec::lease_timer_only)?;
     let successor = cluster.wait_holder_other_than(1, TIMEOUT)?;
     print_timing("second crash to the next holder", clock::since(killed));
     fixture.bird.wait_best(PREFIX, node_address(successor), TIMEOUT)?;

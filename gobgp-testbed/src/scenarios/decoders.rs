@@ -1,18 +1,18 @@
 //! Scenario 24: checks vipcast's messages with ExaBGP and Wireshark.
 
 use std::collections::BTreeSet;
-use std::path::Path as FilePath;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::expect::{PREFIX6, Watch, external, wait_paths};
+use super::expect::{PREFIX6, SessionWatch, external, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::capture;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::Capture;
-use crate::parts::router::{Conf, Kind, Neighbor, Path};
+use crate::parts::router::{BgpPath, Neighbor, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -34,11 +34,11 @@ const PASSWORD: &str = "correct-horse";
 
 /// n1 has the right password on an IPv4 and an IPv6 session, and n2 a wrong one.
 fn exabgp(site: &mut Site) -> Result<()> {
-    let kind = Kind::Exabgp;
+    let kind = RouterKind::Exabgp;
     let neighbors = [node_address(1), node_address6(1), node_address(2)];
     let neighbors =
         neighbors.map(|peer| Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(peer) }).to_vec();
-    let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+    let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
     let peers = [kind.address(), kind.address6()];
     let mut spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
@@ -49,12 +49,12 @@ fn exabgp(site: &mut Site) -> Result<()> {
 
     // The same route arrives over both sessions.
     let ipv4_path = external(node_address(1), None);
-    let ipv6_path = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..ipv4_path.clone() };
+    let ipv6_path = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(1), ..ipv4_path.clone() };
     wait_paths(&router, PREFIX, &[ipv4_path.clone(), ipv4_path])?;
     wait_paths(&router, PREFIX6, &[ipv6_path.clone(), ipv6_path])?;
 
     let misconfigured = site.vipcast(2, &site.spec(2, &[]).md5_peer(kind.address(), kind.asn(), "battery-staple"))?;
-    Watch::from_start(&misconfigured, kind.address()).wait_failure()?;
+    SessionWatch::from_start(&misconfigured, kind.address()).wait_failure()?;
     ensure!(!router.session(node_address(2))?.established, "a session was established with the wrong password");
 
     vipcast.term()?;
@@ -70,12 +70,12 @@ const MALFORMED: &str =
 /// Captures a session with FRR from OPEN to Cease, including a route refresh, and compares the decoded fields with the
 /// configuration.
 fn wireshark(site: &mut Site) -> Result<()> {
-    let kind = Kind::Frr;
+    let kind = RouterKind::Frr;
     let node = node_address(1);
     let peer = kind.address();
     let timers = Bfd { tx: 100, rx: 100, multiplier: 3 };
     let neighbors = vec![Neighbor { bfd: Some(timers), ..Neighbor::new(node) }];
-    let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+    let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
     let capture = Capture::with_filter(site.node(1)?, Net::Data, "tcp port 179 or udp port 3784")?;
     let options = format!("{peer};bfd;bfd-tx=100;bfd-rx=100;med=7;prepend=1;shutdown-text=gone fishing");
@@ -165,7 +165,7 @@ const BFD_FIELDS: &[Field] = &[
 ];
 
 /// Checks the fields of the packets that match `filter`.
-fn expect_fields(file: &FilePath, filter: &str, fields: &[Field]) -> Result<()> {
+fn expect_fields(file: &Path, filter: &str, fields: &[Field]) -> Result<()> {
     let names: Vec<&str> = fields.iter().map(|field| field.name).collect();
     let lines = decode(file, filter, &names)?;
 
@@ -179,7 +179,7 @@ fn expect_fields(file: &FilePath, filter: &str, fields: &[Field]) -> Result<()> 
 }
 
 /// Returns one line for each packet that matches `filter`. `|` separates fields, and commas separate a field's values.
-pub(super) fn decode(file: &FilePath, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
+pub(super) fn decode(file: &Path, filter: &str, fields: &[&str]) -> Result<Vec<String>> {
     let mut tshark = Command::new("tshark");
     tshark.arg("-r").arg(file).args(["-Y", filter, "-T", "fields", "-E", "separator=|"]);
     tshark.args(fields.iter().flat_map(|field| ["-e", field]));

@@ -11,8 +11,8 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, node_address, node_address6};
 use crate::parts::dhcp::{Kind as Program, Server, wait_link_local};
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 use crate::wait;
 
@@ -64,7 +64,8 @@ fn ddns(site: &mut Site) -> Result<()> {
 
 /// Two nodes advertise the same leased addresses, and both follow when a new server assigns another one.
 fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird =
+        site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let server = Server::start(program, host, FIRST_POOL)?;
 
     let mut vipcasts = Vec::new();
@@ -99,7 +100,7 @@ fn address_change(site: &mut Site, host: &Host, program: Program) -> Result<()> 
 }
 
 /// A node that leases an address of each family and advertises both to `router`.
-fn dual_stack_spec(site: &Site, number: u8, router: &Router) -> Spec {
+fn dual_stack_spec(site: &Site, number: u8, router: &Router) -> VipcastSpec {
     let spec = on_data_network(site.spec(number, &[router]));
     spec.flag("address", NAME).switch("ddns").flag("dhcpMode", "dual")
 }
@@ -146,7 +147,8 @@ fn conflict_and_restart(site: &mut Site) -> Result<()> {
     let host = site.host("dhcp", SERVER_HOST)?;
     site.host("occupant", OCCUPANT)?;
     let occupied: [IpAddr; 2] = [Net::Data.v4(OCCUPANT).into(), Net::Data.v6(OCCUPANT).into()];
-    let bird = site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird =
+        site.router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let server = Server::start_non_authoritative_kea(&host, OCCUPIED_POOL)?;
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
 
@@ -200,14 +202,14 @@ fn keeps_registered_addresses(site: &mut Site, host: &Host, bird: &Router, [v4, 
     let node = site.node(3)?.clone();
     wait_logged(&server, &["DHCP4_STARTED", "DHCP6_STARTED"])?;
     wait_link_local(&node)?;
-    node.names(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
+    node.set_hosts_file(&format!("{v4} {NAME}\n{v6} {NAME}\n"))?;
 
     let spec = dual_stack_spec(site, 3, bird);
     let vipcast = site.vipcast(3, &spec)?;
     let bound = wait::until("n3 to bind the registered addresses", TIMEOUT, || {
         [v4, v6].into_iter().try_for_each(|address| node.expect_bound(Net::Data.device(), address))
     });
-    node.names("")?;
+    node.set_hosts_file("")?;
     bound?;
 
     vipcast.never_logged(&event("dhcp_declined"))?;
@@ -235,7 +237,7 @@ fn wait_logged(server: &Server, messages: &[&str]) -> Result<()> {
 }
 
 /// Binds the VIPs on the DHCP server's network.
-pub(super) fn on_data_network(spec: Spec) -> Spec {
+pub(super) fn on_data_network(spec: VipcastSpec) -> VipcastSpec {
     spec.without("interface=lo").flag("interface", Net::Data.device())
 }
 

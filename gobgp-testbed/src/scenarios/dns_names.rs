@@ -11,7 +11,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -28,27 +28,27 @@ const NEW_PREFIX: &str = "10.88.0.41/32";
 /// With BGP, startup waits for the name, and a changed address is advertised before the old one is withdrawn. The same
 /// follows in ARP mode.
 fn run(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
-    node.names("")?;
+    node.set_hosts_file("")?;
     let spec = site.spec(1, &[&bird]).flag("address", NAME).flag("dnsMode", "dual");
     let vipcast = site.vipcast(1, &spec)?;
     vipcast.wait_log(&event("startup_waiting").mentions(NAME), TIMEOUT)?;
 
-    node.names(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
+    node.set_hosts_file(&format!("{VIP} {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
     bird.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
 
     // The IPv4 address changes.
     let moved = clock::now();
-    node.names(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
+    node.set_hosts_file(&format!("10.88.0.41 {NAME}\n{VIP6} {NAME}\n"))?;
     bird.wait_best(NEW_PREFIX, node_address(1), TIMEOUT)?;
     print_timing("the new address is announced after", clock::since(moved));
     bird.best(PREFIX)?.context("the old address was withdrawn too early")?;
 
     // A failed lookup changes nothing.
     let mark = vipcast.log().mark();
-    node.names("")?;
+    node.set_hosts_file("")?;
     vipcast.wait_log_since(mark, &event("reload_invalid").mentions(NAME), TIMEOUT)?;
     wait::holds("the new addresses", TIMEOUT / 4, || {
         bird.best(NEW_PREFIX)?.context("the new IPv4 address was withdrawn")?;
@@ -68,7 +68,7 @@ fn arp_mode(site: &mut Site) -> Result<()> {
     let neighbor = neighbor_host(site)?;
     let prober = site.host("prober", 231)?;
     let nodes = [site.node(1)?.clone(), site.node(2)?.clone()];
-    let resolve_to = |vip| nodes.iter().try_for_each(|node| node.names(&format!("{vip} {NAME}\n")));
+    let resolve_to = |vip| nodes.iter().try_for_each(|node| node.set_hosts_file(&format!("{vip} {NAME}\n")));
     let old = IpAddr::from(Net::Data.v4(75));
     let new = IpAddr::from(Net::Data.v4(76));
 

@@ -14,9 +14,9 @@ use crate::host::Host;
 use crate::lab::{Net, VIP6, node_address, node_address6};
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::Capture;
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::parts::scripted::{Listener, Session, wire};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 use crate::wait;
 
@@ -86,11 +86,15 @@ fn wait_sent(capture: &Capture, name: &str, filter: &str) -> Result<()> {
 /// Starts gobgpd (iBGP), FRR (IPv6 with BFD) and BIRD (unnumbered). Returns the node's address on BIRD's link.
 fn routers(site: &mut Site, node: &Host) -> Result<Ipv6Addr> {
     let neighbor = |address| Neighbor { asn: LOCAL_AS, ..Neighbor::new(address) };
-    let ibgp = Conf { asn: LOCAL_AS, neighbors: vec![neighbor(node_address(1))], ..Conf::new(Kind::Gobgpd) };
-    site.router(Kind::Gobgpd, ibgp)?;
+    let ibgp = RouterConfig {
+        asn: LOCAL_AS,
+        neighbors: vec![neighbor(node_address(1))],
+        ..RouterConfig::new(RouterKind::Gobgpd)
+    };
+    site.router(RouterKind::Gobgpd, ibgp)?;
 
     let ipv6_peer = Neighbor { bfd: Some(SLOW_BFD), extended_next_hop: true, ..neighbor(node_address6(1)) };
-    site.router(Kind::Frr, Conf { neighbors: vec![ipv6_peer], ..Conf::new(Kind::Frr) })?;
+    site.router(RouterKind::Frr, RouterConfig { neighbors: vec![ipv6_peer], ..RouterConfig::new(RouterKind::Frr) })?;
 
     let host = site.lab.host("cabled", &[(Net::Client, 39)])?;
     site.lab.cable(node, &host, CABLE)?;
@@ -113,8 +117,9 @@ fn multihop_router(site: &mut Site, host: &Host) -> Result<()> {
 }
 
 fn start_bird(site: &mut Site, host: &Host, neighbor: Neighbor) -> Result<()> {
-    let conf = Conf { neighbors: vec![neighbor], no_kernel_routes: true, ..Conf::new(Kind::Bird) };
-    site.router_on(host, Kind::Bird, conf)?;
+    let conf =
+        RouterConfig { neighbors: vec![neighbor], no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) };
+    site.router_on(host, RouterKind::Bird, conf)?;
     Ok(())
 }
 
@@ -124,11 +129,11 @@ fn vips() -> Vec<Ipv4Addr> {
     (first..first + VIP_COUNT).map(Ipv4Addr::from).collect()
 }
 
-fn spec(site: &Site) -> Spec {
+fn spec(site: &Site) -> VipcastSpec {
     let communities: Vec<String> = (1..=COMMUNITY_COUNT).map(|number| format!("65000:{number}")).collect();
     let options = [
-        format!("{};local-pref=200;community={}", Kind::Gobgpd.address(), communities.join(" ")),
-        format!("{};extended-next-hop", Kind::Frr.address6()),
+        format!("{};local-pref=200;community={}", RouterKind::Gobgpd.address(), communities.join(" ")),
+        format!("{};extended-next-hop", RouterKind::Frr.address6()),
     ];
     let addresses: Vec<String> = vips().iter().map(ToString::to_string).chain([VIP6.to_string()]).collect();
 
@@ -136,10 +141,10 @@ fn spec(site: &Site) -> Spec {
         .flag("localAS", LOCAL_AS)
         .flag("address", addresses.join(","))
         .flag("bgpPeerOptions", options.join(","))
-        .plain_peer(Kind::Gobgpd.address(), LOCAL_AS)
+        .plain_peer(RouterKind::Gobgpd.address(), LOCAL_AS)
         .plain_peer(IpAddr::V4(Net::Data.v4(SPEAKER_HOST)), AS.into())
-        .peer_text(direct_peer(Kind::Frr.address6(), Kind::Frr.asn(), SLOW_BFD))
-        .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(1)), Kind::Bird.asn(), SLOW_BFD))
+        .peer_text(direct_peer(RouterKind::Frr.address6(), RouterKind::Frr.asn(), SLOW_BFD))
+        .peer_text(multihop_peer(IpAddr::V4(Net::Far.v4(1)), RouterKind::Bird.asn(), SLOW_BFD))
         .peer_text(format!("unnumbered:{CABLE}"))
 }
 
@@ -164,9 +169,9 @@ fn encoding(name: &'static str, filter: String) -> Encoding {
 fn expected_encodings(node_link_local: Ipv6Addr) -> Vec<Encoding> {
     let attribute = "bgp.update.path_attribute";
     let next_hop = format!("{attribute}.mp_reach_nlri.next_hop.ipv6");
-    let ibgp = Kind::Gobgpd.address();
+    let ibgp = RouterKind::Gobgpd.address();
     let scripted = Net::Data.v4(SPEAKER_HOST);
-    let ipv6_peer = Kind::Frr.address6();
+    let ipv6_peer = RouterKind::Frr.address6();
     let ipv4_nlri = format!("{attribute}.mp_reach_nlri.afi == 1");
     let via_link_local = format!("({next_hop} == {node_link_local} || {next_hop}.link_local == {node_link_local})");
 

@@ -15,7 +15,7 @@ use anyhow::{Result, ensure};
 use super::{Run, Scenario, TIMEOUT};
 use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, node_address};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -24,12 +24,12 @@ pub(super) const FABRIC: &[Scenario] = &[
     Scenario {
         name: "45-fabric-bird",
         description: "leaf-spine: a lower MED does not displace a dead node's route, but an AS path shorter by 3 does",
-        run: Run::Site(|site| paths(site, Kind::Bird)),
+        run: Run::Site(|site| paths(site, RouterKind::Bird)),
     },
     Scenario {
         name: "45-fabric-frr",
         description: "as above, with FRR",
-        run: Run::Site(|site| paths(site, Kind::Frr)),
+        run: Run::Site(|site| paths(site, RouterKind::Frr)),
     },
     Scenario {
         name: "45-reach",
@@ -41,12 +41,12 @@ pub(super) const FABRIC: &[Scenario] = &[
         name: "45-path-fence-bird",
         description: "four leaders are partitioned within one hold time: the fabric converges each time, and the fifth \
              finds the fence exhausted",
-        run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Bird, 5)),
+        run: Run::Cluster(|cluster| holders::fence(cluster, RouterKind::Bird, 5)),
     },
     Scenario {
         name: "45-path-fence-frr",
         description: "the first two of those failovers, with FRR",
-        run: Run::Cluster(|cluster| holders::fence(cluster, Kind::Frr, 2)),
+        run: Run::Cluster(|cluster| holders::fence(cluster, RouterKind::Frr, 2)),
     },
     Scenario {
         name: "45-margin-restored",
@@ -67,7 +67,7 @@ const LONG_HOLD: u16 = 60;
 const CONVERGENCE: Duration = Duration::from_secs(2);
 
 /// Shows the effect of the fence on routers without an election. Configured metrics stand in for those of lease terms.
-fn paths(site: &mut Site, kind: Kind) -> Result<()> {
+fn paths(site: &mut Site, kind: RouterKind) -> Result<()> {
     let fabric = Fabric::build(site, kind, LONG_HOLD, None)?;
 
     announce(site, &fabric, 1, "med=20;prepend=12")?;

@@ -19,8 +19,8 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{VIP, node_address, node_ipv4};
 use crate::parts::api::NODES;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 
 pub(super) const ALL: &[Scenario] = &[
@@ -64,8 +64,8 @@ const NO_PEER: &str = "65535:65284";
 /// Starts gobgpd and BIRD, which expect this password from the nodes.
 fn routers(site: &mut Site, password: &str) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
-    for kind in [Kind::Gobgpd, Kind::Bird] {
-        let mut conf = Conf::new(kind);
+    for kind in [RouterKind::Gobgpd, RouterKind::Bird] {
+        let mut conf = RouterConfig::new(kind);
         for neighbor in &mut conf.neighbors {
             neighbor.password = Some(password.to_owned());
         }
@@ -114,14 +114,14 @@ fn native_format(site: &mut Site) -> Result<()> {
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let path = write(site.node(number)?, "vipcast.conf", &native_config())?;
-        let spec = Spec::manager().flag("config-file", path.display()).env("vip_nodename", format!("n{number}"));
+        let spec = VipcastSpec::manager().flag("config-file", path.display()).env("vip_nodename", format!("n{number}"));
         vipcasts.push(site.vipcast(number, &spec.env("bgp_routerid", node_ipv4(number)))?);
     }
 
     for router in &routers {
         wait_equal(router, &[1, 2])?;
         let communities = ["65000:3", NO_PEER].map(str::to_owned).into_iter().collect();
-        let route = Path { prefix: format!("{OTHER_VIP}/32"), communities, ..external(node_address(3), None) };
+        let route = BgpPath { prefix: format!("{OTHER_VIP}/32"), communities, ..external(node_address(3), None) };
         wait_paths(router, &format!("{OTHER_VIP}/32"), &[route])?;
     }
 
@@ -160,13 +160,14 @@ overrides:
 
 /// Both nodes wait until their Node has a rack label, and then peer with that rack's router.
 fn by_rack(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let neighbors = vec![Neighbor { asn: 65100, ..Neighbor::new(node_address(2)) }];
-    let bird = cluster.site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
+    let bird =
+        cluster.site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
     let mut vipcasts = Vec::new();
     for number in 1..=2 {
         let path = write(cluster.site.node(number)?, "vipcast.yaml", &rack_config())?;
-        let spec = Spec::manager()
+        let spec = VipcastSpec::manager()
             .flag("config-file", path.display())
             .flag("nodeName", format!("n{number}"))
             .flag("k8sConfigPath", cluster.kubeconfig(number)?.display());
@@ -183,8 +184,9 @@ fn by_rack(cluster: &mut Cluster) -> Result<()> {
         cluster.api(3)?.create(NODES, &node)?;
     }
 
-    let outcome = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)])
-        .and_then(|()| wait_paths(&bird, PREFIX, &[Path { as_path: vec![65100], ..external(node_address(2), None) }]));
+    let outcome = wait_paths(&gobgpd, PREFIX, &[external(node_address(1), None)]).and_then(|()| {
+        wait_paths(&bird, PREFIX, &[BgpPath { as_path: vec![65100], ..external(node_address(2), None) }])
+    });
 
     // Delete the Nodes even if a route is missing, so that they do not affect later scenarios.
     for name in ["n1", "n2"] {

@@ -13,7 +13,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{VIP, node_address};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::socket;
 use crate::paths;
 use crate::site::{PREFIX, Site};
@@ -64,7 +64,7 @@ const OLD_ENVIRONMENT: &[(&str, &str)] = &[
 
 /// The arguments repeat the image's entry point, as in the documentation of kube-vip 0.1.
 fn old_start(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let program = node.file("kube-vip");
     let _ = std::fs::remove_file(&program);
@@ -118,7 +118,7 @@ fn open_idle_connections(count: usize) -> Result<Vec<TcpStream>> {
 /// Checks `/healthz` as a kubelet's probe would.
 fn healthz(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]).env("health_check_port", HEALTH_PORT))?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 

@@ -14,7 +14,7 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::{clock, wait};
 
 /// The scenarios of this module.
@@ -42,7 +42,7 @@ pub(super) const FROZEN: &[Scenario] = &[
     },
 ];
 
-const ROUTERS: [Kind; 2] = [Kind::Gobgpd, Kind::Bird];
+const ROUTERS: [RouterKind; 2] = [RouterKind::Gobgpd, RouterKind::Bird];
 
 /// Makes a vipcast that was built with the feature `test-faults` block all of its runtime threads.
 const HANG_SIGNAL: Signal = Signal::USR2;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::control::Control;
-use super::expect::{MAIN_SLICE, Undo, dual_stack, wait_first_reply};
+use super::expect::{MAIN_SLICE, NetworkChange, dual_stack, wait_first_reply};
 use super::{Run, Scenario, TIMEOUT, services};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -16,9 +16,9 @@ use crate::lab::{Lab, Net, VIP, VIP6, node_address};
 use crate::parts::apiserver;
 use crate::parts::probe::Probe;
 use crate::parts::readme::repository_file;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -51,7 +51,7 @@ enum Routes {
 struct Fixture<'a> {
     cluster: &'a mut Cluster,
     routers: [Rc<Router>; 2],
-    spec: Spec,
+    spec: VipcastSpec,
 }
 
 /// Kills, stops and drains the node while clients ping a dual-stack Service through both routers.
@@ -112,8 +112,8 @@ fn graceful_restart(cluster: &mut Cluster) -> Result<()> {
 /// Creates a second client, whose default router is FRR.
 fn client_behind_frr(lab: &Lab) -> Result<Host> {
     let client = lab.host("client2", &[(Net::Client, 11)])?;
-    client.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
-    client.ip(&format!("route add default via {}", Net::Client.v6(Kind::Frr.number())))?;
+    client.ip(&format!("route add default via {}", Net::Client.v4(RouterKind::Frr.number())))?;
+    client.ip(&format!("route add default via {}", Net::Client.v6(RouterKind::Frr.number())))?;
     Ok(client)
 }
 
@@ -136,11 +136,11 @@ impl<'a> Fixture<'a> {
     fn new(cluster: &'a mut Cluster) -> Result<Self> {
         let page = repository_file("docs/routers.md")?;
         let mut spec = services::spec(cluster, 1, &[])?.switch("bgpAttachIPToInterface");
-        for kind in [Kind::Bird, Kind::Frr] {
+        for kind in [RouterKind::Bird, RouterKind::Frr] {
             spec = spec.plain_peer(kind.address(), ROUTERS_AS);
         }
-        let bird = cluster.site.router(Kind::Bird, documented_conf(&page, Kind::Bird, "BIRD 2")?)?;
-        let frr = cluster.site.router(Kind::Frr, documented_conf(&page, Kind::Frr, "FRR")?)?;
+        let bird = cluster.site.router(RouterKind::Bird, documented_conf(&page, RouterKind::Bird, "BIRD 2")?)?;
+        let frr = cluster.site.router(RouterKind::Frr, documented_conf(&page, RouterKind::Frr, "FRR")?)?;
         Ok(Self { cluster, routers: [bird, frr], spec })
     }
 
@@ -157,7 +157,7 @@ impl<'a> Fixture<'a> {
     fn start_without_api(&mut self, stale: &[IpAddr]) -> Result<Rc<Process>> {
         let reject = format!("tcp dport {} reject with tcp reset", apiserver::PORT);
         let chain = format!("chain output {{ type filter hook output priority 0; {reject}; }}");
-        let _outage = Undo::table(self.cluster.site.node(1)?, &chain)?;
+        let _outage = NetworkChange::table(self.cluster.site.node(1)?, &chain)?;
         let vipcast = self.spawn(LONG_RESTART_TIME)?;
         for router in &self.routers {
             let established = event("session_state").field("peer", peer(router)).field("to", "Established");
@@ -203,10 +203,10 @@ impl<'a> Fixture<'a> {
 }
 
 /// The first code block in the section with this title.
-fn documented_conf(page: &str, kind: Kind, title: &str) -> Result<Conf> {
+fn documented_conf(page: &str, kind: RouterKind, title: &str) -> Result<RouterConfig> {
     let section = page.split("\n## ").find(|section| section.starts_with(title));
     let text = section.and_then(|section| section.split("```").nth(1)).context("no configuration")?;
-    Ok(Conf { text: Some(text.to_owned()), ..Conf::new(kind) })
+    Ok(RouterConfig { text: Some(text.to_owned()), ..RouterConfig::new(kind) })
 }
 
 fn peer(router: &Router) -> String {

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::expect::{GRACEFUL_SHUTDOWN, Watch, external, fence, print_timing, wait_paths};
+use super::expect::{GRACEFUL_SHUTDOWN, SessionWatch, external, fence, print_timing, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -49,17 +49,22 @@ pub(super) const SHUTDOWN: &[Scenario] = &[
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 /// Starts all four routers with `nodes` as their peers. `asn` gives each router's AS number.
-fn routers(site: &mut Site, asn: impl Fn(Kind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
+fn routers(site: &mut Site, asn: impl Fn(RouterKind) -> u32, nodes: &[u8]) -> Result<Vec<Rc<Router>>> {
     let neighbors: Vec<Neighbor> = nodes.iter().map(|number| Neighbor::new(node_address(*number))).collect();
-    let conf = |kind| Conf { asn: asn(kind), neighbors: neighbors.clone(), ..Conf::new(kind) };
-    Kind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
+    let conf = |kind| RouterConfig { asn: asn(kind), neighbors: neighbors.clone(), ..RouterConfig::new(kind) };
+    RouterKind::ALL.into_iter().map(|kind| site.router(kind, conf(kind))).collect()
 }
 
 /// The configuration of a node that peers with all four routers, with per-peer `options`.
-fn spec(site: &Site, number: u8, asn: impl Fn(Kind) -> u32, options: impl Fn(Kind) -> String) -> Spec {
-    let items = Kind::ALL.map(|kind| format!("{};{}", kind.address(), options(kind)));
+fn spec(
+    site: &Site,
+    number: u8,
+    asn: impl Fn(RouterKind) -> u32,
+    options: impl Fn(RouterKind) -> String,
+) -> VipcastSpec {
+    let items = RouterKind::ALL.map(|kind| format!("{};{}", kind.address(), options(kind)));
     let mut spec = site.spec(number, &[]).flag("bgpPeerOptions", items.join(","));
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         spec = spec.plain_peer(kind.address(), asn(kind));
     }
     spec
@@ -72,26 +77,26 @@ fn wait_clean_exit(vipcast: &Process) -> Result<()> {
 }
 
 /// The line that a router logs for a Cease with this shutdown message from node 1.
-fn cease_log_line(kind: Kind, text: &str) -> String {
+fn cease_log_line(kind: RouterKind, text: &str) -> String {
     match kind {
-        Kind::Gobgpd => format!("\"Communicated-Reason\":\"{text}\""),
-        Kind::Bird => format!("Received: Administrative shutdown: \"{text}\""),
-        Kind::Frr => format!("received from neighbor 10.77.0.11 6/2 (Cease/Administrative Shutdown) \"{text}\""),
-        Kind::Openbgpd => format!("neighbor 10.77.0.11: received shutdown reason: \"{text}\""),
-        Kind::Exabgp => text.to_owned(),
+        RouterKind::Gobgpd => format!("\"Communicated-Reason\":\"{text}\""),
+        RouterKind::Bird => format!("Received: Administrative shutdown: \"{text}\""),
+        RouterKind::Frr => format!("received from neighbor 10.77.0.11 6/2 (Cease/Administrative Shutdown) \"{text}\""),
+        RouterKind::Openbgpd => format!("neighbor 10.77.0.11: received shutdown reason: \"{text}\""),
+        RouterKind::Exabgp => text.to_owned(),
     }
 }
 
 /// vipcast logs each peer's description, and each router logs the shutdown message: the default, a short one or the
 /// longest possible.
 fn shutdown_messages(site: &mut Site) -> Result<()> {
-    let routers = routers(site, Kind::asn, &[1])?;
-    let options = |kind: Kind| match kind {
-        Kind::Gobgpd => format!("description=spine {kind}"),
+    let routers = routers(site, RouterKind::asn, &[1])?;
+    let options = |kind: RouterKind| match kind {
+        RouterKind::Gobgpd => format!("description=spine {kind}"),
         other => format!("description=spine {kind};shutdown-text={}", shutdown_text(other)),
     };
 
-    let vipcast = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
+    let vipcast = site.vipcast(1, &spec(site, 1, RouterKind::asn, options))?;
     for router in &routers {
         wait_paths(router, PREFIX, &[external(node_address(1), None)])?;
     }
@@ -115,11 +120,11 @@ fn shutdown_messages(site: &mut Site) -> Result<()> {
 }
 
 /// The message that each router must receive. gobgpd gets the default, and 255 octets is the limit (RFC 9003).
-fn shutdown_text(kind: Kind) -> String {
+fn shutdown_text(kind: RouterKind) -> String {
     match kind {
-        Kind::Gobgpd => "vipcast is shutting down on this node".to_owned(),
-        Kind::Openbgpd => "rack 7 moves: ask the night shift".to_owned(),
-        Kind::Bird | Kind::Frr | Kind::Exabgp => "back-at-noon.".chars().cycle().take(255).collect(),
+        RouterKind::Gobgpd => "vipcast is shutting down on this node".to_owned(),
+        RouterKind::Openbgpd => "rack 7 moves: ask the night shift".to_owned(),
+        RouterKind::Bird | RouterKind::Frr | RouterKind::Exabgp => "back-at-noon.".chars().cycle().take(255).collect(),
     }
 }
 
@@ -129,28 +134,28 @@ fn log_marks(routers: &[Rc<Router>]) -> Result<Vec<u64>> {
 }
 
 /// Returns `path` with the graceful-shutdown community.
-fn with_graceful_shutdown(path: Path) -> Path {
-    Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), ..path }
+fn with_graceful_shutdown(path: BgpPath) -> BgpPath {
+    BgpPath { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), ..path }
 }
 
 /// One of two advertising nodes shuts down. Three routers are told to prefer the other node while the first still
 /// serves, so no packet is lost. The fourth has no graceful-shutdown option and gets the withdrawal immediately.
 fn drain(site: &mut Site) -> Result<()> {
-    let routers = routers(site, Kind::asn, &[1, 2])?;
-    let options = |kind: Kind| match kind {
-        Kind::Openbgpd => "shutdown-text=bye".to_owned(),
+    let routers = routers(site, RouterKind::asn, &[1, 2])?;
+    let options = |kind: RouterKind| match kind {
+        RouterKind::Openbgpd => "shutdown-text=bye".to_owned(),
         _ => format!("graceful-shutdown={};shutdown-text=bye", DRAIN_DELAY.as_millis()),
     };
 
-    let n1 = site.vipcast(1, &spec(site, 1, Kind::asn, options))?;
+    let n1 = site.vipcast(1, &spec(site, 1, RouterKind::asn, options))?;
     let n1_path = external(node_address(1), None);
     let n2_path = external(node_address(2), None);
     wait_all(&routers, slice::from_ref(&n1_path))?;
-    site.vipcast(2, &spec(site, 2, Kind::asn, |_| "shutdown-text=bye".to_owned()))?;
-    let backup = Path { best: false, ..n2_path.clone() };
+    site.vipcast(2, &spec(site, 2, RouterKind::asn, |_| "shutdown-text=bye".to_owned()))?;
+    let backup = BgpPath { best: false, ..n2_path.clone() };
     wait_all(&routers, &[n1_path.clone(), backup])?;
 
-    site.lab.client_via(Kind::Frr.number())?;
+    site.lab.client_via(RouterKind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
     let marks = log_marks(&routers)?;
@@ -188,28 +193,28 @@ fn drain(site: &mut Site) -> Result<()> {
 }
 
 /// Waits until every router has exactly these paths.
-fn wait_all(routers: &[Rc<Router>], paths: &[Path]) -> Result<()> {
+fn wait_all(routers: &[Rc<Router>], paths: &[BgpPath]) -> Result<()> {
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, paths))
 }
 
 /// Waits until a router has reacted to the shutdown of the node that advertises `leaving`.
-fn wait_draining(router: &Router, leaving: &Path, remaining: &Path) -> Result<()> {
+fn wait_draining(router: &Router, leaving: &BgpPath, remaining: &BgpPath) -> Result<()> {
     match router.kind() {
-        Kind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(remaining)),
+        RouterKind::Openbgpd => wait_paths(router, PREFIX, slice::from_ref(remaining)),
         // gobgpd has no graceful-shutdown policy, so it may prefer either route.
-        Kind::Gobgpd => wait_marked(router, leaving),
-        Kind::Bird | Kind::Frr | Kind::Exabgp => {
-            let demoted = Path { best: false, ..with_graceful_shutdown(leaving.clone()) };
+        RouterKind::Gobgpd => wait_marked(router, leaving),
+        RouterKind::Bird | RouterKind::Frr | RouterKind::Exabgp => {
+            let demoted = BgpPath { best: false, ..with_graceful_shutdown(leaving.clone()) };
             wait_paths(router, PREFIX, &[demoted, remaining.clone()])
         }
     }
 }
 
 /// Waits until `route` carries the graceful-shutdown community, whether it is the best path or not.
-fn wait_marked(router: &Router, route: &Path) -> Result<()> {
+fn wait_marked(router: &Router, route: &BgpPath) -> Result<()> {
     wait::until("the route to be marked", TIMEOUT, || {
         let paths = router.paths(PREFIX)?;
-        let is_marked = |path: &Path| *path == Path { best: path.best, ..with_graceful_shutdown(route.clone()) };
+        let is_marked = |path: &BgpPath| *path == BgpPath { best: path.best, ..with_graceful_shutdown(route.clone()) };
         ensure!(paths.iter().any(is_marked), "the router has {paths:?}");
         Ok(())
     })
@@ -220,17 +225,17 @@ fn drain_ibgp(site: &mut Site) -> Result<()> {
     let asn = |_| NODE_AS;
     let routers = routers(site, asn, &[1, 2])?;
     let n1 = site.vipcast(1, &spec(site, 1, asn, |_| format!("graceful-shutdown={}", DRAIN_DELAY.as_millis())))?;
-    let n1_path = Path { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
-    let n2_path = Path { next_hop: node_address(2), ..n1_path.clone() };
+    let n1_path = BgpPath { as_path: Vec::new(), local_pref: Some(100), best: true, ..external(node_address(1), None) };
+    let n2_path = BgpPath { next_hop: node_address(2), ..n1_path.clone() };
 
     wait_all(&routers, slice::from_ref(&n1_path))?;
     site.vipcast(2, &spec(site, 2, asn, |kind| format!("description={kind}")))?;
-    let backup = Path { best: false, ..n2_path.clone() };
+    let backup = BgpPath { best: false, ..n2_path.clone() };
     wait_all(&routers, &[n1_path.clone(), backup])?;
 
     let terminated = clock::now();
     n1.term()?;
-    let demoted = Path { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
+    let demoted = BgpPath { local_pref: Some(0), best: false, ..with_graceful_shutdown(n1_path) };
     wait_all(&routers, &[demoted, n2_path.clone()])?;
     timing!(
         clock::since(terminated) < DRAIN_DELAY,
@@ -246,10 +251,10 @@ fn drain_ibgp(site: &mut Site) -> Result<()> {
 /// drain ends at the renew deadline.
 fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
     const LONG_DRAIN: Duration = Duration::from_secs(15);
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let option = |kind: Kind| format!("{};graceful-shutdown={}", kind.address(), LONG_DRAIN.as_millis());
-    let options = [Kind::Gobgpd, Kind::Bird].map(option).join(",");
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let option = |kind: RouterKind| format!("{};graceful-shutdown={}", kind.address(), LONG_DRAIN.as_millis());
+    let options = [RouterKind::Gobgpd, RouterKind::Bird].map(option).join(",");
 
     let mut nodes = Vec::new();
     for number in [1, 2] {
@@ -280,7 +285,7 @@ fn drain_with_lease(cluster: &mut Cluster) -> Result<()> {
     }
 
     // Observe for longer than the lease duration, to show that the lease is still renewed.
-    let watches = [&gobgpd, &bird].map(|router| Watch::new(holder, router.kind().address()));
+    let watches = [&gobgpd, &bird].map(|router| SessionWatch::new(holder, router.kind().address()));
     wait::holds("the draining leader to keep its lease and route", Duration::from_secs(6), || {
         ensure!(cluster.lease()?.context("no Lease")?.holder() == "n1", "another node holds the lease");
         ensure!(bird.paths(PREFIX)?.len() == 1, "the route was withdrawn");

@@ -11,7 +11,7 @@ mod traffic;
 pub use series::handovers;
 
 use super::{Run, Scenario};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 
 /// The scenarios of this module.
 pub(super) const HANDOVERS: &[Scenario] = &[
@@ -24,12 +24,12 @@ pub(super) const HANDOVERS: &[Scenario] = &[
         name: "42-planned-bird",
         description: "three graceful leader shutdowns and a drain lose no ping or new connection; established \
              connections are reset, and the drain is recorded in the node's Lease (BIRD)",
-        run: Run::Cluster(|cluster| causes::planned(cluster, Kind::Bird)),
+        run: Run::Cluster(|cluster| causes::planned(cluster, RouterKind::Bird)),
     },
     Scenario {
         name: "42-planned-frr",
         description: "as above, with FRR",
-        run: Run::Cluster(|cluster| causes::planned(cluster, Kind::Frr)),
+        run: Run::Cluster(|cluster| causes::planned(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "42-unfit",

@@ -17,7 +17,7 @@ use crate::outcome::timing;
 use crate::parts::metal::{self, Effect, Metal, TOKEN};
 use crate::parts::probe::Probe;
 use crate::parts::prometheus::wait_alert;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 use crate::{clock, lan, wait};
 
@@ -35,7 +35,7 @@ const SCRIPT: &str = r#"echo "$VIPCAST_NODE $2 $VIPCAST_VIP$bgp_peerpass $$" >>"
 const MAX_GAP: Duration = Duration::from_millis(500);
 
 /// A member in ARP mode whose hooks append to `record`. The priorities rank n1 first and n3 second.
-fn spec(site: &Site, number: u8, record: &Path) -> Spec {
+fn spec(site: &Site, number: u8, record: &Path) -> VipcastSpec {
     let command = json!(["/bin/sh", "-c", SCRIPT, "hook", record, "{{event}}"]);
     // The script records `$bgp_peerpass`, so `hook_pids` finds no line if a hook inherits the password.
     site.spec(number, &[])

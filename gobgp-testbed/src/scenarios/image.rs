@@ -12,8 +12,8 @@ use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::kubelet::Kubelet;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 
@@ -62,7 +62,7 @@ fn start_with_health_check(cluster: &Cluster, number: u8, router: &Router) -> Re
 
 /// n1 leads and hands over to n2 on SIGTERM. Neither needs a file outside its mounts.
 fn lifecycle(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (_n1_check, n1) = start_with_health_check(cluster, 1, &bird)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -79,7 +79,7 @@ fn lifecycle(cluster: &mut Cluster) -> Result<()> {
 
 /// A health check without a configured CA does not trust the API server, although the kubeconfig has the cluster's CA.
 fn https(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let local_url = format!("https://{}:6443/readyz", management_address(1));
     let spec = cluster.spec(1, &[&bird])?.flag(HEALTH_CHECK_FLAG, local_url);
     let vipcast = start(cluster, 1, spec, ServerTrust::ClusterCa)?;
@@ -94,7 +94,7 @@ fn https(cluster: &mut Cluster) -> Result<()> {
 
 /// A health check through the VIP would test the leader instead of this node, so vipcast reports it as invalid.
 fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
 
     // Simulate an address left by a former leader, so that a request to the VIP would succeed.
     cluster.site.node(1)?.ip(&format!("address add {VIP}/32 dev lo"))?;
@@ -111,7 +111,7 @@ fn name_resolves_to_vip(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Starts a static pod with the arguments of `spec`.
-fn start(cluster: &Cluster, number: u8, spec: Spec, trust: ServerTrust) -> Result<Process> {
+fn start(cluster: &Cluster, number: u8, spec: VipcastSpec, trust: ServerTrust) -> Result<Process> {
     let mut kubeconfig = fs::read_to_string(cluster.kubeconfig(number)?)?;
     if trust == ServerTrust::SkipVerification {
         let ca_line = format!("certificate-authority: {}", cluster.pki.ca.display());
@@ -123,7 +123,7 @@ fn start(cluster: &Cluster, number: u8, spec: Spec, trust: ServerTrust) -> Resul
     kubelet.start(&pod(&spec.flag("k8sConfigPath", KUBECONFIG)))
 }
 
-fn pod(spec: &Spec) -> Value {
+fn pod(spec: &VipcastSpec) -> Value {
     json!({"spec": {
         "hostNetwork": true,
         "hostAliases": [{"ip": VIP, "hostnames": [ENDPOINT]}],

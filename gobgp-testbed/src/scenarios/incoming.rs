@@ -8,13 +8,13 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 
 use super::conformance::errors::{COLLISION, REJECTED};
-use super::expect::{Watch, expect_not_logged, print_timing, wait_equal};
+use super::expect::{SessionWatch, expect_not_logged, print_timing, wait_equal};
 use super::md5_diagnosis::{Counters, counters};
 use super::{Run, Scenario, TIMEOUT};
 use crate::lab::{Net, node_address};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::scripted::{End, Event, Session};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 use crate::{clock, wait};
@@ -54,12 +54,12 @@ const VIPCAST_PORT: u16 = 1790;
 const ROUTER_PORT: u16 = 1791;
 
 /// Configures a router that actively connects to node 1.
-fn active_conf(kind: Kind) -> Conf {
+fn active_conf(kind: RouterKind) -> RouterConfig {
     let neighbors = vec![Neighbor { dial: true, ..Neighbor::new(node_address(1)) }];
-    Conf { neighbors, ..Conf::new(kind) }
+    RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
-fn with_password(kind: Kind, password: Option<&str>) -> Conf {
+fn with_password(kind: RouterKind, password: Option<&str>) -> RouterConfig {
     let mut conf = active_conf(kind);
     for neighbor in &mut conf.neighbors {
         neighbor.password = password.map(str::to_owned);
@@ -69,7 +69,7 @@ fn with_password(kind: Kind, password: Option<&str>) -> Conf {
 }
 
 /// Configures node 1 with the given routers as peers.
-fn spec(site: &Site, kinds: &[Kind], password: &str, peer_options: &str) -> Spec {
+fn spec(site: &Site, kinds: &[RouterKind], password: &str, peer_options: &str) -> VipcastSpec {
     let mut spec = site.spec(1, &[]).flag("bgpPeerOptions", peer_options);
     for kind in kinds {
         spec = spec.md5_peer(kind.address(), kind.asn(), password);
@@ -83,15 +83,15 @@ fn node_port(port: u16) -> SocketAddr {
 
 /// vipcast accepts connections from four routers, never connects itself, and refuses unknown hosts.
 fn passive(site: &mut Site) -> Result<()> {
-    let vipcast = site.vipcast(1, &spec(site, &Kind::ALL, "", "*;connect=passive"))?;
-    let sessions: Vec<Watch<'_>> =
-        Kind::ALL.into_iter().map(|kind| Watch::from_start(&vipcast, kind.address())).collect();
+    let vipcast = site.vipcast(1, &spec(site, &RouterKind::ALL, "", "*;connect=passive"))?;
+    let sessions: Vec<SessionWatch<'_>> =
+        RouterKind::ALL.into_iter().map(|kind| SessionWatch::from_start(&vipcast, kind.address())).collect();
     for session in &sessions {
         session.wait_change(&["to=Active"])?;
     }
 
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         routers.push(site.router(kind, active_conf(kind))?);
     }
 
@@ -126,7 +126,7 @@ fn expect_unknown_peer_refused(site: &mut Site, vipcast: &Process) -> Result<()>
 
 /// A second connection from an established peer receives Cease / Connection Collision Resolution, and the session stays
 /// up.
-fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[Watch<'_>]) -> Result<()> {
+fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[SessionWatch<'_>]) -> Result<()> {
     for (router, session) in routers.iter().zip(sessions) {
         let from = SocketAddr::new(router.kind().address(), 0);
         let mut second = Session::dial(router.host(), from, node_port(179))?;
@@ -138,7 +138,7 @@ fn expect_second_connection_refused(routers: &[Rc<Router>], sessions: &[Watch<'_
 }
 
 /// Restarts the router and waits for it to reconnect.
-fn restart_router(router: &Router, session: &Watch<'_>) -> Result<()> {
+fn restart_router(router: &Router, session: &SessionWatch<'_>) -> Result<()> {
     router.stop()?;
     session.wait_change(&["from=Established"])?;
     router.restart()?;
@@ -150,14 +150,14 @@ fn restart_router(router: &Router, session: &Watch<'_>) -> Result<()> {
 
 /// Only routers with the correct password connect. The others connect once their password is fixed.
 fn passwords(site: &mut Site) -> Result<()> {
-    let kinds = [Kind::Openbgpd, Kind::Frr, Kind::Bird, Kind::Gobgpd];
+    let kinds = [RouterKind::Openbgpd, RouterKind::Frr, RouterKind::Bird, RouterKind::Gobgpd];
     let vipcast = site.vipcast(1, &spec(site, &kinds, PASSWORD, "*;connect=passive"))?;
     let node = site.node(1)?.clone();
-    let session = |kind: Kind| Watch::from_start(&vipcast, kind.address());
-    let openbgpd = site.router(Kind::Openbgpd, with_password(Kind::Openbgpd, Some(PASSWORD)))?;
-    let frr = site.router(Kind::Frr, with_password(Kind::Frr, Some(WRONG_PASSWORD)))?;
-    let bird = site.router(Kind::Bird, with_password(Kind::Bird, None))?;
-    let gobgpd = site.router(Kind::Gobgpd, with_password(Kind::Gobgpd, Some(PASSWORD)))?;
+    let session = |kind: RouterKind| SessionWatch::from_start(&vipcast, kind.address());
+    let openbgpd = site.router(RouterKind::Openbgpd, with_password(RouterKind::Openbgpd, Some(PASSWORD)))?;
+    let frr = site.router(RouterKind::Frr, with_password(RouterKind::Frr, Some(WRONG_PASSWORD)))?;
+    let bird = site.router(RouterKind::Bird, with_password(RouterKind::Bird, None))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, with_password(RouterKind::Gobgpd, Some(PASSWORD)))?;
     for router in [&openbgpd, &gobgpd] {
         wait_equal(router, &[1])?;
     }
@@ -167,7 +167,7 @@ fn passwords(site: &mut Site) -> Result<()> {
         ensure!(failure > 0 && not_found > 0, "{failure} wrong signatures, {not_found} missing");
         Ok(())
     })?;
-    for kind in [Kind::Frr, Kind::Bird] {
+    for kind in [RouterKind::Frr, RouterKind::Bird] {
         session(kind).never_up()?;
     }
 
@@ -181,8 +181,8 @@ fn passwords(site: &mut Site) -> Result<()> {
 
 /// BIRD and FRR connect to vipcast, and vipcast connects to gobgpd and `OpenBGPD`, all on non-default ports.
 fn other_ports(site: &mut Site) -> Result<()> {
-    let active_kinds = [Kind::Bird, Kind::Frr];
-    let passive_kinds = [Kind::Gobgpd, Kind::Openbgpd];
+    let active_kinds = [RouterKind::Bird, RouterKind::Frr];
+    let passive_kinds = [RouterKind::Gobgpd, RouterKind::Openbgpd];
     let mut spec = spec(site, &active_kinds, "", &passive_options(&active_kinds)).flag("bgpListenPort", VIPCAST_PORT);
     let mut routers = Vec::new();
     for kind in active_kinds {
@@ -195,7 +195,7 @@ fn other_ports(site: &mut Site) -> Result<()> {
 
     for kind in passive_kinds {
         let neighbors = vec![Neighbor::new(node_address(1))];
-        routers.push(site.router(kind, Conf { neighbors, port: ROUTER_PORT, ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { neighbors, port: ROUTER_PORT, ..RouterConfig::new(kind) })?);
         spec = spec.peer_text(format!("{}:{}:::{ROUTER_PORT}", kind.address(), kind.asn()));
     }
 
@@ -204,15 +204,15 @@ fn other_ports(site: &mut Site) -> Result<()> {
         wait_equal(router, &[1])?;
     }
 
-    let from = SocketAddr::new(Kind::Bird.address(), 0);
-    let bird = site.router_host(Kind::Bird)?;
+    let from = SocketAddr::new(RouterKind::Bird.address(), 0);
+    let bird = site.router_host(RouterKind::Bird)?;
     let closed = Session::dial(&bird, from, node_port(179));
     ensure!(closed.is_err(), "port 179 has a listener");
     vipcast.alive()
 }
 
 /// Returns the peer options that set `connect=passive` for each router.
-fn passive_options(kinds: &[Kind]) -> String {
+fn passive_options(kinds: &[RouterKind]) -> String {
     let entries = kinds.iter().map(|kind| format!("{};connect=passive", kind.address()));
     entries.collect::<Vec<_>>().join(",")
 }

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::{clock, wait};
 
 /// A hold time long enough for a stale route to outlast any of these scenarios.
@@ -49,7 +49,7 @@ pub(super) fn expect_reset_by_session(line: &str) -> Result<()> {
 /// Partitions the leader from both networks. It cannot withdraw, so the stale route remains until the hold timer
 /// expires.
 pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start_without_heartbeats(cluster, &Kind::ALL, LONG_HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &RouterKind::ALL, LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
@@ -59,7 +59,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let deadline = Pair::wait_grant_deadline(cluster)?;
 
     // At its deadline, n1 resets every session, gives up the lease and unbinds the VIP.
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         let line =
             pair.n1.wait_log_since(mark, &session_reset().field("peer", format!("{}:179", kind.address())), TIMEOUT)?;
         Offset::of(log_time(&line)?, deadline).expect_within(LOG_TOLERANCE, "a connection was reset")?;
@@ -90,7 +90,7 @@ pub(super) fn cut_off(cluster: &mut Cluster) -> Result<()> {
 
 /// Partitions the leader from the API only. It withdraws its routes and keeps its sessions.
 pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &[Kind::Gobgpd, Kind::Bird], DEFAULT_HOLD)?;
+    let pair = Pair::start(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], DEFAULT_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
@@ -117,7 +117,7 @@ pub(super) fn management_cut(cluster: &mut Cluster) -> Result<()> {
 /// Partitions the leader from the API and drops traffic from the routers. They receive the withdrawal but cannot
 /// acknowledge it.
 pub(super) fn inbound_dropped(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start_without_heartbeats(cluster, &[Kind::Gobgpd, Kind::Bird], LONG_HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], LONG_HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();
@@ -155,7 +155,7 @@ pub(super) fn one_way_in(cluster: &mut Cluster) -> Result<()> {
 /// A hold timer closes the sessions, and the leader then hands over to the node that still has sessions.
 fn one_way(cluster: &mut Cluster, cut: Cut) -> Result<()> {
     const HOLD: u16 = 3;
-    let pair = Pair::start_without_heartbeats(cluster, &[Kind::Gobgpd, Kind::Bird], HOLD)?;
+    let pair = Pair::start_without_heartbeats(cluster, &[RouterKind::Gobgpd, RouterKind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
 
     let mark = pair.n1.log().mark();

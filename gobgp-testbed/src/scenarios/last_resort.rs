@@ -16,7 +16,7 @@ use crate::lab::{next_node, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::SERVICE_ADDRESS;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::SLICES;
 use crate::parts::vipcast::socket;
 use crate::site::PREFIX;
@@ -50,7 +50,7 @@ pub(super) fn wait_until_alone(started: Duration) {
 /// An unhealthy leader that has seen no other candidate would yield to a possible kube-vip. With a single API server,
 /// it keeps the VIP instead.
 fn cluster_of_one(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     for server in cluster.servers.iter_mut().skip(1) {
         server.kill();
     }
@@ -109,7 +109,7 @@ fn wait_single_api_endpoint(cluster: &Cluster) -> Result<()> {
 
 /// A drained node is a better owner than none. It hands over as soon as another node is undrained.
 fn all_drained(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         // Create the marker that `vipcast drain --persistent` leaves.

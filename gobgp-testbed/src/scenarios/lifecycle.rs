@@ -11,8 +11,8 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -24,14 +24,19 @@ struct Fixture {
     vipcasts: Vec<Rc<Process>>,
 }
 
-fn fixture(cluster: &mut Cluster, nodes: &[u8], bird: Conf) -> Result<Fixture> {
+fn fixture(cluster: &mut Cluster, nodes: &[u8], bird: RouterConfig) -> Result<Fixture> {
     fixture_with(cluster, nodes, bird, |spec| spec)
 }
 
 /// Starts the nodes in order, each with `configure` applied, and waits for their sessions.
-fn fixture_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(Spec) -> Spec) -> Result<Fixture> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, bird)?;
+fn fixture_with(
+    cluster: &mut Cluster,
+    nodes: &[u8],
+    bird: RouterConfig,
+    configure: fn(VipcastSpec) -> VipcastSpec,
+) -> Result<Fixture> {
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, bird)?;
     let mut vipcasts = Vec::new();
     for number in nodes {
         let spec = configure(cluster.spec(*number, &[&gobgpd, &bird])?);
@@ -49,7 +54,7 @@ fn fixture_with(cluster: &mut Cluster, nodes: &[u8], bird: Conf, configure: fn(S
 
 /// Of three nodes, only the leader binds and advertises the VIP, and the client reaches its API server.
 pub(super) fn main_job(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
+    let fixture = fixture(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird))?;
     let med = wait_only_route(&fixture.gobgpd, 1)?;
     ensure!(wait_only_route(&fixture.bird, 1)? == med, "BIRD and gobgpd got different MEDs");
 
@@ -83,7 +88,7 @@ fn shut_down(cluster: &Cluster, fixture: &Fixture, vipcast: &Process, node: u8) 
 
 /// Both nodes shut down, the leader first.
 pub(super) fn sigterm(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2], Conf::new(Kind::Bird))?;
+    let fixture = fixture(cluster, &[1, 2], RouterConfig::new(RouterKind::Bird))?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
     shut_down_in_turn(cluster, &fixture, first_med)
 }
@@ -105,7 +110,7 @@ fn shut_down_in_turn(cluster: &Cluster, fixture: &Fixture, first_med: u32) -> Re
 
 /// Like [`sigterm`], while BIRD sends the nodes 20,000 routes.
 pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
-    let mut conf = Conf::new(Kind::Bird);
+    let mut conf = RouterConfig::new(RouterKind::Bird);
     conf.flood = 20_000;
     let fixture = fixture(cluster, &[1, 2], conf)?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
@@ -127,7 +132,7 @@ fn wait_session_closed(router: &Router) -> Result<()> {
 
 /// After SIGKILL the kernel closes the leader's sessions, but its address stays until vipcast runs there again.
 pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1, 2, 3], Conf::new(Kind::Bird))?;
+    let fixture = fixture(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird))?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     let n1 = fixture.vipcasts.first().context("no vipcast")?;
@@ -151,7 +156,8 @@ pub(super) fn kill(cluster: &mut Cluster) -> Result<()> {
 
 /// Without heartbeats, a killed leader that is back within its lease resumes at once, in a later term.
 pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture_with(cluster, &[1, 2, 3], Conf::new(Kind::Bird), Spec::lease_timer_only)?;
+    let fixture =
+        fixture_with(cluster, &[1, 2, 3], RouterConfig::new(RouterKind::Bird), VipcastSpec::lease_timer_only)?;
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     fixture.vipcasts.first().context("no vipcast")?.kill();
@@ -174,7 +180,7 @@ pub(super) fn restart(cluster: &mut Cluster) -> Result<()> {
 
 /// A frozen router delays the graceful shutdown. A second SIGTERM exits immediately.
 pub(super) fn second_signal(cluster: &mut Cluster) -> Result<()> {
-    let fixture = fixture(cluster, &[1], Conf::new(Kind::Bird))?;
+    let fixture = fixture(cluster, &[1], RouterConfig::new(RouterKind::Bird))?;
     let vipcast = fixture.vipcasts.first().context("no vipcast")?;
 
     fixture.gobgpd.freeze()?;

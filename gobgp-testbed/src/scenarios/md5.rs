@@ -6,11 +6,11 @@ use std::rc::Rc;
 use anyhow::{Context, Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Undo, Watch, expect_not_logged, wait_equal};
+use super::expect::{NetworkChange, SessionWatch, expect_not_logged, wait_equal};
 use crate::events::field;
 use crate::lab::{node_address, node_address6};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 use crate::wait;
@@ -39,7 +39,7 @@ const UNSIGNED_RESETS: &str = " segments without a signature came from this peer
      refused: the port is closed, or a firewall rejects the connection";
 
 /// Configures a password for nodes 1 to 3 over IPv4 and for node 2 over IPv6. Node 1 has none over IPv6.
-fn conf(kind: Kind) -> Conf {
+fn conf(kind: RouterKind) -> RouterConfig {
     let neighbor =
         |password: Option<&str>, address| Neighbor { password: password.map(str::to_owned), ..Neighbor::new(address) };
     let neighbors = vec![
@@ -49,13 +49,13 @@ fn conf(kind: Kind) -> Conf {
         neighbor(None, node_address6(1)),
         neighbor(Some(PASSWORD), node_address6(2)),
     ];
-    Conf { neighbors, ..Conf::new(kind) }
+    RouterConfig { neighbors, ..RouterConfig::new(kind) }
 }
 
 /// Configures all four routers as peers, with `v4` and `v6` as the passwords for each family.
-fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> Spec {
+fn spec(site: &Site, number: u8, v4: &str, v6: Option<&str>) -> VipcastSpec {
     let mut spec = site.spec(number, &[]);
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         spec = spec.md5_peer(kind.address(), kind.asn(), v4);
         if let Some(password) = v6 {
             spec = spec.md5_peer(kind.address6(), kind.asn(), password);
@@ -74,7 +74,7 @@ fn start(site: &mut Site, number: u8, v4: &str, v6: Option<&str>) -> Result<Rc<P
 /// the right one over IPv6. n3 has none.
 pub(super) fn passwords(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         routers.push(site.router(kind, conf(kind))?);
     }
 
@@ -86,11 +86,11 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
         router.wait_established(node_address6(2), TIMEOUT)?;
     }
 
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         // Each kind of misconfiguration has its own diagnosis.
-        let local_only = Watch::from_start(&n1, kind.address6());
-        let mismatch = Watch::from_start(&n2, kind.address());
-        let router_only = Watch::from_start(&n3, kind.address());
+        let local_only = SessionWatch::from_start(&n1, kind.address6());
+        let mismatch = SessionWatch::from_start(&n2, kind.address());
+        let router_only = SessionWatch::from_start(&n3, kind.address());
         expect_reason("set only in vipcast", kind, &local_only, PEER_HAS_NO_PASSWORD)?;
         expect_reason("mismatch", kind, &mismatch, PASSWORD_MISMATCH)?;
         expect_reason("set only on the router", kind, &router_only, NO_LOCAL_PASSWORD)?;
@@ -101,16 +101,16 @@ pub(super) fn passwords(site: &mut Site) -> Result<()> {
     }
 
     // None of the misconfigured sessions was ever up.
-    for kind in Kind::ALL {
-        Watch::from_start(&n1, kind.address6()).never_up()?;
-        Watch::from_start(&n2, kind.address()).never_up()?;
-        Watch::from_start(&n3, kind.address()).never_up()?;
+    for kind in RouterKind::ALL {
+        SessionWatch::from_start(&n1, kind.address6()).never_up()?;
+        SessionWatch::from_start(&n2, kind.address()).never_up()?;
+        SessionWatch::from_start(&n3, kind.address()).never_up()?;
     }
 
     expect_passwords_not_logged(&[&n1, &n2, &n3])
 }
 
-fn expect_reason(case: &str, kind: Kind, session: &Watch<'_>, expected: &str) -> Result<()> {
+fn expect_reason(case: &str, kind: RouterKind, session: &SessionWatch<'_>, expected: &str) -> Result<()> {
     let reason = session.wait_failure()?;
     ensure!(reason == expected, "password {case}, {kind}: {reason:?}");
     Ok(())
@@ -135,7 +135,7 @@ fn expect_passwords_not_logged(vipcasts: &[&Process]) -> Result<()> {
 
 /// The log reports a firewall's unsigned resets. Linux does not answer a signed SYN to a closed port.
 pub(super) fn closed_port(site: &mut Site) -> Result<()> {
-    let kinds = [Kind::Gobgpd, Kind::Bird];
+    let kinds = [RouterKind::Gobgpd, RouterKind::Bird];
     let mut spec = site.spec(1, &[]);
     for kind in kinds {
         site.router_host(kind)?;
@@ -144,15 +144,15 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
 
     let vipcast = site.vipcast(1, &spec)?;
     for kind in kinds {
-        expect_reason("with a closed port", kind, &Watch::from_start(&vipcast, kind.address()), PORT_CLOSED)?;
+        expect_reason("with a closed port", kind, &SessionWatch::from_start(&vipcast, kind.address()), PORT_CLOSED)?;
     }
 
-    expect_unsigned_resets_reported(site, &vipcast, Kind::Gobgpd)?;
+    expect_unsigned_resets_reported(site, &vipcast, RouterKind::Gobgpd)?;
 
     // Once the routers start, the sessions come up with the password.
     let neighbors = vec![Neighbor { password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(1)) }];
     for kind in kinds {
-        let router = site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
+        let router = site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
         router.wait_established(node_address(1), TIMEOUT)?;
     }
 
@@ -160,11 +160,11 @@ pub(super) fn closed_port(site: &mut Site) -> Result<()> {
 }
 
 /// While a firewall on the router's host resets connections, the log gives the number of unsigned segments.
-fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: Kind) -> Result<()> {
-    let session = Watch::new(vipcast, kind.address());
+fn expect_unsigned_resets_reported(site: &mut Site, vipcast: &Process, kind: RouterKind) -> Result<()> {
+    let session = SessionWatch::new(vipcast, kind.address());
     let reject = "chain input { type filter hook input priority 0; tcp dport 179 reject with tcp reset; }";
     let host = site.router_host(kind)?;
-    let _firewall = Undo::table(&host, reject)?;
+    let _firewall = NetworkChange::table(&host, reject)?;
 
     wait::until("the log to report unsigned resets", TIMEOUT, || {
         let logged = session.changes().iter().find_map(|line| diagnosis(line)).context("nothing was logged")?;

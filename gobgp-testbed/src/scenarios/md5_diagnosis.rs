@@ -5,17 +5,17 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 
-use super::expect::{Undo, Watch};
+use super::expect::{NetworkChange, SessionWatch};
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::Site;
 
 const PASSWORD: &str = "correct-horse";
 const WRONG_PASSWORD: &str = "battery-staple";
 /// Every case runs against both routers and expects the same diagnosis.
-const ROUTERS: [Kind; 2] = [Kind::Bird, Kind::Frr];
+const ROUTERS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
 /// A host number that no host has.
 const UNUSED_HOST: u8 = 250;
 /// Host number of the first case. Later cases use consecutive numbers.
@@ -171,9 +171,9 @@ pub(super) fn md5(site: &mut Site) -> Result<()> {
 
     let mut undo = Vec::new();
     for kind in ROUTERS {
-        site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
+        site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
         let chain = format!("chain input {{ type filter hook input priority 0; {} }}", firewall_rules.join(" "));
-        undo.push(Undo::table(&site.router_host(kind)?, &chain)?);
+        undo.push(NetworkChange::table(&site.router_host(kind)?, &chain)?);
     }
 
     let mut trials = Vec::new();
@@ -236,10 +236,10 @@ fn check_routers(trial: &Trial<'_>, port: u16) -> Result<()> {
 }
 
 fn wait_diagnosis(vipcast: &Process, peer: IpAddr, port: u16) -> Result<String> {
-    Watch::from_start(vipcast, peer).on_port(port).wait_failure()
+    SessionWatch::from_start(vipcast, peer).on_port(port).wait_failure()
 }
 
-fn expect_message(case: &Case, kind: Kind, diagnosis: &str) -> Result<()> {
+fn expect_message(case: &Case, kind: RouterKind, diagnosis: &str) -> Result<()> {
     let message = without_numbers(diagnosis);
     ensure!(message == case.message, "{}, {kind}: {message:?} instead of {:?}", case.name, case.message);
     Ok(())

@@ -6,7 +6,7 @@ mod faults;
 
 use super::{Run, Scenario};
 use crate::parts::metal::{Metal, PROJECT, TOKEN};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 
 /// Scenarios against the mock Equinix Metal API.
 pub(super) const METAL: &[Scenario] = &[
@@ -40,8 +40,8 @@ const WRONG_TOKEN: &str = "battery-staple-token";
 const RESERVATION_LENGTH: u8 = 32;
 
 /// Replaces the BGP flags of `spec` with those for discovery through the Metal API.
-fn with_metal_api(spec: Spec, metal: &Metal) -> Spec {
-    let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), Spec::without);
+fn with_metal_api(spec: VipcastSpec, metal: &Metal) -> VipcastSpec {
+    let spec = ["localAS", "bgpRouterID"].into_iter().fold(spec.without_peers(), VipcastSpec::without);
     spec.switch("metal")
         .flag("metalAPI", metal.url())
         .flag("metalCA", metal.ca.display())

@@ -18,7 +18,7 @@ use crate::lan::{self, AddressMonitor};
 use crate::outcome::timing;
 use crate::parts::kubevip;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::paths::cached;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -108,7 +108,7 @@ fn start_vipcast_bgp(cluster: &mut Cluster, number: u8, bird: &Router) -> Result
 }
 
 fn rolling(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let client = cluster.site.lab.client.clone();
     roll(cluster, &client, VIP.into(), Mode::Bgp { bird: &bird })
 }

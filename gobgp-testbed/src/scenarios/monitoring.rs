@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::prometheus::Prometheus;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::EVENTS;
 use crate::process::Process;
 use crate::site::PREFIX;
@@ -75,7 +75,7 @@ struct Fixture {
 impl Fixture {
     /// Starts a router, three nodes with n1 as the leader, and a Prometheus that scrapes them.
     fn new(cluster: &mut Cluster) -> Result<Self> {
-        let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+        let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         let monitor = cluster.site.host("monitor", 71)?;
         let nodes: Vec<IpAddr> = (1..=3).map(node_address).collect();
         let prometheus = Prometheus::start(&monitor, &nodes)?;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::expect::{PREFIX6, Undo, Watch, external, wait_paths};
+use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Family, Kind, Neighbor, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Family, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -59,13 +59,13 @@ pub(super) const NEXT_HOPS: &[Scenario] = &[
 const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 111);
 
 /// Both VIPs, with all four routers as peers over IPv4.
-fn spec(site: &Site, number: u8) -> Spec {
+fn spec(site: &Site, number: u8) -> VipcastSpec {
     let spec = site.spec(number, &[]).flag("address", format!("{VIP},{VIP6}"));
-    Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), kind.asn()))
+    RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), kind.asn()))
 }
 
-fn path_via(prefix: &str, next_hop: impl Into<IpAddr>) -> Path {
-    Path { prefix: prefix.to_owned(), ..external(next_hop.into(), None) }
+fn path_via(prefix: &str, next_hop: impl Into<IpAddr>) -> BgpPath {
+    BgpPath { prefix: prefix.to_owned(), ..external(next_hop.into(), None) }
 }
 
 /// The next hops that a router must see.
@@ -87,9 +87,9 @@ impl NextHops {
 }
 
 /// Starts a router that peers with node 1 and enables only these address families.
-fn router_with(site: &mut Site, kind: Kind, families: &[Family]) -> Result<Rc<Router>> {
+fn router_with(site: &mut Site, kind: RouterKind, families: &[Family]) -> Result<Rc<Router>> {
     let neighbors = vec![Neighbor { families: families.to_vec(), ..Neighbor::new(node_address(1)) }];
-    site.router(kind, Conf { neighbors, ..Conf::new(kind) })
+    site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })
 }
 
 /// A peer's entry in `--bgpPeerOptions`.
@@ -99,10 +99,10 @@ fn peer_option(router: &Router, option: &str) -> String {
 
 /// Each peer has a different setting: `self`, a fixed IPv4 next hop, a fixed IPv6 next hop, or both.
 fn fixed(site: &mut Site) -> Result<()> {
-    let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
-    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, Kind::Frr, &Family::BOTH)?;
-    let openbgpd = router_with(site, Kind::Openbgpd, &Family::BOTH)?;
+    let gobgpd = router_with(site, RouterKind::Gobgpd, &Family::BOTH)?;
+    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, RouterKind::Frr, &Family::BOTH)?;
+    let openbgpd = router_with(site, RouterKind::Openbgpd, &Family::BOTH)?;
 
     // A next hop may be any host of the network (RFC 4271 §5.1.3).
     let own = NextHops::of_node(1);
@@ -126,12 +126,12 @@ fn fixed(site: &mut Site) -> Result<()> {
 fn mpbgp(site: &mut Site) -> Result<()> {
     let node = site.node(1)?.clone();
     let device = Net::Data.device();
-    let _secondary = Undo::address(&node, &format!("{SECONDARY}/24"), device)?;
+    let _secondary = NetworkChange::address(&node, &format!("{SECONDARY}/24"), device)?;
 
     let neighbors = vec![Neighbor::new(node_address(1)), Neighbor::new(SECONDARY.into())];
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
+    for kind in RouterKind::ALL {
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let fixed = spec(site, 1).env("mpbgp_nexthop", "fixed").env("mpbgp_ipv6", node_address6(2));
@@ -160,28 +160,31 @@ fn renumbered(site: &mut Site) -> Result<()> {
     let device = Net::Data.device();
 
     // Add a /128 as keepalived would. The kernel lists the newest address first.
-    let _floating = Undo::address(&node, "fd77::99/128", device)?;
+    let _floating = NetworkChange::address(&node, "fd77::99/128", device)?;
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(site.router(kind, Conf::new(kind))?);
+    for kind in RouterKind::ALL {
+        routers.push(site.router(kind, RouterConfig::new(kind))?);
     }
 
     let vipcast = site.vipcast(1, &spec(site, 1))?;
     wait_next_hops(&routers, node_address6(1))?;
-    let sessions: Vec<Watch<'_>> = Kind::ALL.into_iter().map(|kind| Watch::new(&vipcast, kind.address())).collect();
+    let sessions: Vec<SessionWatch<'_>> =
+        RouterKind::ALL.into_iter().map(|kind| SessionWatch::new(&vipcast, kind.address())).collect();
 
     // Replace the node's IPv6 address.
     let old_address = format!("{}/64 dev {device}", node_address6(1));
     let new_address = format!("fd77::111/64 dev {device}");
-    let new = Undo::ip(&node, &format!("address add {new_address} nodad"), &format!("address del {new_address}"))?;
-    let removed = Undo::ip(&node, &format!("address del {old_address}"), &format!("address add {old_address} nodad"))?;
+    let new =
+        NetworkChange::ip(&node, &format!("address add {new_address} nodad"), &format!("address del {new_address}"))?;
+    let removed =
+        NetworkChange::ip(&node, &format!("address del {old_address}"), &format!("address add {old_address} nodad"))?;
     wait_next_hops(&routers, "fd77::111".parse()?)?;
 
     // Change it back.
     drop(removed);
     drop(new);
     wait_next_hops(&routers, node_address6(1))?;
-    sessions.iter().try_for_each(Watch::expect_unchanged)
+    sessions.iter().try_for_each(SessionWatch::expect_unchanged)
 }
 
 /// Waits until all routers have both routes of n1, the IPv6 route with this next hop.
@@ -195,10 +198,10 @@ fn wait_next_hops(routers: &[Rc<Router>], next_hop6: IpAddr) -> Result<()> {
 
 /// Limits each session to one family, either in vipcast or in the router.
 fn one_family(site: &mut Site) -> Result<()> {
-    let gobgpd = router_with(site, Kind::Gobgpd, &Family::BOTH)?;
-    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, Kind::Frr, &[Family::V4])?;
-    let openbgpd = router_with(site, Kind::Openbgpd, &[Family::V6])?;
+    let gobgpd = router_with(site, RouterKind::Gobgpd, &Family::BOTH)?;
+    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, RouterKind::Frr, &[Family::V4])?;
+    let openbgpd = router_with(site, RouterKind::Openbgpd, &[Family::V6])?;
 
     let options = [
         peer_option(&gobgpd, "families=ipv4"),
@@ -234,9 +237,9 @@ fn expect_only_family(vipcast: &Process, router: &Router, carried: Family) -> Re
 
 /// A router that lacks a required family receives a NOTIFICATION that names it (RFC 5492 §5). Others are accepted.
 fn required_families(site: &mut Site) -> Result<()> {
-    let bird = router_with(site, Kind::Bird, &Family::BOTH)?;
-    let frr = router_with(site, Kind::Frr, &[Family::V4])?;
-    let openbgpd = router_with(site, Kind::Openbgpd, &[Family::V6])?;
+    let bird = router_with(site, RouterKind::Bird, &Family::BOTH)?;
+    let frr = router_with(site, RouterKind::Frr, &[Family::V4])?;
+    let openbgpd = router_with(site, RouterKind::Openbgpd, &[Family::V6])?;
 
     let options = [&bird, &frr, &openbgpd].map(|router| peer_option(router, "require-families"));
     let spec = spec(site, 1).flag("bgpPeerOptions", options.join(","));
@@ -249,7 +252,7 @@ fn required_families(site: &mut Site) -> Result<()> {
 
 /// vipcast refuses the session with NOTIFICATION 2/7, and the router logs `line`.
 fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> {
-    let session = Watch::from_start(vipcast, router.kind().address());
+    let session = SessionWatch::from_start(vipcast, router.kind().address());
     let reason = session.wait_failure()?;
     ensure!(
         reason.starts_with("sent NOTIFICATION: OPEN Message Error/Unsupported Capability (2/7)"),
@@ -261,16 +264,17 @@ fn expect_refused(vipcast: &Process, router: &Router, line: &str) -> Result<()> 
 
 /// Over IPv6-only sessions, the IPv4 VIP has an IPv6 next hop if the router supports it, and traffic reaches the node.
 fn ipv4_with_ipv6_next_hop(site: &mut Site) -> Result<()> {
-    let extended = |kind| kind != Kind::Openbgpd;
+    let extended = |kind| kind != RouterKind::Openbgpd;
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         let neighbor = Neighbor { extended_next_hop: extended(kind), ..Neighbor::new(node_address6(1)) };
-        routers.push(site.router(kind, Conf { neighbors: vec![neighbor], ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { neighbors: vec![neighbor], ..RouterConfig::new(kind) })?);
     }
 
-    let options: Vec<String> = Kind::ALL.iter().map(|kind| format!("{};extended-next-hop", kind.address6())).collect();
+    let options: Vec<String> =
+        RouterKind::ALL.iter().map(|kind| format!("{};extended-next-hop", kind.address6())).collect();
     let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).flag("bgpPeerOptions", options.join(","));
-    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address6(), kind.asn()));
+    let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address6(), kind.asn()));
     let vipcast = site.vipcast(1, &spec)?;
 
     for router in &routers {

@@ -12,8 +12,8 @@ use crate::host::Host;
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
 use crate::parts::outages::{self, Outages};
-use crate::parts::router::Kind;
-use crate::parts::vipcast::Spec;
+use crate::parts::router::RouterKind;
+use crate::parts::vipcast::VipcastSpec;
 use crate::{clock, wait};
 
 pub(super) const NODE_FAILURE: &[Scenario] = &[
@@ -31,7 +31,7 @@ pub(super) const NODE_FAILURE: &[Scenario] = &[
     },
 ];
 
-const ROUTERS: [Kind; 3] = [Kind::Gobgpd, Kind::Bird, Kind::Frr];
+const ROUTERS: [RouterKind; 3] = [RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr];
 
 /// The row for both failures in the outage table of `vipcast check`.
 const NODE_FAILURE_ROW: &str = "node isolated or powered off";
@@ -94,7 +94,7 @@ fn node_frozen(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Returns all outage predictions of `vipcast check` for `spec`.
-pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
+pub(super) fn outages(node: &Host, spec: &VipcastSpec) -> Result<Outages> {
     let process = spec.clone().check().switch("offline").start_as("check", node)?;
     let status = process.wait_exit(TIMEOUT)?;
     let output = process.output();
@@ -103,7 +103,7 @@ pub(super) fn outages(node: &Host, spec: &Spec) -> Result<Outages> {
 }
 
 /// Returns the predicted outage for one kind of failure.
-fn estimate(node: &Host, spec: &Spec, failure: &str) -> Result<Duration> {
+fn estimate(node: &Host, spec: &VipcastSpec, failure: &str) -> Result<Duration> {
     let outages = outages(node, spec)?;
     let predicted = outages.get(failure).with_context(|| format!("no {failure:?} in {outages:?}"))?;
     predicted.with_context(|| format!("{failure:?} is unbounded"))

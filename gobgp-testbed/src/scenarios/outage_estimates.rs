@@ -10,8 +10,8 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP};
-use crate::parts::router::Kind;
-use crate::parts::vipcast::Spec;
+use crate::parts::router::RouterKind;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 
 pub(super) const OUTAGE_ESTIMATES: &[Scenario] = &[
@@ -33,7 +33,7 @@ const HOLD: u16 = 12;
 
 /// A command line and the expected result of `vipcast check`.
 struct Case {
-    spec: Spec,
+    spec: VipcastSpec,
     /// 0 if all is well, 1 for errors, and 2 for warnings only.
     exit_code: i32,
     /// Must appear in the output.
@@ -91,8 +91,8 @@ fn check(site: &mut Site) -> Result<()> {
 }
 
 /// An offline check of a valid configuration.
-fn valid() -> Spec {
-    Spec::manager()
+fn valid() -> VipcastSpec {
+    VipcastSpec::manager()
         .switch("bgp")
         .switch("controlplane")
         .switch("leaderElection")
@@ -106,7 +106,7 @@ fn valid() -> Spec {
 
 /// Partitions a leader from the API, then kills the leader of a fresh pair. Neither outage may exceed its prediction.
 fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
-    let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
+    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
     let node = cluster.site.node(1)?.clone();
     let outages = outages(&node, &pair::node_spec(cluster, 1, &pair.routers, HOLD)?)?;
     let predicted = |failure: &str| -> Result<Duration> {
@@ -122,7 +122,7 @@ fn estimates_hold(cluster: &mut Cluster) -> Result<()> {
     // The leader is killed.
     drop(pair);
     cluster.reset()?;
-    let pair = Pair::start(cluster, &[Kind::Bird], HOLD)?;
+    let pair = Pair::start(cluster, &[RouterKind::Bird], HOLD)?;
     let killed = clock::now();
     pair.n1.kill();
     let takeover = pair.wait_takeover(cluster)?;

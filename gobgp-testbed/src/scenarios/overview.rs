@@ -10,13 +10,13 @@ use std::process::Output;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::expect::{MAIN_SLICE, STATUS_PORT, Undo, management_address, print_timing};
+use super::expect::{MAIN_SLICE, NetworkChange, STATUS_PORT, management_address, print_timing};
 use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::VIP;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::{clock, paths, wait};
 
@@ -90,7 +90,7 @@ impl Workstation {
 
 /// Three nodes serve the control-plane VIP, a Service from a pool, and a Service without endpoints.
 fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
     let workstation = Workstation::new(cluster)?;
     api.grant_events()?;
@@ -222,8 +222,10 @@ fn expect_proxy_fallback(cluster: &Cluster, workstation: &Workstation) -> Result
     let api = cluster.api(1)?;
     let address = management_address(1);
     let rule = format!("ip daddr {address} tcp dport {STATUS_PORT} drop");
-    let _filter =
-        Undo::table(&workstation.host, &format!("chain output {{ type filter hook output priority 0; {rule}; }}"))?;
+    let _filter = NetworkChange::table(
+        &workstation.host,
+        &format!("chain output {{ type filter hook output priority 0; {rule}; }}"),
+    )?;
     let expected = [
         ("/leases/0/holder", json!("n1")),
         ("/nodes/0/reachable", json!(false)),

@@ -19,8 +19,8 @@ use crate::heartbeats::{self, Role};
 use crate::lab::node_address;
 use crate::parts::api::Lease;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -75,15 +75,15 @@ pub(super) struct ExpectedRoute {
 }
 
 impl ExpectedRoute {
-    fn to_path(self) -> Path {
-        Path { best: self.is_best, ..external(node_address(self.node), Some(self.med)) }
+    fn to_path(self) -> BgpPath {
+        BgpPath { best: self.is_best, ..external(node_address(self.node), Some(self.med)) }
     }
 }
 
 impl Pair {
     /// Starts both nodes with this hold time, in seconds, on all sessions. Returns when every router has only n1's
     /// route and n2 is ready for an early takeover.
-    pub(super) fn start(cluster: &mut Cluster, kinds: &[Kind], hold_time: u16) -> Result<Self> {
+    pub(super) fn start(cluster: &mut Cluster, kinds: &[RouterKind], hold_time: u16) -> Result<Self> {
         let pair = Self::start_with(cluster, kinds, hold_time, |spec| spec)?;
         let successor_count = 1;
         heartbeats::wait_ready(&pair.n1, Role::Leader, successor_count, TIMEOUT)?;
@@ -91,14 +91,23 @@ impl Pair {
     }
 
     /// Like [`Self::start`], without heartbeats, for scenarios that test the lease deadline or the hold timer.
-    pub(super) fn start_without_heartbeats(cluster: &mut Cluster, kinds: &[Kind], hold_time: u16) -> Result<Self> {
-        Self::start_with(cluster, kinds, hold_time, Spec::lease_timer_only)
+    pub(super) fn start_without_heartbeats(
+        cluster: &mut Cluster,
+        kinds: &[RouterKind],
+        hold_time: u16,
+    ) -> Result<Self> {
+        Self::start_with(cluster, kinds, hold_time, VipcastSpec::lease_timer_only)
     }
 
-    fn start_with(cluster: &mut Cluster, kinds: &[Kind], hold_time: u16, configure: fn(Spec) -> Spec) -> Result<Self> {
+    fn start_with(
+        cluster: &mut Cluster,
+        kinds: &[RouterKind],
+        hold_time: u16,
+        configure: fn(VipcastSpec) -> VipcastSpec,
+    ) -> Result<Self> {
         let mut routers = Vec::new();
         for &kind in kinds {
-            routers.push(cluster.site.router(kind, Conf { hold: hold_time, ..Conf::new(kind) })?);
+            routers.push(cluster.site.router(kind, RouterConfig { hold: hold_time, ..RouterConfig::new(kind) })?);
         }
 
         // n2 starts later, so that n1 is the leader.
@@ -133,7 +142,7 @@ impl Pair {
 
     /// Waits until each router has these routes and no others.
     pub(super) fn wait_tables(&self, routes: &[ExpectedRoute]) -> Result<()> {
-        let paths: Vec<Path> = routes.iter().copied().map(ExpectedRoute::to_path).collect();
+        let paths: Vec<BgpPath> = routes.iter().copied().map(ExpectedRoute::to_path).collect();
         self.routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &paths))
     }
 
@@ -202,7 +211,7 @@ impl Pair {
 }
 
 /// Configures a node with these routers and this hold time. The keepalive interval is the usual third of it.
-pub(super) fn node_spec(cluster: &Cluster, number: u8, routers: &[Rc<Router>], hold_time: u16) -> Result<Spec> {
+pub(super) fn node_spec(cluster: &Cluster, number: u8, routers: &[Rc<Router>], hold_time: u16) -> Result<VipcastSpec> {
     let routers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     Ok(cluster.spec(number, &routers)?.flag("bgpHoldTimer", hold_time).flag("bgpKeepAliveInterval", hold_time / 3))
 }

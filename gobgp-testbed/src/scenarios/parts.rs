@@ -11,7 +11,7 @@ use super::expect::{PREFIX6, external, wait_first_reply};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Path};
+use crate::parts::router::{BgpPath, Neighbor, RouterConfig, RouterKind};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -23,22 +23,23 @@ const MED: u32 = 7;
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(cluster.site.router(kind, Conf::new(kind))?);
+    for kind in RouterKind::ALL {
+        routers.push(cluster.site.router(kind, RouterConfig::new(kind))?);
     }
 
     // gobgpd on n1 takes the place of vipcast.
-    let active_neighbor = |kind: Kind| Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) };
-    let neighbors = Kind::ALL.into_iter().map(active_neighbor).collect();
+    let active_neighbor = |kind: RouterKind| Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) };
+    let neighbors = RouterKind::ALL.into_iter().map(active_neighbor).collect();
     let node = cluster.site.node(1)?.clone();
-    let conf = Conf { asn: NODE_AS, router_id: node_ipv4(1), neighbors, ..Conf::new(Kind::Gobgpd) };
-    let speaker = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
+    let conf =
+        RouterConfig { asn: NODE_AS, router_id: node_ipv4(1), neighbors, ..RouterConfig::new(RouterKind::Gobgpd) };
+    let speaker = cluster.site.router_on(&node, RouterKind::Gobgpd, conf)?;
     speaker.originate(PREFIX, node_address(1), MED)?;
     speaker.originate(PREFIX6, node_address6(1), MED)?;
     for router in &routers {
         router.wait_best(PREFIX, node_address(1), CONNECT_TIMEOUT)?;
         let local_pref = if router.kind().shows_local_pref() { Some(100) } else { None };
-        let expected = Path { local_pref, ..external(node_address(1), Some(MED)) };
+        let expected = BgpPath { local_pref, ..external(node_address(1), Some(MED)) };
         let paths = router.paths(PREFIX)?;
         ensure!(paths == [expected], "{} has {paths:?}", router.kind());
         router.wait_best(PREFIX6, node_address6(1), TIMEOUT)?;
@@ -59,7 +60,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 /// The client reaches the VIP through BIRD and FRR, loses it during a partition and reaches it again afterwards.
 fn expect_client_connectivity(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         cluster.site.lab.client_via(kind.number())?;
         let responder =
             wait::until(&format!("HTTPS to the VIP by {kind}"), TIMEOUT, || cluster.https(IpAddr::V4(VIP)))?;

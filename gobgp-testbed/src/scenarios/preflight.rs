@@ -16,8 +16,8 @@ use super::services::pool::{POOL, make_pool};
 use super::{Run, Scenario};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, node_address, node_ipv4};
-use crate::parts::router::{Conf, Kind, Neighbor};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 use crate::site::Site;
 
@@ -94,7 +94,7 @@ fn all_good() -> BTreeMap<&'static str, Verdict> {
 
 /// All checks pass, without writing a Lease or establishing a session.
 fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let socket = cluster.site.node(1)?.file("nobody.sock");
     let spec = cluster.spec(1, &[&gobgpd])?.flag("controlSocket", socket.display());
     let findings = inspect(cluster.site.node(1)?, &spec)?;
@@ -122,7 +122,7 @@ fn valid_configuration(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Repeats the check with Services, before and after their pool's ConfigMap is created.
-fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
+fn with_pool(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
     let api = cluster.api(1)?;
     let spec = spec.switch("services").flag("servicesPool", "kubevip");
     api.grant_events()?;
@@ -134,7 +134,7 @@ fn with_pool(cluster: &Cluster, spec: Spec) -> Result<()> {
 }
 
 /// Checks the pool's verdict and the exit code. All other checks must pass.
-fn expect_pool_verdict(cluster: &Cluster, spec: &Spec, verdict: Verdict, code: i32) -> Result<()> {
+fn expect_pool_verdict(cluster: &Cluster, spec: &VipcastSpec, verdict: Verdict, code: i32) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, spec)?;
     let mut expected = all_good();
     expected.extend([("lease kube-system/plndr-svcs-lock", Verdict::Good), ("pool kube-system/kubevip", verdict)]);
@@ -154,7 +154,7 @@ const NO_ELECTION: &str = "cannot get/list/watch/create/update leases in kube-sy
 
 /// An account without permissions, a VIP in a local subnet and three unusable peers each get their own finding.
 fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let user = cluster.pki.client("nobody", None)?;
     let file = cluster.site.node(1)?.file("nobody.conf");
     cluster.pki.kubeconfig(&file, &format!("https://{}:6443", management_address(1)), &user)?;
@@ -197,7 +197,7 @@ fn invalid_configuration(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Repeats the check with the same account, for Services with a pool.
-fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
+fn without_permissions(cluster: &Cluster, spec: VipcastSpec) -> Result<()> {
     let findings = inspect(cluster.site.node(1)?, &spec.switch("services").flag("servicesPool", "kubevip"))?;
     let missing_permissions = format!(
         "cannot get/list/watch services: Services are not reconciled; cannot update services: Services get no \
@@ -212,16 +212,16 @@ fn without_permissions(cluster: &Cluster, spec: Spec) -> Result<()> {
 /// n1 is configured correctly, n2 expects the wrong AS, and no router has n3 as a neighbor.
 fn routers(site: &mut Site) -> Result<()> {
     let neighbors = [1, 2].map(|number| Neighbor::new(node_address(number))).to_vec();
-    for kind in Kind::ALL {
-        site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?;
+    for kind in RouterKind::ALL {
+        site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?;
     }
 
     for number in 1..=3 {
-        let asn = |kind: Kind| if number == 2 { kind.asn() + 1 } else { kind.asn() };
+        let asn = |kind: RouterKind| if number == 2 { kind.asn() + 1 } else { kind.asn() };
         let spec = site.spec(number, &[]);
-        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), asn(kind)));
+        let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), asn(kind)));
         let findings = inspect(site.node(number)?, &spec)?;
-        for kind in Kind::ALL {
+        for kind in RouterKind::ALL {
             let (verdict, text) = match number {
                 1 => (Verdict::Good, format!("is reachable from {}, and is in AS {}", node_address(1), kind.asn())),
                 2 => (Verdict::Wrong, format!("is in AS {}, not {}", kind.asn(), asn(kind))),
@@ -236,15 +236,20 @@ fn routers(site: &mut Site) -> Result<()> {
 /// gobgpd on the node has a session with the router. A probe from the same address could disturb it, so `check` sends
 /// none.
 fn other_speaker(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
-    let neighbor = Neighbor { asn: Kind::Bird.asn(), dial: true, ..Neighbor::new(Kind::Bird.address()) };
-    let conf = Conf { asn: NODE_AS, router_id: node_ipv4(1), neighbors: vec![neighbor], ..Conf::new(Kind::Gobgpd) };
-    let other = cluster.site.router_on(&node, Kind::Gobgpd, conf)?;
+    let neighbor = Neighbor { asn: RouterKind::Bird.asn(), dial: true, ..Neighbor::new(RouterKind::Bird.address()) };
+    let conf = RouterConfig {
+        asn: NODE_AS,
+        router_id: node_ipv4(1),
+        neighbors: vec![neighbor],
+        ..RouterConfig::new(RouterKind::Gobgpd)
+    };
+    let other = cluster.site.router_on(&node, RouterKind::Gobgpd, conf)?;
     bird.wait_established(node_address(1), CONNECT_TIMEOUT)?;
 
     let findings = inspect(cluster.site.node(1)?, &cluster.spec(1, &[&bird])?)?;
-    let check = format!("peer {}:179", Kind::Bird.address());
+    let check = format!("peer {}:179", RouterKind::Bird.address());
     expect_finding(&findings, &check, Verdict::Wrong, "already has a session with gobgpd on this host; not probed")?;
     expect_exit_code(&findings, EXIT_ERRORS)?;
     ensure!(bird.session(node_address(1))?.established, "the session was disturbed");

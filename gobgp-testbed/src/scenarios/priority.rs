@@ -16,8 +16,8 @@ use crate::nodes::{Fault, Nodes};
 use crate::outcome::timing;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::{clock, wait};
 
 pub(super) const PRIORITY: Scenario = Scenario {
@@ -34,7 +34,7 @@ const MAX_GAP: Duration = Duration::from_millis(500);
 
 /// n1 has the highest priority and n3 the next. n1 joins last, fails its health check, recovers, and is finally killed.
 fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let health = Healthz::start(cluster.site.node(1)?, Response::Healthy)?;
     let mut nodes = Nodes::default();
 
@@ -105,7 +105,7 @@ fn expect_failover_by_priority(cluster: &Cluster, nodes: &Nodes) -> Result<()> {
     })
 }
 
-fn spec(cluster: &Cluster, router: &Router, number: u8) -> Result<Spec> {
+fn spec(cluster: &Cluster, router: &Router, number: u8) -> Result<VipcastSpec> {
     Ok(cluster.spec(number, &[router])?.flag("nodePriority", "n1=200,n3=150"))
 }
 

@@ -15,7 +15,7 @@ use crate::host::{Host, capture};
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6, node_ipv4};
 use crate::parts::api::Api;
 use crate::parts::readme::repository_file;
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::paths;
 use crate::site::{PREFIX, Site};
 
@@ -61,7 +61,7 @@ fn static_pod(cluster: &mut Cluster) -> Result<()> {
     dry_run(&api, &k3s_manifest(&cluster.site.lab.ops)?).context("docs/examples/k3s.sh")?;
     let pod = pods.first().context("README.md has no command that prints a static pod for BGP")?;
 
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let _pods = (1..=3).map(|number| kubelet(cluster, number)?.start(pod)).collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;
     gobgpd.wait_best(PREFIX, node_address(leader), TIMEOUT)?;
@@ -92,8 +92,12 @@ fn k3s_manifest(host: &Host) -> Result<String> {
 }
 
 /// The routers that docs/routers.md lists as tested, by the prefix of their section titles.
-const ROUTERS: [(&str, Kind); 4] =
-    [("FRR", Kind::Frr), ("BIRD 2", Kind::Bird), ("OpenBGPD", Kind::Openbgpd), ("GoBGP", Kind::Gobgpd)];
+const ROUTERS: [(&str, RouterKind); 4] = [
+    ("FRR", RouterKind::Frr),
+    ("BIRD 2", RouterKind::Bird),
+    ("OpenBGPD", RouterKind::Openbgpd),
+    ("GoBGP", RouterKind::Gobgpd),
+];
 /// The AS of every router in docs/routers.md.
 const ROUTERS_AS: u32 = 65001;
 /// Addresses that the documented filters must reject, each with its prefix.
@@ -108,7 +112,7 @@ fn routers(site: &mut Site) -> Result<()> {
     for (title, kind) in ROUTERS {
         let block =
             first_block(&text, title).with_context(|| format!("docs/routers.md has no configuration for {title}"))?;
-        routers.push(site.router(kind, Conf { text: Some(block.to_owned()), ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { text: Some(block.to_owned()), ..RouterConfig::new(kind) })?);
         spec = spec.plain_peer(kind.address(), ROUTERS_AS);
     }
 
@@ -146,20 +150,20 @@ fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     node.exec("sh", &["-euc", &format!("sudo() {{ \"$@\"; }}; {add_address}")])?;
 
-    let mut conf = Conf::new(Kind::Gobgpd);
+    let mut conf = RouterConfig::new(RouterKind::Gobgpd);
     conf.neighbors.push(Neighbor::new(SOURCE_ADDRESS.into()));
-    let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, conf)?;
 
     // BIRD on the node stands in for Calico.
-    let router = Neighbor { asn: Kind::Gobgpd.asn(), dial: true, ..Neighbor::new(Kind::Gobgpd.address()) };
-    let conf = Conf {
+    let router = Neighbor { asn: RouterKind::Gobgpd.asn(), dial: true, ..Neighbor::new(RouterKind::Gobgpd.address()) };
+    let conf = RouterConfig {
         asn: NODE_AS,
         router_id: node_ipv4(1),
         neighbors: vec![router],
         no_kernel_routes: true,
-        ..Conf::new(Kind::Bird)
+        ..RouterConfig::new(RouterKind::Bird)
     };
-    let calico = cluster.site.router_on(&node, Kind::Bird, conf)?;
+    let calico = cluster.site.router_on(&node, RouterKind::Bird, conf)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
     // The documented pod advertises from the second address, and BIRD's session stays up.
@@ -168,7 +172,7 @@ fn beside_calico(cluster: &mut Cluster) -> Result<()> {
     let pod = documents(&yaml)?.into_iter().next().context("no manifest is printed")?;
     let _pod = kubelet(cluster, 1)?.start(&pod)?;
     gobgpd.wait_best(PREFIX, SOURCE_ADDRESS.into(), TIMEOUT)?;
-    ensure!(calico.session(Kind::Gobgpd.address())?.established, "the other program has lost its session");
+    ensure!(calico.session(RouterKind::Gobgpd.address())?.established, "the other program has lost its session");
     node.ip(&format!("address del {SOURCE_ADDRESS}/24 dev {}", Net::Data.device())).map(drop)
 }
 

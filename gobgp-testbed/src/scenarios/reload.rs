@@ -13,14 +13,14 @@ use serde_json::json;
 
 use self::node::{NO_OPTIONS, NODE, Node, config_file, mount_config};
 use super::bfd::FAST;
-use super::expect::{LO, Undo, Watch, external, print_timing, timed, wait_paths};
+use super::expect::{LO, NetworkChange, SessionWatch, external, print_timing, timed, wait_paths};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Net, node_address};
-use crate::parts::path::Path;
+use crate::parts::path::BgpPath;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -68,9 +68,9 @@ const SECOND_VIP: &str = "10.88.0.41";
 const SECOND_PREFIX: &str = "10.88.0.41/32";
 
 /// The node's route with these communities.
-fn path_with(communities: &[&str], med: Option<u32>) -> Path {
+fn path_with(communities: &[&str], med: Option<u32>) -> BgpPath {
     let communities = communities.iter().map(|text| (*text).to_owned()).collect();
-    Path { communities, ..external(node_address(NODE), med) }
+    BgpPath { communities, ..external(node_address(NODE), med) }
 }
 
 /// Returns a value from each router that changes when its session with the node is re-established.
@@ -80,8 +80,8 @@ fn session_markers(routers: &[Rc<Router>]) -> Result<Vec<String>> {
 
 /// New route attributes reach three routers over their existing sessions, after a file change and after SIGHUP.
 fn attributes(site: &mut Site) -> Result<()> {
-    const KINDS: [Kind; 3] = [Kind::Frr, Kind::Bird, Kind::Gobgpd];
-    let routers = KINDS.map(|kind| site.router(kind, Conf::new(kind)));
+    const KINDS: [RouterKind; 3] = [RouterKind::Frr, RouterKind::Bird, RouterKind::Gobgpd];
+    let routers = KINDS.map(|kind| site.router(kind, RouterConfig::new(kind)));
     let routers: Vec<Rc<Router>> = routers.into_iter().collect::<Result<_>>()?;
     let config_with = |extra: &str| config_file(&[FIRST_VIP], &KINDS.map(|kind| (kind, extra)));
     let node = Node::start(site, &config_with(", communities: [\"65000:1\"]"))?;
@@ -105,7 +105,7 @@ fn attributes(site: &mut Site) -> Result<()> {
     )?;
 
     ensure!(session_markers(&routers)? == before, "{:?} instead of {before:?}", session_markers(&routers)?);
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     for number in 0..KINDS.len() {
         ensure!(node.status_field(&format!("/peers/{number}/times_up"))? == json!(1), "the session was re-established");
     }
@@ -113,7 +113,7 @@ fn attributes(site: &mut Site) -> Result<()> {
 }
 
 /// Waits until `path` is every router's only path to the VIP.
-fn wait_route(routers: &[Rc<Router>], path: Path) -> Result<()> {
+fn wait_route(routers: &[Rc<Router>], path: BgpPath) -> Result<()> {
     let expected = [path];
     routers.iter().try_for_each(|router| wait_paths(router, PREFIX, &expected))
 }
@@ -122,12 +122,12 @@ fn wait_route(routers: &[Rc<Router>], path: Path) -> Result<()> {
 fn peers(site: &mut Site) -> Result<()> {
     let address: IpAddr = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
-    let stable = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let node = Node::start(site, &config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD)]))?;
+    let stable = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let node = Node::start(site, &config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]))?;
     stable.wait_best(PREFIX, address, TIMEOUT)?;
 
-    let frr = format!("{}:179", Kind::Frr.address());
+    let frr = format!("{}:179", RouterKind::Frr.address());
     wait::until("BFD with FRR to be Up", TIMEOUT, || {
         ensure!(node.peer_status(&frr)?.pointer("/bfd/state") == Some(&json!("Up")), "BFD is not Up");
         Ok(())
@@ -135,15 +135,15 @@ fn peers(site: &mut Site) -> Result<()> {
 
     let before = session_markers(std::slice::from_ref(&stable))?;
     let bfd_before = node.peer_status(&frr)?;
-    let watch = node.watch(Kind::Frr);
+    let watch = node.watch(RouterKind::Frr);
 
     // Add BIRD.
-    let added = config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, NO_OPTIONS)]);
+    let added = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
     timed("peer added to route", || node.config.write(&added), || bird.wait_best(PREFIX, address, TIMEOUT).map(drop))?;
 
     // Its families are negotiated in the OPEN, so changing them needs a new session.
-    let bird_watch = node.watch(Kind::Bird);
-    let changed = config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, ", families: [ipv4]")]);
+    let bird_watch = node.watch(RouterKind::Bird);
+    let changed = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", families: [ipv4]")]);
     timed(
         "a changed peer to its new session",
         || node.write_and_sighup(&changed),
@@ -156,7 +156,7 @@ fn peers(site: &mut Site) -> Result<()> {
 
     // Remove it.
     let start = clock::now();
-    node.config.write(config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD)]))?;
+    node.config.write(config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]))?;
     bird.wait_gone(PREFIX, None, TIMEOUT)?;
     print_timing("peer removed to withdrawal", clock::since(start));
     let reason = "Peer de-configured";
@@ -179,17 +179,17 @@ fn peers(site: &mut Site) -> Result<()> {
 /// Files that cannot be applied leave the running configuration and the session alone.
 fn invalid(site: &mut Site) -> Result<()> {
     let address = node_address(NODE);
-    let router = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let good = config_file(&[FIRST_VIP], &[(Kind::Bird, NO_OPTIONS)]);
+    let router = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let good = config_file(&[FIRST_VIP], &[(RouterKind::Bird, NO_OPTIONS)]);
     let node = Node::start(site, &good)?;
     router.wait_best(PREFIX, address, TIMEOUT)?;
-    let watch = node.watch(Kind::Bird);
+    let watch = node.watch(RouterKind::Bird);
     let mark = node.vipcast.log().mark();
     let applied = json!({"since": "*", "refused": null, "needs_restart": []});
     node.wait_status_field("/configuration", &applied)?;
 
     // Both errors are reported with their locations, and nothing is applied.
-    let wrong = config_file(&["10.88.0.300"], &[(Kind::Bird, ", med: many")]);
+    let wrong = config_file(&["10.88.0.300"], &[(RouterKind::Bird, ", med: many")]);
     node.config.write(&wrong)?;
     node.vipcast.wait_log_since(mark, &event("reload_failed").field_has("count", ""), TIMEOUT)?;
     let refused = node.status_field("/configuration/refused/mistakes")?;
@@ -220,20 +220,22 @@ fn invalid(site: &mut Site) -> Result<()> {
     node.vipcast.wait_log_since(sighup_mark, &event("reload_unchanged"), TIMEOUT)?;
 
     // Reloadable settings apply immediately, whether or not another change in the file needs a restart.
-    let content =
-        format!("{}interface: dummy7\n", config_file(&[FIRST_VIP], &[(Kind::Bird, ", communities: [\"65000:9\"]")]));
+    let content = format!(
+        "{}interface: dummy7\n",
+        config_file(&[FIRST_VIP], &[(RouterKind::Bird, ", communities: [\"65000:9\"]")])
+    );
     node.config.write(&content)?;
     wait_paths(&router, PREFIX, &[path_with(&["65000:9"], None)])?;
     node.wait_status_field("/configuration/needs_restart", &json!([]))?;
-    let content = format!("{}apiPort: 7443\n", config_file(&[FIRST_VIP], &[(Kind::Bird, NO_OPTIONS)]));
+    let content = format!("{}apiPort: 7443\n", config_file(&[FIRST_VIP], &[(RouterKind::Bird, NO_OPTIONS)]));
     node.config.write(&content)?;
     wait_paths(&router, PREFIX, &[path_with(&[], None)])?;
     node.wait_status_field("/configuration/needs_restart", &json!(["--port (port)"]))?;
 
     // A conflict with a host address is resolved on the host, and the reload succeeds without another file change.
-    let conflict = Undo::address(site.node(NODE)?, &format!("{SECOND_VIP}/24"), LO)?;
+    let conflict = NetworkChange::address(site.node(NODE)?, &format!("{SECOND_VIP}/24"), LO)?;
     let mark = node.vipcast.log().mark();
-    node.config.write(config_file(&[FIRST_VIP, SECOND_VIP], &[(Kind::Bird, NO_OPTIONS)]))?;
+    node.config.write(config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Bird, NO_OPTIONS)]))?;
     node.vipcast.wait_log_since(mark, &event("reload_invalid").field_has("mistake", SECOND_VIP), TIMEOUT)?;
     drop(conflict);
     router.wait_best(SECOND_PREFIX, address, TIMEOUT)?;
@@ -249,14 +251,17 @@ fn invalid(site: &mut Site) -> Result<()> {
 /// A VIP is added and another removed, without a session reset.
 fn vips(site: &mut Site) -> Result<()> {
     let address = node_address(NODE);
-    let routers = [site.router(Kind::Frr, Conf::new(Kind::Frr))?, site.router(Kind::Bird, Conf::new(Kind::Bird))?];
-    let peers = [(Kind::Frr, NO_OPTIONS), (Kind::Bird, NO_OPTIONS)];
+    let routers = [
+        site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?,
+        site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?,
+    ];
+    let peers = [(RouterKind::Frr, NO_OPTIONS), (RouterKind::Bird, NO_OPTIONS)];
     let node = Node::start(site, &config_file(&[FIRST_VIP], &peers))?;
     for router in &routers {
         router.wait_best(PREFIX, address, TIMEOUT)?;
     }
 
-    let watches = [Kind::Frr, Kind::Bird].map(|kind| node.watch(kind));
+    let watches = [RouterKind::Frr, RouterKind::Bird].map(|kind| node.watch(kind));
 
     timed(
         "VIP added to route",
@@ -292,7 +297,7 @@ fn vips(site: &mut Site) -> Result<()> {
         ensure!(refused.to_string().contains(&node_ip), "the status refuses {refused}");
         Ok(())
     })?;
-    watches.iter().try_for_each(Watch::expect_unchanged)
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)
 }
 
 /// One of two VIPs is replaced in ARP mode. The other loses no ping.

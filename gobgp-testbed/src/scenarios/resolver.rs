@@ -11,7 +11,7 @@ use super::expect::print_timing;
 use super::{Run, Scenario, TIMEOUT};
 use crate::host::Host;
 use crate::lab::{Net, node_address};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::run::NETNS_FILES;
 use crate::site::Site;
@@ -40,7 +40,7 @@ fn run(site: &mut Site) -> Result<()> {
     let dropping = site.host("dns1", DROPPING)?;
     dropping.nft("table ip dns { chain input { type filter hook input priority 0; policy drop; }; }")?;
 
-    node.names("")?;
+    node.set_hosts_file("")?;
 
     let device = Net::Data.device();
     server.ip(&format!("address add {LINK_LOCAL}/64 dev {device} nodad"))?;
@@ -49,7 +49,7 @@ fn run(site: &mut Site) -> Result<()> {
     let resolv_conf =
         format!("nameserver {dropping_address}\nnameserver {working_address}\nsearch other.test lab.test\n");
 
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let [old_vip, new_vip] = [40, 41].map(|number| IpAddr::from([10, 88, 0, number]));
     let wait_advertised = |vip: IpAddr| bird.wait_best(&format!("{vip}/32"), node_address(1), TIMEOUT);
 

@@ -11,13 +11,13 @@ use anyhow::{Result, ensure};
 pub(super) use error_wait::bird_error_wait;
 
 use super::TIMEOUT;
-use super::expect::{Watch, external, fence, print_timing, wait_paths};
+use super::expect::{SessionWatch, external, fence, print_timing, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -25,7 +25,7 @@ use crate::{clock, wait};
 /// Longer than the longest wait between two attempts to connect (10 s), with room for a slow machine.
 const RECONNECT_BOUND: Duration = Duration::from_secs(25);
 
-fn start_leader(cluster: &mut Cluster, spec: &Spec) -> Result<Rc<Process>> {
+fn start_leader(cluster: &mut Cluster, spec: &VipcastSpec) -> Result<Rc<Process>> {
     let vipcast = cluster.site.vipcast(1, spec)?;
     cluster.wait_holder("n1", TIMEOUT)?;
     Ok(vipcast)
@@ -38,8 +38,8 @@ fn expect_route_via_n1(cluster: &Cluster, router: &Router) -> Result<()> {
 /// Restarts each router in turn. Its session and route recover, and the other sessions are unaffected.
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(cluster.site.router(kind, Conf::new(kind))?);
+    for kind in RouterKind::ALL {
+        routers.push(cluster.site.router(kind, RouterConfig::new(kind))?);
     }
 
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
@@ -66,9 +66,10 @@ enum Stop {
 
 fn restart_router(cluster: &Cluster, vipcast: &Process, router: &Router, stop: Stop) -> Result<()> {
     let kind = router.kind();
-    let other_kinds = Kind::ALL.into_iter().filter(|other| *other != kind);
-    let other_sessions: Vec<Watch<'_>> = other_kinds.map(|other| Watch::new(vipcast, other.address())).collect();
-    let session = Watch::new(vipcast, kind.address());
+    let other_kinds = RouterKind::ALL.into_iter().filter(|other| *other != kind);
+    let other_sessions: Vec<SessionWatch<'_>> =
+        other_kinds.map(|other| SessionWatch::new(vipcast, other.address())).collect();
+    let session = SessionWatch::new(vipcast, kind.address());
 
     match stop {
         Stop::Killed => router.kill(),
@@ -83,15 +84,15 @@ fn restart_router(cluster: &Cluster, vipcast: &Process, router: &Router, stop: S
     router.wait_best(PREFIX, node_address(1), RECONNECT_BOUND)?;
     print_timing(&format!("{kind}, {stop:?}: restart to route"), clock::since(restarted));
     expect_route_via_n1(cluster, router)?;
-    other_sessions.iter().try_for_each(Watch::expect_unchanged)
+    other_sessions.iter().try_for_each(SessionWatch::expect_unchanged)
 }
 
 /// The leader's data link flaps briefly several times, then stays down until the sessions time out.
 pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
-    let kinds = [Kind::Gobgpd, Kind::Bird];
+    let kinds = [RouterKind::Gobgpd, RouterKind::Bird];
     let mut routers = Vec::new();
     for kind in kinds {
-        routers.push(cluster.site.router(kind, Conf::new(kind))?);
+        routers.push(cluster.site.router(kind, RouterConfig::new(kind))?);
     }
 
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
@@ -110,7 +111,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
 
     // The link stays down until the hold timers expire.
     let node = cluster.site.node(1)?;
-    let watches = kinds.map(|kind| Watch::new(&vipcast, kind.address()));
+    let watches = kinds.map(|kind| SessionWatch::new(&vipcast, kind.address()));
     cluster.site.lab.drop_carrier(node, Net::Data)?;
     for (router, watch) in routers.iter().zip(&watches) {
         router.wait_gone(PREFIX, None, Duration::from_secs(40))?;
@@ -134,7 +135,7 @@ pub(super) fn link_flaps(cluster: &mut Cluster) -> Result<()> {
 fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()> {
     const FLAPS: u32 = 5;
     let node = cluster.site.node(1)?;
-    let watches = [Kind::Gobgpd, Kind::Bird].map(|kind| Watch::new(vipcast, kind.address()));
+    let watches = [RouterKind::Gobgpd, RouterKind::Bird].map(|kind| SessionWatch::new(vipcast, kind.address()));
     for _ in 0..FLAPS {
         cluster.site.lab.drop_carrier(node, Net::Data)?;
         let down = clock::now();
@@ -149,24 +150,24 @@ fn short_flaps(cluster: &Cluster, vipcast: &Process, probe: &Probe) -> Result<()
 
     // Observe for one more hold time, so that any damage from the flaps shows.
     wait::holds("the sessions to stay up", Duration::from_secs(10), || {
-        watches.iter().try_for_each(Watch::expect_unchanged)
+        watches.iter().try_for_each(SessionWatch::expect_unchanged)
     })
 }
 
 /// Dead peers do not affect a healthy peer's session or delay its withdrawal on shutdown.
 pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
-    let healthy = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let healthy = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
 
     // This peer accepts the connection and never responds.
-    let frozen = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let frozen = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     frozen.freeze()?;
 
     // All packets to and from this peer are dropped.
-    let blackholed = cluster.site.router(Kind::Openbgpd, Conf::new(Kind::Openbgpd))?;
+    let blackholed = cluster.site.router(RouterKind::Openbgpd, RouterConfig::new(RouterKind::Openbgpd))?;
     cluster.site.lab.cut(blackholed.host(), Net::Data, Cut::Both)?;
 
     // This peer becomes unreachable after its session is established.
-    let dying = cluster.site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    let dying = cluster.site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
     let spec = cluster.spec(1, &[&healthy, &frozen, &blackholed, &dying])?;
 
     // This peer does not exist.
@@ -176,9 +177,9 @@ pub(super) fn dead_peer(cluster: &mut Cluster) -> Result<()> {
     let vipcast = start_leader(cluster, &spec)?;
     expect_route_via_n1(cluster, &healthy)?;
     expect_route_via_n1(cluster, &dying)?;
-    let watch = Watch::new(&vipcast, healthy.kind().address());
+    let watch = SessionWatch::new(&vipcast, healthy.kind().address());
     for dead in [blackholed.kind().address(), absent] {
-        Watch::from_start(&vipcast, dead).wait_failure()?;
+        SessionWatch::from_start(&vipcast, dead).wait_failure()?;
     }
 
     wait::holds("the healthy peer's session to stay up", Duration::from_secs(12), || {

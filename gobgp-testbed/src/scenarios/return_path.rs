@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use self::network::{Fixture, LAN, OTHER_POD_NET, POD_NET, REMOTE_NET, VIP_NET, addresses};
-use super::expect::{Undo, print_timing};
+use super::expect::{NetworkChange, print_timing};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::events::event;
@@ -24,7 +24,7 @@ use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::parts::tcp_traffic;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -144,7 +144,7 @@ fn adopts_a_legacy_connection(fixture: &Fixture, vip: IpAddr) -> Result<()> {
 
     // The handshake's last packet overwrites the mark.
     let rule = format!("tcp dport {port} tcp flags ack ct mark set 0x40");
-    let legacy = Undo::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let legacy = NetworkChange::table(node, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     let mut client = remote.in_namespace(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(vip, port), TIMEOUT)?))?;
     let (mut server, _) = listener.accept()?;
     drop(legacy);
@@ -202,7 +202,7 @@ fn wait_state(node: &Host, expected: &str) -> Result<()> {
 }
 
 /// Derives the flags of the Services' process from those of the control plane's.
-fn for_services(control_plane: &Spec) -> Spec {
+fn for_services(control_plane: &VipcastSpec) -> VipcastSpec {
     let spec = control_plane.clone().without("address").without("controlplane").switch("services");
     spec.flag("prometheusHTTPServer", "127.0.0.1:2113")
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{MountedFile, Watch, expect_not_logged, print_timing};
+use super::expect::{MountedFile, SessionWatch, expect_not_logged, print_timing};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -40,10 +40,10 @@ struct Peering {
 }
 
 impl Peering {
-    fn start(site: &mut Site, number: u8, kind: Kind) -> Result<Self> {
+    fn start(site: &mut Site, number: u8, kind: RouterKind) -> Result<Self> {
         let node = node_address(number);
         let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
-        let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+        let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
         let secret = mount_password(site.node(number)?, FIRST)?;
         let spec = site.spec(number, &[]).flag("peerAddress", kind.address()).flag("peerAS", kind.asn());
@@ -52,8 +52,8 @@ impl Peering {
         Ok(Self { router, node, vipcast, secret })
     }
 
-    fn watch(&self) -> Watch<'_> {
-        Watch::new(&self.vipcast, self.router.kind().address())
+    fn watch(&self) -> SessionWatch<'_> {
+        SessionWatch::new(&self.vipcast, self.router.kind().address())
     }
 
     fn expect_route(&self) -> Result<()> {
@@ -70,13 +70,13 @@ impl Peering {
 /// A peering that is expected to establish a new session.
 struct Reconnect<'a> {
     peering: &'a Peering,
-    watch: &'a Watch<'a>,
+    watch: &'a SessionWatch<'a>,
     started: Duration,
 }
 
 /// Applies `action` to every peering, waits for each to have a new session and its route, and prints the time taken.
 fn expect_reconnect(what: &str, peerings: &[Peering], action: impl Fn(&Peering) -> Result<()>) -> Result<()> {
-    let watches: Vec<Watch<'_>> = peerings.iter().map(Peering::watch).collect();
+    let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
     let mut pending = Vec::new();
     for (peering, watch) in peerings.iter().zip(&watches) {
         let started = clock::now();
@@ -92,7 +92,7 @@ fn expect_reconnect(what: &str, peerings: &[Peering], action: impl Fn(&Peering) 
             print_timing(&format!("{what} to the route back in {}", peering.router.kind()), clock::since(started));
         }
 
-        let kinds: Vec<Kind> = pending.iter().map(|reconnect| reconnect.peering.router.kind()).collect();
+        let kinds: Vec<RouterKind> = pending.iter().map(|reconnect| reconnect.peering.router.kind()).collect();
         ensure!(kinds.is_empty(), "still waiting for {kinds:?}");
         Ok(())
     })
@@ -101,7 +101,7 @@ fn expect_reconnect(what: &str, peerings: &[Peering], action: impl Fn(&Peering) 
 /// Rotates the password in each order of file and router, on three routers at once.
 pub(super) fn each_order(site: &mut Site) -> Result<()> {
     let mut peerings = Vec::new();
-    for (number, kind) in (1..).zip([Kind::Bird, Kind::Frr, Kind::Openbgpd]) {
+    for (number, kind) in (1..).zip([RouterKind::Bird, RouterKind::Frr, RouterKind::Openbgpd]) {
         peerings.push(Peering::start(site, number, kind)?);
     }
 
@@ -111,7 +111,7 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
     })?;
 
     // OpenBGPD keeps its session when its password changes, and refuses a peer for 30 s after two closed sessions.
-    peerings.retain(|peering| peering.router.kind() != Kind::Openbgpd);
+    peerings.retain(|peering| peering.router.kind() != RouterKind::Openbgpd);
     file_first(&peerings)?;
     router_first(&peerings)?;
     invalid_content(&peerings)?;
@@ -120,7 +120,7 @@ pub(super) fn each_order(site: &mut Site) -> Result<()> {
 
 /// The session continues with the old password until the router gets the new one.
 fn file_first(peerings: &[Peering]) -> Result<()> {
-    let watches: Vec<Watch<'_>> = peerings.iter().map(Peering::watch).collect();
+    let watches: Vec<SessionWatch<'_>> = peerings.iter().map(Peering::watch).collect();
     let marks: Vec<u64> = peerings.iter().map(|peering| peering.vipcast.log().mark()).collect();
 
     // Include the trailing newline that `echo` would write.
@@ -180,12 +180,12 @@ fn invalid_content(peerings: &[Peering]) -> Result<()> {
 
 /// Rotates one Secret for two routers: first the file, then each router while the other's session is up.
 pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
-    const KINDS: [Kind; 2] = [Kind::Bird, Kind::Frr];
+    const KINDS: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
     let node = node_address(1);
     let neighbors = vec![Neighbor { password: Some(FIRST.to_owned()), ..Neighbor::new(node) }];
     let mut routers = Vec::new();
     for kind in KINDS {
-        routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let secret = mount_password(site.node(1)?, FIRST)?;
@@ -196,7 +196,7 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
 
-    let watches: Vec<Watch<'_>> = KINDS.map(|kind| Watch::new(&vipcast, kind.address())).into();
+    let watches: Vec<SessionWatch<'_>> = KINDS.map(|kind| SessionWatch::new(&vipcast, kind.address())).into();
     let mark = vipcast.log().mark();
     secret.write(SECOND)?;
     for kind in KINDS {
@@ -204,7 +204,7 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
         vipcast.wait_log_since(mark, &pending, TIMEOUT)?;
     }
 
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     for (router, watch) in routers.iter().zip(&watches) {
         rotate_router(router, watch, &routers)?;
     }
@@ -213,7 +213,7 @@ pub(super) fn one_after_the_other(site: &mut Site) -> Result<()> {
 }
 
 /// Gives one router the new password, and waits for its new session. One of `all` must have the route throughout.
-fn rotate_router(router: &Router, watch: &Watch<'_>, all: &[Rc<Router>]) -> Result<()> {
+fn rotate_router(router: &Router, watch: &SessionWatch<'_>, all: &[Rc<Router>]) -> Result<()> {
     let kind = router.kind();
     let start = clock::now();
     let mut lost_at = None;
@@ -240,7 +240,7 @@ fn rotate_router(router: &Router, watch: &Watch<'_>, all: &[Rc<Router>]) -> Resu
     Ok(())
 }
 
-fn has_new_session(watch: &Watch<'_>) -> bool {
+fn has_new_session(watch: &SessionWatch<'_>) -> bool {
     watch.changes().iter().any(|line| line.contains("to=Established"))
 }
 

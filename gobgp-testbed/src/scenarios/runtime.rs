@@ -12,8 +12,8 @@ use rustix::process::Signal;
 use super::expect::wait_equal;
 use super::{Run, Scenario, TIMEOUT};
 use crate::events::event;
-use crate::parts::router::{Conf, Kind};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 use crate::{paths, wait};
@@ -37,7 +37,7 @@ pub(super) const RUNTIME: &[Scenario] = &[
 ];
 
 /// Starts vipcast on node 1 after `prelude`, which runs in the process's own mount namespace.
-fn start_after(site: &Site, prelude: &str, spec: &Spec) -> Result<Process> {
+fn start_after(site: &Site, prelude: &str, spec: &VipcastSpec) -> Result<Process> {
     let vipcast = paths::vipcast()?;
     site.node(1)?.spawn("vipcast", Path::new("/bin/sh"), |command| {
         command.args(["-ec", &format!("{prelude}; exec \"$0\" \"$@\"")]).arg(vipcast).args(spec.args());
@@ -55,7 +55,7 @@ fn control(site: &Site, daemon: &Process, socket: &Path, command: &str) -> Resul
 
 /// Nothing reads the log, so every write to it would block.
 fn full_pipe(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let path = site.node(1)?.file("full.fifo");
     let socket = site.node(1)?.file("full.sock");
 
@@ -78,7 +78,7 @@ fn full_pipe(site: &mut Site) -> Result<()> {
 
 /// The socket cannot be created, whether its directory exists or not. The control commands must work nevertheless.
 fn read_only(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let directory = site.node(1)?.file("read-only");
     fs::create_dir_all(&directory)?;
     let prelude = format!("mount -t tmpfs -o ro none {}", directory.display());
@@ -99,7 +99,7 @@ fn read_only(site: &mut Site) -> Result<()> {
 
 /// A start that fails after the configuration was accepted must not have reported readiness.
 fn failed_start(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let path = site.node(1)?.file("failed-start.sock");
     let systemd = UnixDatagram::bind(&path)?;
     systemd.set_nonblocking(true)?;

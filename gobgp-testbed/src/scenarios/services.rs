@@ -36,7 +36,7 @@ use crate::lab::Net;
 use crate::parts::api::{Api, NODES};
 use crate::parts::router::Router;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 
 /// Scenarios for Services of type LoadBalancer.
@@ -263,7 +263,7 @@ fn host_prefix(address: &str) -> String {
 }
 
 /// Configures a node that serves only Services, with the given routers as peers.
-pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<Spec> {
+pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
     let spec = cluster
         .site
         .spec(number, routers)
@@ -277,7 +277,7 @@ pub(super) fn spec(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result
 }
 
 /// Configures a node that announces Services by ARP.
-fn lan_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+fn lan_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
     let spec = cluster.spec(number, &[])?.without("bgp").without("address").without("controlplane");
     Ok(spec.switch("arp").switch("services").flag("interface", Net::Data.device()))
 }

@@ -7,16 +7,16 @@ use std::slice;
 use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Fence, PREFIX6, Undo, Watch, external, fence, wait_paths};
+use super::expect::{Fence, NetworkChange, PREFIX6, SessionWatch, external, fence, wait_paths};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 
-fn routers(cluster: &mut Cluster, conf: impl Fn(Kind) -> Conf) -> Result<Vec<Rc<Router>>> {
-    Kind::ALL.into_iter().map(|kind| cluster.site.router(kind, conf(kind))).collect()
+fn routers(cluster: &mut Cluster, conf: impl Fn(RouterKind) -> RouterConfig) -> Result<Vec<Rc<Router>>> {
+    RouterKind::ALL.into_iter().map(|kind| cluster.site.router(kind, conf(kind))).collect()
 }
 
 fn neighbors(addresses: &[IpAddr]) -> Vec<Neighbor> {
@@ -24,7 +24,7 @@ fn neighbors(addresses: &[IpAddr]) -> Vec<Neighbor> {
 }
 
 /// Starts vipcast on a node and waits until it holds the Lease.
-fn start_leader(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Process>, Fence)> {
+fn start_leader(cluster: &mut Cluster, number: u8, spec: &VipcastSpec) -> Result<(Rc<Process>, Fence)> {
     let vipcast = cluster.site.vipcast(number, spec)?;
     cluster.wait_holder(&format!("n{number}"), TIMEOUT)?;
     let fence = fence(cluster)?;
@@ -32,7 +32,7 @@ fn start_leader(cluster: &mut Cluster, number: u8, spec: &Spec) -> Result<(Rc<Pr
 }
 
 /// Waits until `path` is the only path to its prefix on every router.
-fn wait_everywhere(routers: &[Rc<Router>], path: &Path) -> Result<()> {
+fn wait_everywhere(routers: &[Rc<Router>], path: &BgpPath) -> Result<()> {
     routers.iter().try_for_each(|router| wait_paths(router, &path.prefix, slice::from_ref(path)))
 }
 
@@ -40,17 +40,20 @@ fn wait_everywhere(routers: &[Rc<Router>], path: &Path) -> Result<()> {
 pub(super) fn families(cluster: &mut Cluster) -> Result<()> {
     let n1_address = node_address6(1);
     let n2_address = node_address(2);
-    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[n1_address, n2_address]), ..Conf::new(kind) })?;
+    let routers = routers(cluster, |kind| RouterConfig {
+        neighbors: neighbors(&[n1_address, n2_address]),
+        ..RouterConfig::new(kind)
+    })?;
     for (number, local_address) in [(1, n1_address), (2, n2_address)] {
         let mut spec = cluster.spec(number, &[])?.flag("address", format!("{VIP},{VIP6}"));
-        for kind in Kind::ALL {
+        for kind in RouterKind::ALL {
             let router = if local_address.is_ipv6() { kind.address6() } else { kind.address() };
             spec = spec.plain_peer(router, kind.asn());
         }
 
         let (vipcast, fence) = start_leader(cluster, number, &spec)?;
         let path4 = external(node_address(number), Some(fence.med));
-        let path6 = Path { prefix: PREFIX6.to_owned(), next_hop: node_address6(number), ..path4.clone() };
+        let path6 = BgpPath { prefix: PREFIX6.to_owned(), next_hop: node_address6(number), ..path4.clone() };
         wait_everywhere(&routers, &path4)?;
         wait_everywhere(&routers, &path6)?;
         cluster.site.node(number)?.expect_bound("lo", IpAddr::V6(VIP6))?;
@@ -71,12 +74,13 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
     const ROUTER_AS4: u32 = 4_200_000_002;
     let peers = vec![Neighbor { asn: NODE_AS4, ..Neighbor::new(node_address(1)) }, Neighbor::new(node_address(2))];
 
-    let routers = routers(cluster, |kind| Conf { asn: ROUTER_AS4, neighbors: peers.clone(), ..Conf::new(kind) })?;
+    let routers =
+        routers(cluster, |kind| RouterConfig { asn: ROUTER_AS4, neighbors: peers.clone(), ..RouterConfig::new(kind) })?;
     for (number, asn) in [(1, NODE_AS4), (2, NODE_AS)] {
         let spec = cluster.spec(number, &[])?.flag("localAS", asn);
-        let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), ROUTER_AS4));
+        let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), ROUTER_AS4));
         let (vipcast, fence) = start_leader(cluster, number, &spec)?;
-        let expected = Path { as_path: vec![asn], ..external(node_address(number), Some(fence.med)) };
+        let expected = BgpPath { as_path: vec![asn], ..external(node_address(number), Some(fence.med)) };
         wait_everywhere(&routers, &expected)?;
         vipcast.terminate(TIMEOUT)?;
     }
@@ -85,25 +89,30 @@ pub(super) fn four_octet_as(cluster: &mut Cluster) -> Result<()> {
 
 /// Over iBGP, the AS path is empty and `LOCAL_PREF` carries the term.
 pub(super) fn ibgp(cluster: &mut Cluster) -> Result<()> {
-    let routers = routers(cluster, |kind| Conf { asn: NODE_AS, ..Conf::new(kind) })?;
+    let routers = routers(cluster, |kind| RouterConfig { asn: NODE_AS, ..RouterConfig::new(kind) })?;
     let spec = cluster.spec(1, &[])?;
-    let spec = Kind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), NODE_AS));
+    let spec = RouterKind::ALL.into_iter().fold(spec, |spec, kind| spec.plain_peer(kind.address(), NODE_AS));
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
-    let internal =
-        Path { as_path: Vec::new(), local_pref: Some(fence.local_pref), ..external(node_address(1), Some(fence.med)) };
+    let internal = BgpPath {
+        as_path: Vec::new(),
+        local_pref: Some(fence.local_pref),
+        ..external(node_address(1), Some(fence.med))
+    };
     wait_everywhere(&routers, &internal)
 }
 
 /// Sets a non-default router port through both of kube-vip's flags, `--bgppeers` and `--peerAddress`.
 pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
     const PORT: u16 = 1790;
-    let routers = routers(cluster, |kind| Conf { port: PORT, ..Conf::new(kind) })?;
+    let routers = routers(cluster, |kind| RouterConfig { port: PORT, ..RouterConfig::new(kind) })?;
     let mut spec = cluster.spec(1, &[])?;
-    for kind in [Kind::Gobgpd, Kind::Frr, Kind::Openbgpd] {
+    for kind in [RouterKind::Gobgpd, RouterKind::Frr, RouterKind::Openbgpd] {
         spec = spec.peer_text(format!("{}:{}::false:{PORT}", kind.address(), kind.asn()));
     }
 
-    let spec = spec.flag("peerAddress", format!("{}:{PORT}", Kind::Bird.address())).flag("peerAS", Kind::Bird.asn());
+    let spec = spec
+        .flag("peerAddress", format!("{}:{PORT}", RouterKind::Bird.address()))
+        .flag("peerAS", RouterKind::Bird.asn());
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
     let expected = external(node_address(1), Some(fence.med));
     wait_everywhere(&routers, &expected)
@@ -113,14 +122,15 @@ pub(super) fn port(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
     let (_middle, far_router) = cluster.site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         let peers = vec![Neighbor { multihop: Some(5), ..Neighbor::new(node_address(1)) }];
-        let router = cluster.site.router_on(&far_router, kind, Conf { neighbors: peers, ..Conf::new(kind) })?;
+        let router =
+            cluster.site.router_on(&far_router, kind, RouterConfig { neighbors: peers, ..RouterConfig::new(kind) })?;
         let single_hop = cluster.spec(1, &[])?.plain_peer(address, kind.asn());
         let (vipcast, _) = start_leader(cluster, 1, &single_hop)?;
 
         // Without the option, the connection fails and the log says why.
-        let session = Watch::from_start(&vipcast, address);
+        let session = SessionWatch::from_start(&vipcast, address);
         let reason = session.wait_failure()?;
         let expected =
             "connect: No route to host (os error 113); the peer is not directly connected, and multihop is off";
@@ -142,8 +152,9 @@ pub(super) fn multihop(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
     let secondary = Ipv4Addr::new(10, 77, 0, 111);
     let node = cluster.site.node(1)?.clone();
-    let _address = Undo::address(&node, &format!("{secondary}/24"), Net::Data.device())?;
-    let routers = routers(cluster, |kind| Conf { neighbors: neighbors(&[secondary.into()]), ..Conf::new(kind) })?;
+    let _address = NetworkChange::address(&node, &format!("{secondary}/24"), Net::Data.device())?;
+    let routers =
+        routers(cluster, |kind| RouterConfig { neighbors: neighbors(&[secondary.into()]), ..RouterConfig::new(kind) })?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let spec = cluster.spec(1, &peers)?.flag("sourceIP", secondary);
     let (_vipcast, fence) = start_leader(cluster, 1, &spec)?;
@@ -155,16 +166,16 @@ pub(super) fn source_ip(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn source_if(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let mut detours = Vec::new();
-    for kind in Kind::ALL {
+    for kind in RouterKind::ALL {
         let detour = format!("{} dev mgmt0", kind.address());
-        detours.push(Undo::ip(&node, &format!("route add {detour}"), &format!("route del {detour}"))?);
+        detours.push(NetworkChange::ip(&node, &format!("route add {detour}"), &format!("route del {detour}"))?);
     }
 
-    let routers = routers(cluster, Conf::new)?;
+    let routers = routers(cluster, RouterConfig::new)?;
     let peers: Vec<&Router> = routers.iter().map(Rc::as_ref).collect();
     let (vipcast, _) = start_leader(cluster, 1, &cluster.spec(1, &peers)?)?;
-    for kind in Kind::ALL {
-        let session = Watch::from_start(&vipcast, kind.address());
+    for kind in RouterKind::ALL {
+        let session = SessionWatch::from_start(&vipcast, kind.address());
         session.wait_failure()?;
         session.never_up()?;
     }

@@ -11,8 +11,8 @@ use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::api::Api;
-use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -33,7 +33,7 @@ const CONTENDER: &str = "go";
 /// kube-vip publishes no candidate Lease, so an unhealthy leader that has seen no candidate releases the lease for
 /// whoever may be there.
 fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec = cluster.spec(1, &[&bird])?;
     let started = clock::now();
     let vipcast = cluster.site.vipcast(1, &spec)?;
@@ -45,7 +45,7 @@ fn yields_to_client_go(cluster: &mut Cluster) -> Result<()> {
         version: Version::Current,
         timing: Timing::FAST,
     };
-    let contender = Contender::start(cluster.site.node(2)?, &cluster.kubeconfig(2)?, config)?;
+    let contender = Candidate::start(cluster.site.node(2)?, &cluster.kubeconfig(2)?, config)?;
     contender.wait_event("new leader n1", TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 

@@ -13,8 +13,8 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, VIP6, node_address, node_address6};
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::wait;
@@ -77,10 +77,10 @@ fn expect_vip_never_source(
     count_vip_sources(&node)?;
     prepare(&node)?;
 
-    let mut conf = Conf::new(Kind::Gobgpd);
+    let mut conf = RouterConfig::new(RouterKind::Gobgpd);
     conf.neighbors.push(Neighbor::new(node_address6(1)));
-    let gobgpd = cluster.site.router(Kind::Gobgpd, conf)?;
-    let spec: Spec = cluster
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, conf)?;
+    let spec: VipcastSpec = cluster
         .spec(1, &[&gobgpd])?
         .flag("address", format!("{VIP},{VIP6}"))
         .flag("interface", interface)

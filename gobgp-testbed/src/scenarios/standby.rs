@@ -15,7 +15,7 @@ use super::bfd::{FAST, direct_peer};
 use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::wait;
@@ -25,19 +25,19 @@ pub(super) const STANDBY: &[Scenario] = &[
         name: "46-standby-bird",
         description: "a standby serves immediately when the leader is killed, partitioned or loses its uplink; no \
              failback",
-        run: Run::Cluster(|cluster| faults::run(cluster, Kind::Bird)),
+        run: Run::Cluster(|cluster| faults::run(cluster, RouterKind::Bird)),
     },
     Scenario {
         name: "46-standby-frr",
         description: "as above, with FRR",
-        run: Run::Cluster(|cluster| faults::run(cluster, Kind::Frr)),
+        run: Run::Cluster(|cluster| faults::run(cluster, RouterKind::Frr)),
     },
     Scenario {
         name: "46-standby-handover",
         description: "a leader restart with standbys loses no ping, always leaves a route and shows in status (BIRD \
              and FRR)",
         run: Run::Cluster(|cluster| {
-            [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| planned::shut_down(cluster, kind))
+            [RouterKind::Bird, RouterKind::Frr].into_iter().try_for_each(|kind| planned::shut_down(cluster, kind))
         }),
     },
     Scenario {
@@ -45,7 +45,7 @@ pub(super) const STANDBY: &[Scenario] = &[
         description: "leaf-spine: a standby in the other rack serves immediately when the leader is partitioned (BIRD \
              and FRR)",
         run: Run::Cluster(|cluster| {
-            [Kind::Bird, Kind::Frr].into_iter().try_for_each(|kind| fabric::run(cluster, kind))
+            [RouterKind::Bird, RouterKind::Frr].into_iter().try_for_each(|kind| fabric::run(cluster, kind))
         }),
     },
 ];
@@ -72,13 +72,13 @@ struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     /// Starts three nodes with BFD behind one router, with n1 as the leader.
-    fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
+    fn build(cluster: &'a mut Cluster, kind: RouterKind) -> Result<Self> {
         let neighbors = (1..=3).map(|node| Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(node)) }).collect();
-        let conf = Conf { hold: HOLD, keepalive: Some(KEEPALIVE), neighbors, ..Conf::new(kind) };
+        let conf = RouterConfig { hold: HOLD, keepalive: Some(KEEPALIVE), neighbors, ..RouterConfig::new(kind) };
         let router = cluster.site.router(kind, conf)?;
 
         // The nodes' replies always return through BIRD's host, whichever router forwarded the request.
-        cluster.site.router_host(Kind::Bird)?;
+        cluster.site.router_host(RouterKind::Bird)?;
         cluster.site.lab.client_via(kind.number())?;
         let mut fixture = Self { cluster, router, vipcasts: BTreeMap::new() };
         for node in 1..=3 {

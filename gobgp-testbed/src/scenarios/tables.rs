@@ -15,8 +15,8 @@ use super::{Run, Scenario, TIMEOUT};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -65,7 +65,7 @@ fn run(cluster: &mut Cluster, daemon: Daemon) -> Result<()> {
 
 /// The daemon advertises the VIP for as long as vipcast keeps its route in the table.
 fn announce(cluster: &mut Cluster, node: &Host, daemon: Daemon) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let _daemons = daemon(node)?;
     gobgpd.wait_established(node_address(1), TIMEOUT)?;
 
@@ -102,7 +102,7 @@ fn recover_after_kill(
     node: &Host,
     gobgpd: &Router,
     vipcast: &Process,
-    spec: &Spec,
+    spec: &VipcastSpec,
 ) -> Result<()> {
     vipcast.kill();
     expect_table(node, &[&VIP.to_string(), SERVICE, FOREIGN_ROUTE])?;

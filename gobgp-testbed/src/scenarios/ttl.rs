@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::TIMEOUT;
-use super::expect::{Watch, external, wait_paths};
+use super::expect::{SessionWatch, external, wait_paths};
 use crate::events::field;
 use crate::lab::{Net, node_address, node_address6};
-use crate::parts::router::{Conf, Kind, Neighbor};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
@@ -31,17 +31,17 @@ fn secured(address: IpAddr, hops: u8) -> Neighbor {
     Neighbor { ttl_security: Some(hops), ..Neighbor::new(address) }
 }
 
-fn with_hops(spec: Spec, hops: u8) -> Spec {
+fn with_hops(spec: VipcastSpec, hops: u8) -> VipcastSpec {
     spec.flag("bgpPeerOptions", format!("*;ttl-security={hops}"))
 }
 
 /// Excludes gobgpd, whose listener always answers with hop limit 64 over IPv6.
-fn ipv6_routers() -> impl Iterator<Item = Kind> {
-    Kind::ALL.into_iter().filter(|kind| *kind != Kind::Gobgpd)
+fn ipv6_routers() -> impl Iterator<Item = RouterKind> {
+    RouterKind::ALL.into_iter().filter(|kind| *kind != RouterKind::Gobgpd)
 }
 
 /// Waits for a failed attempt and returns its reason, with each number replaced by `#`.
-fn wait_diagnosis(session: &Watch<'_>) -> Result<String> {
+fn wait_diagnosis(session: &SessionWatch<'_>) -> Result<String> {
     let text = wait::until("an attempt to fail", DETECTION_BOUND, || {
         let failed = session.changes().into_iter().find(|line| line.contains("to=Idle"));
         let failed = failed.context("no attempt has failed")?;
@@ -63,8 +63,8 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
     let ipv6 = node_address6(1);
     let neighbors = vec![secured(node_address(1), 1), secured(ipv6, 1), Neighbor::new(node_address(2))];
     let mut routers = Vec::new();
-    for kind in Kind::ALL {
-        routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
+    for kind in RouterKind::ALL {
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
     }
 
     let peers: Vec<_> = routers.iter().map(AsRef::as_ref).collect();
@@ -81,7 +81,7 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
             router.wait_established(ipv6, TIMEOUT)?;
         }
 
-        let one_sided = Watch::from_start(&n2, router.kind().address());
+        let one_sided = SessionWatch::from_start(&n2, router.kind().address());
         let diagnosis = wait_diagnosis(&one_sided)?;
         ensure!(diagnosis == PEER_WITHOUT_GTSM, "GTSM only in vipcast, not in {}: {diagnosis:?}", router.kind());
         one_sided.never_up()?;
@@ -93,13 +93,13 @@ pub(super) fn on_both_sides(site: &mut Site) -> Result<()> {
 pub(super) fn hops(site: &mut Site) -> Result<()> {
     let (_middle, far_router) = site.lab.far_host()?;
     let address = IpAddr::V4(Net::Far.v4(1));
-    for kind in [Kind::Frr, Kind::Bird] {
+    for kind in [RouterKind::Frr, RouterKind::Bird] {
         let neighbors = vec![secured(node_address(1), 2)];
-        let router = site.router_on(&far_router, kind, Conf { neighbors, ..Conf::new(kind) })?;
+        let router = site.router_on(&far_router, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
         let spec = site.spec(1, &[]).plain_peer(address, kind.asn());
         let one_hop = site.vipcast(1, &with_hops(spec.clone(), 1))?;
-        let session = Watch::from_start(&one_hop, address);
+        let session = SessionWatch::from_start(&one_hop, address);
         let diagnosis = wait_diagnosis(&session)?;
         ensure!(diagnosis == TOO_FAR, "{kind}: {diagnosis:?}");
         session.never_up()?;

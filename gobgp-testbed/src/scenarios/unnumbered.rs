@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 
 use super::TIMEOUT;
-use super::expect::{PREFIX6, Undo, Watch, external, print_timing, wait_paths};
+use super::expect::{NetworkChange, PREFIX6, SessionWatch, external, print_timing, wait_paths};
 use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, VIP, VIP6};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Path, Router};
+use crate::parts::router::{BgpPath, Neighbor, Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -27,15 +27,15 @@ const ABSENT: &str = "interface cable0 does not exist; waiting for it";
 
 /// FRR discovers the node through its router advertisements. BIRD is configured with the node's link-local address.
 pub(super) fn interface(site: &mut Site) -> Result<()> {
-    [Kind::Frr, Kind::Bird].into_iter().try_for_each(|kind| with_router(site, kind))
+    [RouterKind::Frr, RouterKind::Bird].into_iter().try_for_each(|kind| with_router(site, kind))
 }
 
 /// vipcast starts before its interface exists, finds the router on it, and finds its replacement too.
-fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
+fn with_router(site: &mut Site, kind: RouterKind) -> Result<()> {
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{CABLE}"));
     let spec = spec.flag("bgpHoldTimer", HOLD).flag("bgpKeepAliveInterval", 1).flag("address", format!("{VIP},{VIP6}"));
     let vipcast = site.vipcast(1, &spec)?;
-    let session = Watch::on_interface(&vipcast, CABLE);
+    let session = SessionWatch::on_interface(&vipcast, CABLE);
     let reason = session.wait_failure()?;
     ensure!(reason == ABSENT, "without the interface: {reason:?}");
 
@@ -54,12 +54,12 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
     // Replace the router: it gets a new MAC and link-local address, and the old one sends no goodbye.
     let old_address = link_local(&host, CABLE)?;
     host.ip(&format!("link set {CABLE} down"))?;
-    let blackhole = Undo::table(
+    let blackhole = NetworkChange::table(
         &host,
         &format!("chain output {{ type filter hook output priority 0; ip6 saddr {old_address} drop; }}"),
     )?;
     router.kill();
-    let new_mac = if kind == Kind::Frr { "02:00:00:00:77:01" } else { "02:00:00:00:77:02" };
+    let new_mac = if kind == RouterKind::Frr { "02:00:00:00:77:01" } else { "02:00:00:00:77:02" };
     host.ip(&format!("link set {CABLE} address {new_mac}"))?;
     host.ip(&format!("link set {CABLE} up"))?;
     let new_address = link_local(&host, CABLE)?;
@@ -84,16 +84,16 @@ fn with_router(site: &mut Site, kind: Kind) -> Result<()> {
 }
 
 /// Starts a router that peers with the link-local address `node` over the cable.
-fn start(site: &mut Site, kind: Kind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
+fn start(site: &mut Site, kind: RouterKind, host: &Host, node: Ipv6Addr) -> Result<Rc<Router>> {
     let neighbor =
         Neighbor { extended_next_hop: true, interface: Some(CABLE.to_owned()), ..Neighbor::new(IpAddr::V6(node)) };
-    site.router_on(host, kind, Conf { neighbors: vec![neighbor], hold: HOLD, ..Conf::new(kind) })
+    site.router_on(host, kind, RouterConfig { neighbors: vec![neighbor], hold: HOLD, ..RouterConfig::new(kind) })
 }
 
 /// Checks the router's RIB, its kernel routes through the node's link-local address, and the client's connectivity.
 fn expect_routes(site: &Site, router: &Router, node: &Host, node_ip: Ipv6Addr) -> Result<()> {
     let path4 = external(IpAddr::V6(node_ip), None);
-    let path6 = Path { prefix: PREFIX6.to_owned(), ..path4.clone() };
+    let path6 = BgpPath { prefix: PREFIX6.to_owned(), ..path4.clone() };
     wait_paths(router, PREFIX, &[path4])?;
     wait_paths(router, PREFIX6, &[path6])?;
     for (vip, via) in [(IpAddr::V4(VIP), "via inet6"), (IpAddr::V6(VIP6), "via")] {
@@ -135,13 +135,13 @@ pub(super) fn link_local(host: &Host, device: &str) -> Result<Ipv6Addr> {
 /// With several routers on the link, vipcast names them all and selects none.
 pub(super) fn several(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         routers.push(site.router_host(kind)?);
     }
 
     let spec = site.spec(1, &[]).peer_text(format!("unnumbered:{}:{NODE_AS}1", Net::Data.device()));
     let vipcast = site.vipcast(1, &spec)?;
-    let session = Watch::on_interface(&vipcast, Net::Data.device());
+    let session = SessionWatch::on_interface(&vipcast, Net::Data.device());
 
     // An earlier attempt may see only the router whose address is ready first, so wait for this reason.
     let reason = session.wait_change(&["to=Idle", "on data0 several neighbours could be the router: "])?;

@@ -16,7 +16,7 @@ use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -44,7 +44,7 @@ fn advertising_node(router: &Router) -> Result<u8> {
 /// Three nodes elect a leader in etcd. It hands over on SIGTERM, its successor is killed, and etcd then loses its
 /// quorum.
 fn etcd_election_bgp(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
 
     let member_hosts = site.lab.nodes.iter().cloned().zip((1..=3).map(management_address)).collect();
     let pki = Pki::create(&site.lab.run.dir().join("etcd-pki"))?;
@@ -102,7 +102,7 @@ fn expect_recovery_from_quorum_loss(etcd: &Etcd, gobgpd: &Router, leader: u8) ->
 
 /// The VIP moves from an unhealthy leader to a second node, and from there to the third when the second is drained.
 fn member_election_bgp(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
         let health = Healthz::start(site.node(number)?, Response::Healthy)?;

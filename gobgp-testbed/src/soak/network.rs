@@ -14,8 +14,8 @@ use crate::host::Host;
 use crate::lab::{Net, node_ipv4};
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, Sample};
-use crate::parts::router::Kind;
-use crate::parts::vipcast::Spec;
+use crate::parts::router::RouterKind;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 
 /// The host number of the LAN client whose ARP cache is checked.
@@ -36,7 +36,7 @@ impl Network {
     pub(super) fn start(site: &mut Site, mode: Mode) -> Result<Self> {
         Ok(match mode {
             Mode::Arp => Self::Lan {
-                gateway: site.router_host(Kind::Bird)?,
+                gateway: site.router_host(RouterKind::Bird)?,
                 responders: Responders::watch(site, mode.addresses().to_vec())?,
                 neighbor: site.host("neighbour", NEIGHBOR_HOST)?,
             },
@@ -47,7 +47,7 @@ impl Network {
     }
 
     /// A node's flags for the control plane.
-    pub(super) fn spec(&self, cluster: &Cluster, node: u8) -> Result<Spec> {
+    pub(super) fn spec(&self, cluster: &Cluster, node: u8) -> Result<VipcastSpec> {
         match self {
             Self::Lan { .. } => cluster.lan_spec(node, Net::Data.device()),
             // Only a bound Service address answers pings.

@@ -13,8 +13,8 @@ use crate::events::event;
 use crate::host::{Host, capture};
 use crate::lab::node_address;
 use crate::parts::bfd::Session;
-use crate::parts::router::{Conf, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterConfig};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::{Log, Process};
 use crate::scenarios::bfd::{FAST, NODE, peer_text};
 use crate::site::{PREFIX, Site};
@@ -78,7 +78,7 @@ fn start_routers(site: &mut Site) -> Result<Vec<Rc<Router>>> {
         [REALTIME_NODE, NORMAL_NODE].map(|node| Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(node)) });
     let mut routers = Vec::new();
     for kind in KINDS {
-        routers.push(site.router(kind, Conf { neighbors: neighbors.to_vec(), ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { neighbors: neighbors.to_vec(), ..RouterConfig::new(kind) })?);
     }
     for router in &routers {
         router.set_realtime()?;
@@ -155,7 +155,7 @@ fn count_false_positives(log: &Log, mark: u64) -> FalsePositives {
 /// Starts vipcast, and waits until it has logged that its BFD thread has this scheduling policy.
 fn start_vipcast(site: &Site, number: u8, scheduling: Scheduling) -> Result<Process> {
     let peers = KINDS.map(|kind| peer_text(kind.address(), kind.asn(), false, FAST, ""));
-    let spec = peers.into_iter().fold(site.spec(number, &[]), Spec::peer_text);
+    let spec = peers.into_iter().fold(site.spec(number, &[]), VipcastSpec::peer_text);
     let host = site.node(number)?;
     let program = paths::vipcast()?;
     let process = host.spawn("vipcast", Path::new("setpriv"), |command| {

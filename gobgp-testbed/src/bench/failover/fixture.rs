@@ -21,7 +21,7 @@ use crate::parts::api::Lease;
 use crate::parts::kubevip;
 use crate::parts::probe::{Probe, count_stale};
 use crate::parts::rib::{Change, Rib};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::site::PREFIX;
 use crate::{clock, wait};
@@ -113,7 +113,7 @@ impl<'a> FailoverFixture<'a> {
         }
         // gobgpd forwards no traffic, so its table stands in for a client.
         if let Routers::Lan { rib: Some(rib), .. } = &self.routers {
-            let mut sample = self.unrecovered_sample(case, run, &Kind::Gobgpd.to_string(), moves);
+            let mut sample = self.unrecovered_sample(case, run, &RouterKind::Gobgpd.to_string(), moves);
             sample.outage = time_to_new_path(rib, leader, from);
             samples.push(sample);
         }

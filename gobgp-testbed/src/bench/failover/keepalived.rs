@@ -13,7 +13,7 @@ use crate::bench::TIMEOUT;
 use crate::lab::{Cut, Net};
 use crate::parts::keepalived;
 use crate::parts::probe::{Probe, count_stale};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -25,7 +25,7 @@ const ADVERTISEMENT_INTERVAL: &str = "0.05";
 
 /// Starts keepalived on three nodes, and partitions the VRRP master once per run.
 pub(super) fn measure(site: &mut Site, runs: u32) -> Result<Vec<Sample>> {
-    let gateway = site.router_host(Kind::Bird)?;
+    let gateway = site.router_host(RouterKind::Bird)?;
     let mut processes = Vec::new();
     for number in 1..=3 {
         processes.push(keepalived::start(site.node(number)?, number, ADDRESS.into(), ADVERTISEMENT_INTERVAL)?);

@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::lab::{Net, node_address};
 use crate::parts::bfd::Session;
 use crate::parts::rib::Rib;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::bfd::FAST;
 use crate::site::{PREFIX, Site};
 
@@ -54,16 +54,17 @@ impl Routers {
         let mut routers = Vec::new();
         for &kind in subject.routers() {
             let neighbors = (1..=3).map(|node| Neighbor { bfd, ..Neighbor::new(node_address(node)) }).collect();
-            let conf = Conf { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..Conf::new(kind) };
+            let conf =
+                RouterConfig { hold: HOLD, neighbors, no_zebra_batching: subject.standby, ..RouterConfig::new(kind) };
             let router = site.router(kind, conf)?;
             router.set_realtime()?;
             routers.push(router);
         }
 
-        let gobgpd = routers.iter().find(|router| router.kind() == Kind::Gobgpd);
+        let gobgpd = routers.iter().find(|router| router.kind() == RouterKind::Gobgpd);
         let rib = gobgpd.map(|router| Rib::watch(router)).transpose()?;
         let frr_client = site.lab.host("client-frr", &[(Net::Client, FRR_CLIENT_HOST)])?;
-        frr_client.ip(&format!("route add default via {}", Net::Client.v4(Kind::Frr.number())))?;
+        frr_client.ip(&format!("route add default via {}", Net::Client.v4(RouterKind::Frr.number())))?;
         Ok(Self::Lan { routers, rib, frr_client })
     }
 
@@ -72,7 +73,7 @@ impl Routers {
         let client = site.lab.client.clone();
         match self {
             Self::Lan { frr_client, .. } => {
-                vec![(Kind::Bird.to_string(), client), (Kind::Frr.to_string(), frr_client.clone())]
+                vec![(RouterKind::Bird.to_string(), client), (RouterKind::Frr.to_string(), frr_client.clone())]
             }
             Self::Fabric(_) => vec![("fabric".to_owned(), client)],
         }

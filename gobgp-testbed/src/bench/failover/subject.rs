@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::parts::client_go::Timing;
 use crate::parts::kubevip::{self, Environment, variable};
 use crate::parts::outages::{self, Outages};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::paths;
 
 /// The hold time on both sides, in seconds.
@@ -40,14 +40,18 @@ impl Subject {
     }
 
     /// The routers that it peers with. The testbed has no BFD for gobgpd.
-    pub(super) fn routers(&self) -> &'static [Kind] {
-        if self.standby { &[Kind::Bird, Kind::Frr] } else { &[Kind::Gobgpd, Kind::Bird, Kind::Frr] }
+    pub(super) fn routers(&self) -> &'static [RouterKind] {
+        if self.standby {
+            &[RouterKind::Bird, RouterKind::Frr]
+        } else {
+            &[RouterKind::Gobgpd, RouterKind::Bird, RouterKind::Frr]
+        }
     }
 
     /// The variables for announcing the VIP from this node, in addition to [`kubevip::control_plane_variables`].
     pub(super) fn settings(&self, number: u8) -> Environment {
         let options = if self.standby { BFD_PEER_OPTIONS } else { PLAIN_PEER_OPTIONS };
-        let peer = |router: &Kind| format!("{}:{}{options}", router.address(), router.asn());
+        let peer = |router: &RouterKind| format!("{}:{}{options}", router.address(), router.asn());
         let peers: Vec<String> = self.routers().iter().map(peer).collect();
 
         let mut environment = kubevip::bgp_variables(number, &peers.join(","));

@@ -19,7 +19,7 @@ use crate::json::Lookup as _;
 use crate::lab::Net;
 use crate::parts::api::LEASES;
 use crate::parts::arp::{self, Observer};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::service::SERVICES;
 use crate::parts::{kubevip, metallb};
 use crate::process::Process;
@@ -41,7 +41,7 @@ const FAILOVER_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
     // A successor takes over early only if a neighbor shows that its own link works. Here that is the gateway.
-    cluster.site.router_host(Kind::Bird)?;
+    cluster.site.router_host(RouterKind::Bird)?;
     let host = cluster.site.host("neighbour", OBSERVER_HOST)?;
     let observer = Observer::start(&host, OBSERVER_HOST)?;
     fleet::prepare_metallb(cluster)?;

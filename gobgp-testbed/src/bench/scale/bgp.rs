@@ -13,7 +13,7 @@ use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
 use crate::cluster::Cluster;
 use crate::lab::NODE_AS;
 use crate::parts::api::Api;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::{kubevip, metallb};
 use crate::process::Process;
 use crate::{clock, lan, wait};
@@ -30,7 +30,10 @@ const SETTLE: Duration = Duration::from_secs(3);
 
 pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
     let api = cluster.api(1)?;
-    let bird = cluster.site.router(Kind::Bird, Conf { hold: 90, no_kernel_routes: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster.site.router(
+        RouterKind::Bird,
+        RouterConfig { hold: 90, no_kernel_routes: true, ..RouterConfig::new(RouterKind::Bird) },
+    )?;
     prepare_metallb(cluster, &bird)?;
 
     let mut created = 0;

@@ -17,9 +17,9 @@ use crate::heartbeats::{self, Role};
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::{Api, NODES};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{clock, wait};
 
@@ -50,20 +50,20 @@ fn create_service(api: &Api, number: usize, policy: &str, node: &str) -> Result<
 }
 
 /// The flags of a node that serves only Services, without a mode.
-pub(super) fn services_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+pub(super) fn services_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
     let kubeconfig = cluster.kubeconfig(number)?;
-    Ok(Spec::manager()
+    Ok(VipcastSpec::manager()
         .switch("services")
         .flag("nodeName", format!("n{number}"))
         .flag("k8sConfigPath", kubeconfig.display()))
 }
 
-fn with_arp_election(spec: Spec) -> Spec {
+fn with_arp_election(spec: VipcastSpec) -> VipcastSpec {
     spec.switch("arp").switch("servicesElection").flag("interface", Net::Data.device())
 }
 
-pub(super) fn with_bgp(spec: Spec) -> Spec {
-    spec.switch("bgp").flag("localAS", NODE_AS).plain_peer(Kind::Bird.address(), Kind::Bird.asn())
+pub(super) fn with_bgp(spec: VipcastSpec) -> VipcastSpec {
+    spec.switch("bgp").flag("localAS", NODE_AS).plain_peer(RouterKind::Bird.address(), RouterKind::Bird.asn())
 }
 
 /// The sum of a metric over all API servers, for the series that contain all `parts`.
@@ -167,7 +167,7 @@ fn add_nodes(cluster: &Cluster) -> Result<Vec<Host>> {
 }
 
 /// Starts vipcast on each host, under that host's node name.
-fn start_on_all(hosts: &[Host], spec: &Spec) -> Result<Vec<Process>> {
+fn start_on_all(hosts: &[Host], spec: &VipcastSpec) -> Result<Vec<Process>> {
     let mut processes = Vec::new();
     for host in hosts {
         // The API servers share two cores with all of these processes.

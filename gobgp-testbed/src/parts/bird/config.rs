@@ -3,14 +3,14 @@
 use std::fmt::Write;
 
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Conf, Family, Neighbor};
+use crate::parts::router::{Family, Neighbor, RouterConfig};
 use crate::parts::router_commands::{MED, PREFIX4, PREFIX6};
 
 /// The RFC 8326 filter from BIRD's manual, which gives routes with GRACEFUL_SHUTDOWN the lowest preference.
 const GRACEFUL_SHUTDOWN_FILTER: &str =
     "filter last_choice { if (65535, 0) ~ bgp_community then bgp_local_pref = 0; accept; }";
 
-pub(super) fn render(conf: &Conf) -> String {
+pub(super) fn render(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return text.clone();
     }
@@ -46,7 +46,7 @@ fn flood_routes(count: u32) -> String {
 }
 
 /// The `protocol bgp` block of one neighbor.
-fn bgp_protocol(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
+fn bgp_protocol(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
     let error_wait = if conf.default_error_wait { "" } else { "error wait time 1, 2; error forget time 1;" };
     let password = neighbor.password.as_ref().map(|password| format!("password \"{password}\";")).unwrap_or_default();
     // TTL security for more than one hop makes the session multihop.
@@ -87,11 +87,11 @@ fn bfd_options(neighbor: &Neighbor) -> String {
 }
 
 /// The routes of [`crate::parts::router_commands`], which are disabled until a command enables them.
-fn documentation_routes(conf: &Conf) -> String {
+fn documentation_routes(conf: &RouterConfig) -> String {
     [documentation_route(conf, 4, PREFIX4), documentation_route(conf, 6, PREFIX6)].concat()
 }
 
-fn documentation_route(conf: &Conf, version: u8, prefix: &str) -> String {
+fn documentation_route(conf: &RouterConfig, version: u8, prefix: &str) -> String {
     // A standard community has room for 16 bits.
     let asn = conf.asn & 0xffff;
     format!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::parts::router::{Origin, Path, Session};
+use crate::parts::router::{BgpPath, Origin, Session};
 use crate::parts::{bfd, communities};
 
 /// Parses `<shown> of <routes> routes for <networks> networks`.
@@ -20,8 +20,8 @@ pub(super) fn parse_count(output: &str) -> Result<usize> {
 ///
 /// Each path has a heading, `<prefix> unicast [peer0 time] * (100) [AS65000i]`, followed by lines of
 /// `BGP.<attribute>: <value>`. Only the first heading has the prefix. Routes from other protocols are skipped.
-pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<Path>> {
-    let mut paths: Vec<Path> = Vec::new();
+pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<BgpPath>> {
+    let mut paths: Vec<BgpPath> = Vec::new();
     let mut best = false;
     let mut current_prefix = "";
     for line in output.lines() {
@@ -37,7 +37,7 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<Path>> {
         let value = value.trim();
         if name == "BGP.origin" && current_prefix == prefix {
             // The origin is the first attribute of every BGP route.
-            paths.push(Path {
+            paths.push(BgpPath {
                 prefix: prefix.to_owned(),
                 // A later line sets it.
                 next_hop: IpAddr::from([0, 0, 0, 0]),
@@ -59,8 +59,8 @@ pub(super) fn parse_paths(output: &str, prefix: &str) -> Result<Vec<Path>> {
     Ok(paths)
 }
 
-/// Sets one attribute of a path. Attributes that [`Path`] does not have are ignored.
-fn apply_attribute(path: &mut Path, name: &str, value: &str) -> Result<()> {
+/// Sets one attribute of a path. Attributes that [`BgpPath`] does not have are ignored.
+fn apply_attribute(path: &mut BgpPath, name: &str, value: &str) -> Result<()> {
     match name {
         "BGP.as_path" => path.as_path = value.split_whitespace().map(str::parse).collect::<Result<_, _>>()?,
         // BIRD prints the global address, then the link-local one. `::` means that one is absent.
@@ -159,7 +159,7 @@ mod tests {
             \tBGP.large_community: (65000, 1, 2)\n\
             \x20                    unicast [peer0 10:11:20.1] (100) [AS65000i]\n\tvia 10.77.0.11 on data0\n\
             \tType: BGP univ\n\tBGP.origin: IGP\n\tBGP.as_path: 65000\n\tBGP.next_hop: 10.77.0.11\n\tBGP.local_pref: 100\n";
-        let path = |last: u8, med, communities: &[&str], best| Path {
+        let path = |last: u8, med, communities: &[&str], best| BgpPath {
             prefix: "10.88.0.40/32".to_owned(),
             next_hop: IpAddr::from([10, 77, 0, last]),
             as_path: vec![65000],

@@ -47,7 +47,7 @@ impl Reassembler {
     /// Adds an Ethernet frame that was captured at this time. Frames without TCP are ignored.
     pub(super) fn add_frame(&mut self, at: Duration, frame: &[u8]) {
         let Some(Segment { from, to, sequence, flags, data, .. }) = Segment::parse(frame) else { return };
-        let event = |what| CapturedEvent { at, from: from.ip(), to: to.ip(), what };
+        let event = |kind| CapturedEvent { at, from: from.ip(), to: to.ip(), kind };
         let stream = self.streams.entry(Direction { from, to }).or_insert(Stream::starting_at(sequence));
         if flags & SYN != 0 {
             // A SYN takes up one sequence number.
@@ -180,7 +180,7 @@ mod tests {
         reassembler.add_frame(second(3), &frame(100, 0, &bytes[..40]));
         reassembler.add_frame(second(4), &frame(130, 0, &bytes[30..]));
         reassembler.add_frame(second(5), &frame(168, FIN, &[]));
-        let at = |seconds, what| CapturedEvent { at: second(seconds), from: FROM.into(), to: TO.into(), what };
+        let at = |seconds, kind| CapturedEvent { at: second(seconds), from: FROM.into(), to: TO.into(), kind };
         let expected = [
             at(1, EventKind::Syn),
             at(2, EventKind::Open),

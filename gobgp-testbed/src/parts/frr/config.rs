@@ -3,18 +3,18 @@
 use std::fmt::Write;
 
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Conf, Family, Neighbor};
+use crate::parts::router::{Family, Neighbor, RouterConfig};
 
 /// The number of paths for ECMP.
 const MAX_PATHS: u8 = 8;
 
-pub(super) fn zebra(conf: &Conf) -> String {
+pub(super) fn zebra(conf: &RouterConfig) -> String {
     let no_batching = if conf.no_zebra_batching { "zebra work-queue 0\n" } else { "" };
     format!("log stdout\nip nht resolve-via-default\nipv6 nht resolve-via-default\n{no_batching}")
 }
 
 /// Each neighbor with BFD has its own profile, which is named after its index: `n0`, `n1` and so on.
-pub(super) fn bfdd(conf: &Conf) -> String {
+pub(super) fn bfdd(conf: &RouterConfig) -> String {
     let mut text = "log stdout\nlog timestamp precision 3\ndebug bfd peer\nbfd\n".to_owned();
     for (index, neighbor) in conf.neighbors.iter().enumerate() {
         let Some(Bfd { tx, rx, multiplier }) = neighbor.bfd else { continue };
@@ -27,7 +27,7 @@ pub(super) fn bfdd(conf: &Conf) -> String {
     text + "exit\n"
 }
 
-pub(super) fn bgpd(conf: &Conf) -> String {
+pub(super) fn bgpd(conf: &RouterConfig) -> String {
     if let Some(text) = &conf.text {
         return format!("log stdout\n{text}");
     }
@@ -54,7 +54,7 @@ pub(super) fn bgpd(conf: &Conf) -> String {
 }
 
 /// A neighbor's lines in the `router bgp` section.
-fn neighbor_lines(conf: &Conf, index: usize, neighbor: &Neighbor) -> String {
+fn neighbor_lines(conf: &RouterConfig, index: usize, neighbor: &Neighbor) -> String {
     let peer = format!(" neighbor {}", neighbor_name(neighbor));
     let mut text = String::new();
     if neighbor.interface.is_some() {

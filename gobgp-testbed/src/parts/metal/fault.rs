@@ -18,7 +18,7 @@ pub struct Fault {
     /// How many requests to affect, or `None` for all.
     pub times: Option<u32>,
     /// The effect.
-    pub what: Effect,
+    pub effect: Effect,
 }
 
 /// The effect of a fault on a request.
@@ -41,12 +41,12 @@ pub enum Effect {
 impl Fault {
     /// A fault for every matching request from any client.
     #[must_use]
-    pub const fn always(request: &'static str, what: Effect) -> Self {
-        Self { request, from: None, times: None, what }
+    pub const fn always(request: &'static str, effect: Effect) -> Self {
+        Self { request, from: None, times: None, effect }
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let effect = match self.what {
+        let effect = match self.effect {
             Effect::Status(status, text) => json!({"status": status, "text": text}),
             Effect::RateLimit(seconds) => json!({"status": 429, "text": "Too many requests", "retry_after": seconds}),
             Effect::Delay(delay) => json!({"delay_ms": u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)}),

@@ -10,7 +10,7 @@ use super::{NAMESPACE, running_pod_status, spawn_speaker};
 use crate::cluster::Cluster;
 use crate::lab::{Net, node_host_number};
 use crate::parts::api::{Api, object_path};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::{paths, wait};
 
@@ -136,7 +136,7 @@ impl Installation {
     ///
     /// # Errors
     /// If there is no such node, or the permissions cannot be granted.
-    pub fn spec(&mut self, cluster: &Cluster, number: u8) -> Result<Spec> {
+    pub fn spec(&mut self, cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
         if self.permissions.is_empty() {
             self.grant_permissions()?;
         }
@@ -144,7 +144,7 @@ impl Installation {
         let node = cluster.site.node(number)?;
         let kubeconfig = node.file("metallb-mode.conf");
         cluster.pki.kubeconfig(&kubeconfig, &cluster.api(number)?.server, &cluster.pki.client(USER, None)?)?;
-        let spec = Spec::manager().flag("metallbNamespace", NAMESPACE).flag("nodeName", node.name());
+        let spec = VipcastSpec::manager().flag("metallbNamespace", NAMESPACE).flag("nodeName", node.name());
         Ok(spec.flag("k8sConfigPath", kubeconfig.display()))
     }
 

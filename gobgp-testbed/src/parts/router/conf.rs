@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::{Kind, Neighbor};
+use super::{Neighbor, RouterKind};
 use crate::lab::{Net, node_address};
 
 /// An address family.
@@ -34,7 +34,7 @@ impl Family {
 
 /// A router's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conf {
+pub struct RouterConfig {
     /// The local AS number.
     pub asn: u32,
     /// The router ID.
@@ -61,10 +61,10 @@ pub struct Conf {
     pub text: Option<String>,
 }
 
-impl Conf {
+impl RouterConfig {
     /// The default configuration: the three nodes as peers, and a hold time of 9 s.
     #[must_use]
-    pub fn new(kind: Kind) -> Self {
+    pub fn new(kind: RouterKind) -> Self {
         Self {
             asn: kind.asn(),
             router_id: Net::Data.v4(kind.number()),

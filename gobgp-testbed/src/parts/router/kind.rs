@@ -7,7 +7,7 @@ use crate::lab::Net;
 
 /// A router implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum RouterKind {
     /// GoBGP 4. It has the most detailed API, but does not forward traffic.
     Gobgpd,
     /// BIRD 2, which forwards traffic.
@@ -20,7 +20,7 @@ pub enum Kind {
     Exabgp,
 }
 
-impl Kind {
+impl RouterKind {
     /// The implementations that have a RIB.
     pub const ALL: [Self; 4] = [Self::Gobgpd, Self::Bird, Self::Frr, Self::Openbgpd];
 
@@ -73,7 +73,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for RouterKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Gobgpd => "gobgpd",

@@ -12,9 +12,9 @@ use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::parts::api::LEASES;
 use crate::parts::apiserver::PORT;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, hosts_with, management_address};
@@ -53,7 +53,7 @@ pub(in crate::scenarios) fn restart_arp(cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(in crate::scenarios) fn restart_bgp(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let addresses = (0..=SERVICE_COUNT).map(|number| IpAddr::from([10, 90, 0, 100 + number])).collect();
     run(cluster, addresses, Some(bird))
 }
@@ -87,7 +87,7 @@ fn run(cluster: &mut Cluster, addresses: Vec<IpAddr>, router: Option<Rc<Router>>
 }
 
 /// All nodes use and check n1's API server, so they all become unhealthy and recover in any order.
-fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<Spec> {
+fn spec(cluster: &Cluster, number: u8, router: Option<&Router>) -> Result<VipcastSpec> {
     let spec = match router {
         Some(router) => cluster.spec(number, &[router])?,
         None => cluster.lan_spec(number, Net::Data.device())?,

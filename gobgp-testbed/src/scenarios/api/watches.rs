@@ -11,9 +11,9 @@ use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASES};
 use crate::parts::apiserver::PORT;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::expect::{MAIN_SLICE, management_address, print_timing};
 use crate::scenarios::{TIMEOUT, services};
@@ -36,9 +36,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<Self> {
+    fn start(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
-        let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+        let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
         let api = cluster.api(3)?;
 
         // Nothing listens on n2's loopback at this port.
@@ -68,7 +68,7 @@ impl Fixture {
     }
 }
 
-fn with_election(spec: Spec) -> Spec {
+fn with_election(spec: VipcastSpec) -> VipcastSpec {
     spec.switch("servicesElection")
 }
 

@@ -17,7 +17,7 @@ use crate::scenarios::conformance::opt_in::listen_address;
 use crate::scenarios::conformance::{
     AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, open_with, peer, read_routes, spec, still_up,
 };
-use crate::scenarios::expect::Undo;
+use crate::scenarios::expect::NetworkChange;
 
 use crate::site::Site;
 use crate::{clock, wait};
@@ -37,7 +37,7 @@ pub(in crate::scenarios) fn churn(site: &mut Site, count: u32) -> Result<()> {
     let mut addresses = Vec::new();
     let mut options = Vec::new();
     for address in PEER_NUMBERS.map(|number| Net::Data.v4(number)) {
-        addresses.push(Undo::address(&host, &format!("{address}/24"), Net::Data.device())?);
+        addresses.push(NetworkChange::address(&host, &format!("{address}/24"), Net::Data.device())?);
         spec = spec.peer_text(format!("{address}:{AS}"));
         options.push(format!("{address}:179;connect=passive"));
     }

@@ -16,9 +16,9 @@ use crate::json::Lookup as _;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::healthz::{self, Healthz, Response};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic::{PORT, serve};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -49,7 +49,7 @@ const CLOSE: u8 = b'o';
 /// n1 runs three load balancers: TCP on the VIP to n2 and n3, HTTP to a web server that hangs at first, and one without
 /// a reachable backend.
 pub(super) fn run(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let started = clock::now();
     let node1 = site.node(1)?.clone();
     let client = site.lab.client.clone();
@@ -89,7 +89,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
 }
 
 /// `check` and `status` report a port that another process holds, until it is free.
-fn start_with_port_in_use(site: &mut Site, spec: &Spec, started: Duration) -> Result<Rc<Process>> {
+fn start_with_port_in_use(site: &mut Site, spec: &VipcastSpec, started: Duration) -> Result<Rc<Process>> {
     let node = site.node(1)?.clone();
     let occupant = node.in_namespace(|| Ok(TcpListener::bind((node_address(1), UNUSED_PORT))?))?;
     let findings = inspect(&node, spec)?.checks;

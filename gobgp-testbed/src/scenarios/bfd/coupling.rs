@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{FAST, NODE, Pair, direct_peer};
+use super::{BfdPeering, FAST, NODE, direct_peer};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, Watch, print_timing};
+use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -19,13 +19,13 @@ const DROP_BFD: &str = "chain in { type filter hook input priority 0; udp dport 
 
 /// FRR replaces a neighbor's BFD session when BGP is first established, and treats that as a failure if the session is
 /// Up. A stalled bgpd gives bfdd the time to bring it up, if vipcast lets it.
-fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
+fn start_with_slow_bgpd(site: &mut Site) -> Result<BfdPeering> {
     /// Longer than bfdd's transmit interval while a session is not Up.
     const STALL: Duration = Duration::from_millis(1500);
-    let kind = Kind::Frr;
+    let kind = RouterKind::Frr;
     let node = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node) }];
-    let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+    let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
     router.wait_bfd(node, "registered", TIMEOUT, |_| true)?;
     wait_interfaces_known(&router)?;
     let spec = site.spec(NODE, &[]).peer_text(direct_peer(kind.address(), kind.asn(), FAST));
@@ -36,11 +36,11 @@ fn start_with_slow_bgpd(site: &mut Site) -> Result<Pair> {
     sleep(STALL);
     router.thaw()?;
 
-    let pair = Pair { router, vipcast, peer: kind.address(), node };
-    pair.wait_up()?;
-    pair.vipcast.never_logged(&event("bfd_down"))?;
-    pair.vipcast.never_logged(&event("session_state").field("to", "Idle"))?;
-    Ok(pair)
+    let peering = BfdPeering { router, vipcast, peer: kind.address(), node };
+    peering.wait_up()?;
+    peering.vipcast.never_logged(&event("bfd_down"))?;
+    peering.vipcast.never_logged(&event("session_state").field("to", "Idle"))?;
+    Ok(peering)
 }
 
 /// Waits until zebra has sent bgpd the router's addresses. Until then, bgpd rejects a connection with NOTIFICATION 5/0.
@@ -55,33 +55,33 @@ fn wait_interfaces_known(router: &Router) -> Result<()> {
 
 /// BGP stays up when FRR disables BFD administratively. When vipcast shuts down, FRR receives AdminDown and a Cease.
 pub(in crate::scenarios) fn admin_down(site: &mut Site) -> Result<()> {
-    let pair = &start_with_slow_bgpd(site)?;
-    let watch = Watch::new(&pair.vipcast, pair.peer);
-    let mark = pair.vipcast.log().mark();
+    let peering = &start_with_slow_bgpd(site)?;
+    let watch = SessionWatch::new(&peering.vipcast, peering.peer);
+    let mark = peering.vipcast.log().mark();
 
-    let profile = |command| pair.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
+    let profile = |command| peering.router.configure_bfdd(&["configure terminal", "bfd", "profile n0", command]);
     profile("shutdown")?;
     let admin_down = event("bfd_state").field("to", "Down").field_has("reason", "administratively down on the peer");
-    pair.wait_log(mark, admin_down)?;
+    peering.wait_log(mark, admin_down)?;
     wait::holds("the session without BFD", Duration::from_secs(1), || watch.expect_unchanged())?;
 
     profile("no shutdown")?;
-    pair.wait_log(mark, event("bfd_state").field("to", "Up"))?;
-    pair.wait_up()?;
+    peering.wait_log(mark, event("bfd_state").field("to", "Up"))?;
+    peering.wait_up()?;
     watch.expect_unchanged()?;
 
-    expect_graceful_shutdown(pair)
+    expect_graceful_shutdown(peering)
 }
 
 /// Stops vipcast. FRR must receive AdminDown and then only the Cease, and so never see a path failure.
-fn expect_graceful_shutdown(pair: &Pair) -> Result<()> {
-    pair.vipcast.term()?;
-    ensure!(pair.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast exited with an error");
-    let session = pair.router.wait_bfd(pair.node, "down", TIMEOUT, |session| !session.is_up())?;
-    let output = pair.router.configure_bfdd(&["show bfd peers json"])?;
+fn expect_graceful_shutdown(peering: &BfdPeering) -> Result<()> {
+    peering.vipcast.term()?;
+    ensure!(peering.vipcast.wait_exit(TIMEOUT)?.success(), "vipcast exited with an error");
+    let session = peering.router.wait_bfd(peering.node, "down", TIMEOUT, |session| !session.is_up())?;
+    let output = peering.router.configure_bfdd(&["show bfd peers json"])?;
     ensure!(output.contains("\"remote-diagnostic\":\"administratively down\""), "{session:?} of {output}");
 
-    let text = pair.router.log()?.since_last_start();
+    let text = peering.router.log()?.since_last_start();
     let notifications: Vec<&str> = text.lines().filter(|line| line.contains("%NOTIFICATION")).collect();
     let received_cease =
         matches!(notifications.as_slice(), [line] if line.contains("received") && line.contains("6/2"));
@@ -91,18 +91,18 @@ fn expect_graceful_shutdown(pair: &Pair) -> Result<()> {
 
 /// In strict mode, BGP is not established until BFD is up.
 pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
-    let kind = Kind::Frr;
+    let kind = RouterKind::Frr;
     let node = node_address(NODE);
     // The node starts without BFD at the router. The other neighbor defines the BFD profile that it gets later.
     let other = Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(3)) };
     let neighbors = vec![Neighbor::new(node), other];
-    let router = site.router(kind, Conf { neighbors, ..Conf::new(kind) })?;
+    let router = site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?;
 
     let strict_peer = format!("{};strict", direct_peer(kind.address(), kind.asn(), FAST));
     let spec = site.spec(NODE, &[]).peer_text(strict_peer);
     let vipcast = site.vipcast(NODE, &spec)?;
 
-    let watch = Watch::from_start(&vipcast, kind.address());
+    let watch = SessionWatch::from_start(&vipcast, kind.address());
     let reason = watch.wait_failure()?;
     let expected = "BFD is Down in strict mode: no packets received from the peer";
     ensure!(reason.contains(expected), "the reason is {reason:?}");
@@ -116,8 +116,8 @@ pub(in crate::scenarios) fn strict(site: &mut Site) -> Result<()> {
     print_timing("from BFD at the router to the route", clock::since(started));
 
     // A path failure ends the session, which does not return until BFD does.
-    let watch = Watch::new(&vipcast, kind.address());
-    let blocked = Undo::table(site.node(NODE)?, DROP_BFD)?;
+    let watch = SessionWatch::new(&vipcast, kind.address());
+    let blocked = NetworkChange::table(site.node(NODE)?, DROP_BFD)?;
     let reason = watch.wait_failure()?;
     ensure!(reason.contains("BFD Down (6/10)"), "the reason is {reason:?}");
     wait::holds("no session", Duration::from_secs(2), || watch.never_up())?;

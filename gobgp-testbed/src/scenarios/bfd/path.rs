@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{FAST, NODE, Pair, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
+use super::{BfdPeering, FAST, NODE, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
 use crate::events::event;
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, EventKind};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Watch, print_timing};
+use crate::scenarios::expect::{SessionWatch, print_timing};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -26,29 +26,30 @@ const REMOTE_TIMEOUT: &str = "Control Detection Time Expired";
 /// A partition without carrier loss is detected by one end, vipcast sends Cease 6/10, and the session recovers when
 /// the partition heals.
 pub(in crate::scenarios) fn cut(site: &mut Site) -> Result<()> {
-    let pairs = Pair::start(site, &[Kind::Frr, Kind::Bird], FAST)?;
-    partition_and_heal(site, &pairs, Cut::Both, LOCAL_TIMEOUT)?;
+    let peerings = BfdPeering::start(site, &[RouterKind::Frr, RouterKind::Bird], FAST)?;
+    partition_and_heal(site, &peerings, Cut::Both, LOCAL_TIMEOUT)?;
     // If only inbound traffic is dropped, the Cease is still sent and can be captured.
-    partition_and_heal(site, &pairs, Cut::ToHost, LOCAL_TIMEOUT)?;
+    partition_and_heal(site, &peerings, Cut::ToHost, LOCAL_TIMEOUT)?;
     // If only outbound traffic is dropped, the router detects the failure first and reports it.
-    partition_and_heal(site, &pairs, Cut::FromHost, REMOTE_TIMEOUT)
+    partition_and_heal(site, &peerings, Cut::FromHost, REMOTE_TIMEOUT)
 }
 
 /// Expects every session to fail with `cause` during the partition, and to recover after it.
-fn partition_and_heal(site: &mut Site, pairs: &[Pair], cut: Cut, cause: &str) -> Result<()> {
+fn partition_and_heal(site: &mut Site, peerings: &[BfdPeering], cut: Cut, cause: &str) -> Result<()> {
     let node = site.node(NODE)?.clone();
     let capture = Capture::start(&node, Net::Data)?;
-    let watches: Vec<Watch<'_>> = pairs.iter().map(|pair| Watch::new(&pair.vipcast, pair.peer)).collect();
+    let watches: Vec<SessionWatch<'_>> =
+        peerings.iter().map(|peering| SessionWatch::new(&peering.vipcast, peering.peer)).collect();
     // All sessions belong to one process, so they share its log.
-    let first = pairs.first().context("no session")?;
+    let first = peerings.first().context("no session")?;
     let mark = first.vipcast.log().mark();
 
     let cut_at = clock::now();
     site.lab.cut(&node, Net::Data, cut)?;
-    for (pair, watch) in pairs.iter().zip(&watches) {
-        let line = pair.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
+    for (peering, watch) in peerings.iter().zip(&watches) {
+        let line = peering.wait_log(mark, event("bfd_down").field_has("reason", cause))?;
         let detection_time = log_time(&line)?.saturating_sub(cut_at);
-        print_timing(&format!("{cut:?} partition, {}: detection time", pair.router.kind()), detection_time);
+        print_timing(&format!("{cut:?} partition, {}: detection time", peering.router.kind()), detection_time);
 
         let reason = watch.wait_failure()?;
         // The router's own Cease may arrive before its BFD Down.
@@ -56,17 +57,17 @@ fn partition_and_heal(site: &mut Site, pairs: &[Pair], cut: Cut, cause: &str) ->
         if !is_closed_by_router {
             ensure!(reason.contains("sent NOTIFICATION: Cease/BFD Down (6/10)"), "the reason is {reason:?}");
             capture.wait("Cease 6/10", cut_at, TIMEOUT, |observed| {
-                observed.to == pair.peer && observed.what == EventKind::Notification(6, 10)
+                observed.to == peering.peer && observed.kind == EventKind::Notification(6, 10)
             })?;
         }
-        pair.router.wait_gone(PREFIX, Some(pair.node), TIMEOUT)?;
+        peering.router.wait_gone(PREFIX, Some(peering.node), TIMEOUT)?;
     }
 
     site.lab.heal(&node, Net::Data, cut)?;
     let healed_at = clock::now();
-    for pair in pairs {
-        pair.wait_up()?;
-        print_timing(&format!("{}: link recovery to route", pair.router.kind()), clock::since(healed_at));
+    for peering in peerings {
+        peering.wait_up()?;
+        print_timing(&format!("{}: link recovery to route", peering.router.kind()), clock::since(healed_at));
     }
     Ok(())
 }
@@ -79,38 +80,38 @@ pub(crate) fn log_time(line: &str) -> Result<Duration> {
 
 /// The router is killed and restarted repeatedly. Each failure is detected once, and no resources leak.
 pub(in crate::scenarios) fn bounces(site: &mut Site) -> Result<()> {
-    let pairs = Pair::start(site, &[Kind::Bird], FAST)?;
-    let pair = pairs.first().context("no session")?;
-    let log = pair.vipcast.log();
-    let before = resources(&pair.vipcast)?;
+    let peerings = BfdPeering::start(site, &[RouterKind::Bird], FAST)?;
+    let peering = peerings.first().context("no session")?;
+    let log = peering.vipcast.log();
+    let before = resources(&peering.vipcast)?;
     let mark = log.mark();
 
     let start = clock::now();
     for bounce in 1..=BOUNCES {
         let before_kill = log.mark();
-        pair.router.kill();
-        pair.wait_log(before_kill, event("bfd_down"))?;
-        pair.router.restart()?;
-        let up = pair.router.wait_bfd(pair.node, "up", TIMEOUT, |session| session.is_up());
+        peering.router.kill();
+        peering.wait_log(before_kill, event("bfd_down"))?;
+        peering.router.restart()?;
+        let up = peering.router.wait_bfd(peering.node, "up", TIMEOUT, |session| session.is_up());
         up.with_context(|| format!("bounce {bounce}"))?;
     }
     let mean = clock::since(start) / u32::try_from(BOUNCES)?;
     print_timing("router killed to BFD up, mean", mean);
 
     // The session is delayed by the backoff for a flapping path.
-    pair.wait_up()?;
-    let failures = pair.vipcast.logged_since(mark, &event("bfd_down"));
-    let recoveries = pair.vipcast.logged_since(mark, &event("bfd_state").field("to", "Up"));
+    peering.wait_up()?;
+    let failures = peering.vipcast.logged_since(mark, &event("bfd_down"));
+    let recoveries = peering.vipcast.logged_since(mark, &event("bfd_state").field("to", "Up"));
     let counts = [failures.len(), recoveries.len()];
     ensure!(counts == [BOUNCES, BOUNCES], "{counts:?} failures and recoveries in {BOUNCES} bounces");
 
     wait::until("no more threads and files than before", TIMEOUT, || {
-        let current = resources(&pair.vipcast)?;
+        let current = resources(&peering.vipcast)?;
         let has_leak = current.threads > before.threads || current.descriptors > before.descriptors;
         ensure!(!has_leak, "resources: {current:?}, before {before:?}");
         Ok(())
     })?;
-    let after = resources(&pair.vipcast)?;
+    let after = resources(&peering.vipcast)?;
     println!("    threads and open files: {before:?} before, {after:?} after");
     Ok(())
 }
@@ -131,24 +132,24 @@ fn resources(vipcast: &Process) -> Result<Resources> {
 
 /// A spoofed Down packet from beyond the middle router is ignored and logged, even if sent with TTL 255.
 pub(in crate::scenarios) fn spoofed(site: &mut Site) -> Result<()> {
-    let pairs = Pair::start(site, &[Kind::Bird], FAST)?;
-    let pair = pairs.first().context("no session")?;
+    let peerings = BfdPeering::start(site, &[RouterKind::Bird], FAST)?;
+    let peering = peerings.first().context("no session")?;
     let (_middle, far) = site.lab.far_host()?;
     // The far host needs the router's address to use it as the source.
-    far.ip(&format!("address add {}/32 dev lo", pair.peer))?;
+    far.ip(&format!("address add {}/32 dev lo", peering.peer))?;
 
-    let watch = Watch::new(&pair.vipcast, pair.peer);
-    let mark = pair.vipcast.log().mark();
-    send_down(&far, pair.peer, (pair.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
-    pair.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
+    let watch = SessionWatch::new(&peering.vipcast, peering.peer);
+    let mark = peering.vipcast.log().mark();
+    send_down(&far, peering.peer, (peering.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
+    peering.wait_log(mark, event("bfd_packet_ignored").field_has("reason", "TTL 254, expected 255"))?;
     wait::holds("BFD and the session", Duration::from_secs(1), || {
-        pair.vipcast.never_logged_since(mark, &event("bfd_state"))?;
+        peering.vipcast.never_logged_since(mark, &event("bfd_state"))?;
         watch.expect_unchanged()
     })?;
 
     // The same packet from the router's host ends the session, which proves that only its TTL was wrong.
-    send_down(pair.router.host(), pair.peer, (pair.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
-    pair.wait_log(mark, event("bfd_down").field_has("reason", "Down"))?;
-    pair.wait_up()?;
+    send_down(peering.router.host(), peering.peer, (peering.node, SINGLE_HOP_PORT), SINGLE_HOP_TTL)?;
+    peering.wait_log(mark, event("bfd_down").field_has("reason", "Down"))?;
+    peering.wait_up()?;
     Ok(())
 }

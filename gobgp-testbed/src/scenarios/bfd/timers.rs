@@ -9,10 +9,10 @@ use super::{FAST, NODE, direct_peer, multihop_peer, wire};
 use crate::events::event;
 use crate::lab::{Net, node_address, node_address6};
 use crate::parts::bfd::Bfd;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::Watch;
+use crate::scenarios::expect::SessionWatch;
 use crate::site::{PREFIX, Site};
 
 /// One end of a BFD session.
@@ -53,18 +53,18 @@ fn expect_negotiated(router: &Router, vipcast: &Process, local: Endpoint, remote
 /// The timers at both ends of a router's sessions.
 #[derive(Clone, Copy)]
 struct TimerCase {
-    kind: Kind,
+    kind: RouterKind,
     theirs: Bfd,
     ours: Bfd,
 }
 
 const FRR_TIMERS: TimerCase = TimerCase {
-    kind: Kind::Frr,
+    kind: RouterKind::Frr,
     theirs: Bfd { tx: 60, rx: 150, multiplier: 5 },
     ours: Bfd { tx: 100, rx: 50, multiplier: 4 },
 };
 const BIRD_TIMERS: TimerCase = TimerCase {
-    kind: Kind::Bird,
+    kind: RouterKind::Bird,
     theirs: Bfd { tx: 300, rx: 200, multiplier: 3 },
     ours: Bfd { tx: 10, rx: 1000, multiplier: 255 },
 };
@@ -77,7 +77,7 @@ pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
     let mut routers = Vec::new();
     for TimerCase { kind, theirs, ours } in cases {
         let neighbors = node.map(|node| Neighbor { bfd: Some(theirs), ..Neighbor::new(node) }).to_vec();
-        routers.push(site.router(kind, Conf { neighbors, ..Conf::new(kind) })?);
+        routers.push(site.router(kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?);
         for peer in [kind.address(), kind.address6()] {
             spec = spec.peer_text(direct_peer(peer, kind.asn(), ours));
         }
@@ -99,7 +99,7 @@ pub(in crate::scenarios) fn negotiated(site: &mut Site) -> Result<()> {
 /// Both ends adopt FRR's new timers without a session reset.
 fn expect_renegotiated(frr: &Router, vipcast: &Process) -> Result<()> {
     let TimerCase { kind, ours, .. } = FRR_TIMERS;
-    let watch = Watch::new(vipcast, kind.address());
+    let watch = SessionWatch::new(vipcast, kind.address());
     let slower = Bfd { tx: 400, rx: 250, multiplier: 7 };
 
     frr.configure_bfdd(&[
@@ -125,11 +125,11 @@ pub(in crate::scenarios) fn multihop(site: &mut Site) -> Result<()> {
     let node = node_address(NODE);
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
-    for (number, host, kind) in [(1, &far, Kind::Frr), (2, &second, Kind::Bird)] {
+    for (number, host, kind) in [(1, &far, RouterKind::Frr), (2, &second, RouterKind::Bird)] {
         let peer = IpAddr::from(Net::Far.v4(number));
         let neighbors =
             vec![Neighbor { bfd: Some(FAST), multihop: Some(3), source: Some(peer), ..Neighbor::new(node) }];
-        routers.push((site.router_on(host, kind, Conf { neighbors, ..Conf::new(kind) })?, peer));
+        routers.push((site.router_on(host, kind, RouterConfig { neighbors, ..RouterConfig::new(kind) })?, peer));
         spec = spec.peer_text(multihop_peer(peer, kind.asn(), FAST));
     }
 

@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{FAST, MULTIHOP_PORT, NODE, Pair, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down};
+use super::{BfdPeering, FAST, MULTIHOP_PORT, NODE, SINGLE_HOP_PORT, SINGLE_HOP_TTL, direct_peer, send_down};
 use crate::events::{Pattern, event};
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::bfd::Bfd;
 use crate::parts::capture::{Capture, Datagram};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::Watch;
+use crate::scenarios::expect::SessionWatch;
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
-const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
+const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// How long packets are counted.
 const WINDOW: Duration = Duration::from_secs(5);
 /// The tolerance for a packet's timing on a busy machine. A late packet also shortens the next gap.
@@ -28,12 +28,12 @@ const TOLERANCE: Duration = Duration::from_millis(10);
 /// Packets are sent at 75 to 100% of the negotiated interval (RFC 5880 §6.8.7).
 pub(in crate::scenarios) fn pace(site: &mut Site) -> Result<()> {
     let timers = Bfd { tx: 100, rx: 100, multiplier: 10 };
-    let pairs = Pair::start(site, &KINDS, timers)?;
+    let peerings = BfdPeering::start(site, &KINDS, timers)?;
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
     sleep(WINDOW);
     let packets = capture.datagrams()?;
-    for pair in &pairs {
-        expect_paced(&packets, pair.node, pair.peer, Duration::from_millis(timers.tx.into()))?;
+    for peering in &peerings {
+        expect_paced(&packets, peering.node, peering.peer, Duration::from_millis(timers.tx.into()))?;
     }
     Ok(())
 }
@@ -68,7 +68,8 @@ pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
     let mut spec = site.spec(NODE, &[]);
     let mut routers = Vec::new();
     for kind in KINDS {
-        routers.push(site.router(kind, Conf { neighbors: vec![Neighbor::new(node)], ..Conf::new(kind) })?);
+        routers
+            .push(site.router(kind, RouterConfig { neighbors: vec![Neighbor::new(node)], ..RouterConfig::new(kind) })?);
         spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
     }
     let capture = Capture::with_filter(site.node(NODE)?, Net::Data, "udp port 3784")?;
@@ -77,7 +78,7 @@ pub(in crate::scenarios) fn never_up(site: &mut Site) -> Result<()> {
     for router in &routers {
         router.wait_best(PREFIX, node, TIMEOUT)?;
     }
-    let watches = KINDS.map(|kind| Watch::new(&vipcast, kind.address()));
+    let watches = KINDS.map(|kind| SessionWatch::new(&vipcast, kind.address()));
     wait::holds("the sessions without BFD", WINDOW, || {
         for watch in &watches {
             watch.expect_unchanged()?;
@@ -110,7 +111,7 @@ pub(super) fn spoofed_remotely(site: &Site, router: &Router, vipcast: &Process, 
         Ok(())
     })?;
 
-    let watch = Watch::new(vipcast, peer);
+    let watch = SessionWatch::new(vipcast, peer);
     let mark = vipcast.log().mark();
     let for_peer = |pattern: Pattern| pattern.field("peer", format!("{peer}:179"));
 

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{Cut, Net, VIP, node_address};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
@@ -21,7 +21,7 @@ fn many_vips() -> Vec<String> {
 
 /// One leader advertises 10,000 VIPs, and withdraws and unbinds all of them when it loses the API.
 pub(super) fn many(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let file = node.file("many.yaml");
     write_vips(&file, &many_vips())?;
@@ -74,7 +74,7 @@ fn write_vips(file: &Path, vips: &[String]) -> Result<()> {
 
 /// Adds and removes 2,000 VIPs twice by rewriting the configuration file.
 pub(super) fn add_and_remove(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let file = site.node(1)?.file("vips.yaml");
     let one_vip = vec![VIP.to_string()];
     write_vips(&file, &one_vip)?;

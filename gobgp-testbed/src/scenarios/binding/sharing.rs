@@ -10,7 +10,7 @@ use super::{DEVICE, create_device, delete_device};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::{PREFIX, Site};
@@ -21,7 +21,7 @@ const OTHER_VIP: &str = "10.88.0.41";
 
 /// n1 leads the default lease and n2 the lease of a second VIP. When n1 hands over, the second VIP must not notice.
 pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let other_prefix = format!("{OTHER_VIP}/32");
     let n1 = cluster.site.vipcast(1, &cluster.spec(1, &[&bird])?)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -51,7 +51,7 @@ pub(super) fn two_leases(cluster: &mut Cluster) -> Result<()> {
 
 /// Another program removes the VIP. vipcast binds it again without withdrawing the route.
 pub(super) fn flushed(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
 
@@ -68,8 +68,8 @@ pub(super) fn flushed(site: &mut Site) -> Result<()> {
 
 /// Two processes serve different VIPs on the same interface of one node.
 pub(super) fn two_vipcasts(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let other_vip = OTHER_VIP.parse()?;
     let first_spec = site.spec(1, &[&gobgpd]);
@@ -94,7 +94,7 @@ pub(super) fn two_vipcasts(site: &mut Site) -> Result<()> {
 
 /// vipcast resets the connections to a VIP that it unbinds, but not while another interface still has that address.
 pub(super) fn other_copy(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&gobgpd]))?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;

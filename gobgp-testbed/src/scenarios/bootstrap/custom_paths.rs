@@ -10,8 +10,8 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind};
-use crate::parts::vipcast::{Spec, socket};
+use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::vipcast::{VipcastSpec, socket};
 use crate::paths;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -21,7 +21,7 @@ const NAME: &str = "cp.example.org";
 
 /// The endpoint is a DNS name for the VIP, as kubeadm's `--control-plane-endpoint` allows, on ports other than 6443.
 pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let etc = empty_etc(cluster, 1)?;
     fs::write(etc.join("hosts"), format!("127.0.0.1 localhost\n{VIP} {NAME}\n"))?;
@@ -52,7 +52,7 @@ pub(super) fn name_and_port(cluster: &mut Cluster) -> Result<()> {
 
 /// No kubeconfig is configured, and the default one from kubeadm does not exist.
 pub(super) fn k3s_and_rke2(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let spec = cluster.spec(1, &[&bird])?.without("k8sConfigPath");
     for file in ["rancher/k3s/k3s.yaml", "rancher/rke2/rke2.yaml"] {
@@ -79,7 +79,7 @@ fn empty_etc(cluster: &Cluster, number: u8) -> Result<PathBuf> {
 }
 
 /// Starts vipcast on a node with `etc` mounted over `/etc`.
-fn start_with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &Spec) -> Result<Process> {
+fn start_with_etc(cluster: &Cluster, number: u8, etc: &Path, spec: &VipcastSpec) -> Result<Process> {
     let host = cluster.site.node(number)?;
     let program = paths::vipcast()?;
     host.spawn("vipcast", Path::new("/usr/bin/unshare"), |command| {

@@ -8,7 +8,7 @@ use crate::lab::{Net, node_ipv4};
 use crate::outcome::{SetupFailed, timing};
 use crate::parts::node::{self, Node, PREFLIGHT};
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::scenarios::expect::print_timing;
 use crate::scenarios::{TIMEOUT, readme};
 use crate::site::Site;
@@ -23,7 +23,7 @@ const FAILOVER_BOUND: Duration = Duration::from_millis(5500);
 
 /// Sets up three control-plane nodes with the commands of docs/getting-started.md, and powers the leader off.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
-    site.router_host(Kind::Bird)?;
+    site.router_host(RouterKind::Bird)?;
     let machines = machines(site, 3)?;
     let [first, others @ ..] = &machines[..] else { bail!("there are no machines") };
     let [init, account, status_command] = &blocks(PAGE, "kubeadm", "sh")?[..] else {

@@ -10,7 +10,7 @@ use super::machines::{blocks, init_with, machines};
 use crate::lab::node_ipv4;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::{lan, wait};
@@ -21,7 +21,7 @@ const ALLOW_WARNINGS: &str = r#"vipcast() { command vipcast "$@" || [ $? = 2 ]; 
 
 /// Elects a leader among three members, adds the load balancer, and runs `kubeadm init` and `kubeadm join` through it.
 pub(super) fn as_documented(site: &mut Site) -> Result<()> {
-    site.router_host(Kind::Bird)?;
+    site.router_host(RouterKind::Bird)?;
     let probe = Probe::start(&site.lab.client, lan::vip(), Duration::from_millis(10))?;
     let machines = machines(site, 3)?;
     let [first, second, _] = &machines[..] else { bail!("there are no machines") };

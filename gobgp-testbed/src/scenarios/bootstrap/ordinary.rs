@@ -17,7 +17,7 @@ use super::guides::{self, HELM, UNINSTALL};
 use crate::lab::{Net, node_address};
 use crate::parts::kubeadm::{Kubeadm, POD_TIMEOUT};
 use crate::parts::readme::{ROUTER, manifest_command};
-use crate::parts::router::Conf;
+use crate::parts::router::RouterConfig;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::STATUS_PORT;
 use crate::site::{Site, step};
@@ -28,7 +28,7 @@ const OBSERVATION: Duration = Duration::from_secs(12);
 
 /// Bootstraps a cluster with the static pod in ARP mode, and runs one step for each guide on it.
 pub(super) fn run(site: &mut Site) -> Result<()> {
-    let router = site.router(ROUTER, Conf::new(ROUTER))?;
+    let router = site.router(ROUTER, RouterConfig::new(ROUTER))?;
     let vip = lan::vip();
     let cluster = Kubeadm::start(site, vip, &manifest_command(&["pod", "--arp"], vip)?)?;
 

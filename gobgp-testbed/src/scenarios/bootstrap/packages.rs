@@ -10,7 +10,7 @@ use crate::lab::Net;
 use crate::parts::kubeadm::POD_TIMEOUT;
 use crate::parts::node::{Node, PREFLIGHT};
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::Site;
@@ -30,7 +30,7 @@ const NETWORK: &str = r#"mkdir -p /etc/cni/net.d
 /// Installs, upgrades and uninstalls vipcast on a running cluster: with Helm, with kustomize, and from generated
 /// manifests.
 pub(super) fn run(site: &mut Site) -> Result<()> {
-    site.router_host(Kind::Bird)?;
+    site.router_host(RouterKind::Bird)?;
     let machines = machines(site, 1)?;
     let [machine] = &machines[..] else { bail!("there is no machine") };
     machine.run(&format!("kubeadm init {PREFLIGHT}"))?;

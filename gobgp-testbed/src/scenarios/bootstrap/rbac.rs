@@ -16,7 +16,7 @@ use crate::events::{Pattern, event};
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::api::Api;
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -47,7 +47,7 @@ enum Kubeconfigs {
 
 /// Starts vipcast next to a single, ready API server. Its admin.conf has no permissions yet.
 fn fixture(cluster: &mut Cluster, kubeconfigs: Kubeconfigs) -> Result<Fixture> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     delete_binding(cluster)?;
     keep_first_server_only(cluster)?;

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event};
 use crate::lab::node_address;
 use crate::parts::api::LEASE;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
@@ -33,7 +33,7 @@ const MAX_LOG_LINES: usize = 12;
 /// vipcast starts without a kubeconfig or API server. It reports each obstacle, and advertises once the last one is
 /// gone.
 pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 1)?;
     let masters = kubeadm.super_admin.clone();
     keep_first_server_only(cluster)?.kill();
@@ -83,7 +83,7 @@ pub(super) fn starts_before_api(cluster: &mut Cluster) -> Result<()> {
 
 /// n3 has the same manifest as n1 and n2, but no kubeconfig or API server yet.
 pub(super) fn join(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let kubeadm = Kubeadm::on(cluster, 3)?;
     let masters = kubeadm.super_admin.clone();
     cluster.server(3)?.kill();

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 
 use crate::host::Host;
 use crate::lab::Net;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, neighbor_host};
 use crate::site::Site;
@@ -18,7 +18,7 @@ const NODE_HOST: u8 = 83;
 const SOLICITED_NODE_GROUP: &str = "ff02::1:ff00:75";
 
 /// A single node in ARP mode, without an election.
-fn arp_spec(site: &Site, vip: IpAddr) -> Spec {
+fn arp_spec(site: &Site, vip: IpAddr) -> VipcastSpec {
     site.spec(1, &[]).without("bgp").switch("arp").switch("singleNode").flag("interface", "data0").flag("address", vip)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn ipv4_order(site: &mut Site) -> Result<()> {
 }
 
 /// Starts vipcast, then removes and restores the node's own address, as a DHCP client may.
-fn readd_node_address(node: &Host, spec: &Spec, node_ip: IpAddr, vip: IpAddr) -> Result<()> {
+fn readd_node_address(node: &Host, spec: &VipcastSpec, node_ip: IpAddr, vip: IpAddr) -> Result<()> {
     let vipcast = spec.start(node)?;
     wait_order(node, &[node_ip, vip])?;
     expect_not_source(node, vip)?;

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host::Host;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
-use crate::parts::router::{Conf, Kind};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
 use crate::scenarios::preflight::inspect;
@@ -22,11 +22,11 @@ const DAEMON_AS: u32 = 65001;
 pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let documented = blocks("docs/routers.md", "A routing daemon on the node", "bird")?;
     let documented = documented.first().context("docs/routers.md has no configuration for a local BIRD")?;
-    let mut conf = Conf::new(Kind::Frr);
+    let mut conf = RouterConfig::new(RouterKind::Frr);
     for neighbor in &mut conf.neighbors {
         neighbor.asn = DAEMON_AS;
     }
-    let router = site.router(Kind::Frr, conf)?;
+    let router = site.router(RouterKind::Frr, conf)?;
 
     let node = site.node(1)?.clone();
 
@@ -36,7 +36,7 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
     let documented_ipv6 =
         documented.replace("vipcast", "vipcast6").replace("127.0.0.1", "::1").replace("127.0.0.2", "::1");
     let text = format!("{}{documented}{documented_ipv6}", uplink());
-    site.router_on(&node, Kind::Bird, Conf { text: Some(text), ..Conf::new(Kind::Bird) })?;
+    site.router_on(&node, RouterKind::Bird, RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) })?;
 
     for (peer, source) in [over_ipv4, over_ipv6] {
         let spec = site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}"));
@@ -60,7 +60,7 @@ pub(super) fn over_loopback(site: &mut Site) -> Result<()> {
 }
 
 /// The finding of `vipcast check` about the only peer.
-fn peer_finding(node: &Host, spec: &Spec) -> Result<Finding> {
+fn peer_finding(node: &Host, spec: &VipcastSpec) -> Result<Finding> {
     let findings = inspect(node, spec)?.checks;
     let peer_check = findings.iter().find(|(check, _)| check.starts_with("peer "));
     let (_, finding) = peer_check.with_context(|| format!("no peer in {findings:#?}"))?;
@@ -70,8 +70,8 @@ fn peer_finding(node: &Host, spec: &Spec) -> Result<Finding> {
 /// The daemon's own session with the router.
 fn uplink() -> String {
     let own = node_address(1);
-    let router = Kind::Frr.address();
-    let asn = Kind::Frr.asn();
+    let router = RouterKind::Frr.address();
+    let asn = RouterKind::Frr.asn();
     let export = "import none; export where source = RTS_BGP;";
     format!(
         "log stderr all;\nrouter id {own};\nprotocol device {{}}\n\

@@ -12,18 +12,18 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::{FAST, direct_peer};
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{Undo, Watch, print_timing};
+use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::scenarios::preflight::{Verdict, inspect};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
-const KINDS: [Kind; 2] = [Kind::Frr, Kind::Bird];
+const KINDS: [RouterKind; 2] = [RouterKind::Frr, RouterKind::Bird];
 /// The route that the CNI advertises.
 const PODS: &str = "10.244.1.0/24";
 /// The host number of the node's second address.
@@ -37,7 +37,7 @@ const MAX_TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 struct Fixture {
     node: Host,
     routers: Vec<Rc<Router>>,
-    spec: Spec,
+    spec: VipcastSpec,
 }
 
 impl Fixture {
@@ -46,7 +46,7 @@ impl Fixture {
         let mut spec = site.spec(1, &[]);
         let mut routers = Vec::new();
         for kind in KINDS {
-            routers.push(site.router(kind, Conf { neighbors: neighbors.clone(), ..Conf::new(kind) })?);
+            routers.push(site.router(kind, RouterConfig { neighbors: neighbors.clone(), ..RouterConfig::new(kind) })?);
             spec = spec.peer_text(direct_peer(kind.address(), kind.asn(), FAST));
         }
         Ok(Self { node: site.node(1)?.clone(), routers, spec })
@@ -62,7 +62,7 @@ impl Fixture {
     }
 
     /// Fails unless `vipcast check` has this verdict for each router, with a text that starts with `prefix`.
-    fn expect_findings(&self, spec: &Spec, verdict: Verdict, prefix: &str) -> Result<()> {
+    fn expect_findings(&self, spec: &VipcastSpec, verdict: Verdict, prefix: &str) -> Result<()> {
         let findings = inspect(&self.node, spec)?.checks;
         for kind in KINDS {
             let finding = findings.get(&format!("peer {}:179", kind.address())).context("a peer is missing")?;
@@ -83,16 +83,16 @@ fn wait_conflict(vipcast: &Process, mark: u64, reason: &str) -> Result<()> {
 }
 
 /// BIRD as Calico runs it: it listens on port 179, connects as well, and offers Graceful Restart.
-fn cni() -> Conf {
+fn cni() -> RouterConfig {
     let text = format!(
         "log stderr all;\nrouter id {};\nprotocol device {{}}\nprotocol static {{ ipv4; route {PODS} blackhole; }}\n{}",
         node_address(1),
         KINDS.map(cni_session).concat()
     );
-    Conf { text: Some(text), ..Conf::new(Kind::Bird) }
+    RouterConfig { text: Some(text), ..RouterConfig::new(RouterKind::Bird) }
 }
 
-fn cni_session(kind: Kind) -> String {
+fn cni_session(kind: RouterKind) -> String {
     format!(
         "protocol bgp {kind}_router {{ local as {NODE_AS}; neighbor {} as {}; graceful restart on;\n\
          connect delay time 1; connect retry time 1; error wait time 1, 2; ipv4 {{ import none; export all; }}; }}\n",
@@ -105,7 +105,7 @@ fn cni_session(kind: Kind) -> String {
 pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     let fixture = Fixture::new(site)?;
     let node_ip = node_address(1);
-    let cni = site.router_on(&fixture.node, Kind::Bird, cni())?;
+    let cni = site.router_on(&fixture.node, RouterKind::Bird, cni())?;
     fixture.wait_route(PODS, node_ip)?;
     let marks = fixture.session_marks()?;
     fixture.expect_findings(&fixture.spec, Verdict::Wrong, "already has a session with bird on this host")?;
@@ -114,7 +114,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
     // The CNI is connected first.
     let started = clock::now();
     let vipcast = site.vipcast(1, &fixture.spec)?;
-    let watches = KINDS.map(|kind| Watch::from_start(&vipcast, kind.address()));
+    let watches = KINDS.map(|kind| SessionWatch::from_start(&vipcast, kind.address()));
     wait_conflict(&vipcast, vipcast.start_offset(), "another BGP speaker on this node is connected")?;
     wait::holds("the CNI's sessions", SETTLE, || {
         let now = fixture.session_marks()?;
@@ -161,7 +161,7 @@ pub(super) fn beside_a_cni(site: &mut Site) -> Result<()> {
 /// The documented remedy passes `check` and works.
 fn with_second_address(fixture: &Fixture) -> Result<()> {
     let second = IpAddr::from(Net::Data.v4(SECOND_HOST));
-    let _added = Undo::address(&fixture.node, &format!("{second}/24"), Net::Data.device())?;
+    let _added = NetworkChange::address(&fixture.node, &format!("{second}/24"), Net::Data.device())?;
     let spec = fixture.spec.clone().flag("sourceIP", second);
     fixture.expect_findings(&spec, Verdict::Good, &format!("is reachable from {second}"))?;
     let vipcast = spec.start_as("second", &fixture.node)?;
@@ -177,7 +177,7 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     let first = site.vipcast(1, &fixture.spec)?;
     fixture.wait_route(PREFIX, node_ip)?;
     std::thread::sleep(SETTLE);
-    let watches = KINDS.map(|kind| Watch::new(&first, kind.address()));
+    let watches = KINDS.map(|kind| SessionWatch::new(&first, kind.address()));
 
     // Probe each router's port, then start a second process.
     for kind in KINDS {
@@ -185,13 +185,15 @@ pub(super) fn beside_a_predecessor(site: &mut Site) -> Result<()> {
     }
     let second = fixture.spec.start_as("second", &fixture.node)?;
     wait_conflict(&second, second.start_offset(), "another BGP speaker on this node is connected")?;
-    wait::holds("the first process's sessions", SETTLE, || watches.iter().try_for_each(Watch::expect_unchanged))?;
+    wait::holds("the first process's sessions", SETTLE, || {
+        watches.iter().try_for_each(SessionWatch::expect_unchanged)
+    })?;
 
     // The second process takes over.
     first.terminate(TIMEOUT)?;
     let terminated = clock::now();
     for kind in KINDS {
-        Watch::from_start(&second, kind.address()).wait_change(&["to=Established"])?;
+        SessionWatch::from_start(&second, kind.address()).wait_change(&["to=Established"])?;
     }
     let delay = clock::since(terminated);
     print_timing("first process gone to the second's sessions", delay);

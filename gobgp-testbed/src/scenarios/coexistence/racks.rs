@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::print_timing;
@@ -25,12 +25,12 @@ const RECONNECT_BOUND: Duration = Duration::from_millis(1500);
 
 /// n1 reaches two of its four peers. Only a session that has been up counts against the VIP when it is down.
 pub(super) fn shared_peer_list(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let frr = site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
 
     // The routers of other racks: one refuses connections, and the other is in another subnet.
-    site.router_host(Kind::Gobgpd)?;
-    let other_racks = [Kind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
+    site.router_host(RouterKind::Gobgpd)?;
+    let other_racks = [RouterKind::Gobgpd.address(), IpAddr::from(Net::Far.v4(2))];
     let mut spec = site.spec(1, &[&bird, &frr]);
     for peer in other_racks {
         spec = spec.plain_peer(peer, 65001);

@@ -8,8 +8,8 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address};
-use crate::parts::router::{Conf, Kind};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::{paths, wait};
@@ -22,8 +22,8 @@ const FILE_PASSWORD: &str = "Sesame-in-a-file";
 /// accepted. Passwords from a variable or a file are never logged, and the debug log consists only of JSON lines.
 pub(in crate::scenarios) fn precedence_and_secrets(cluster: &mut Cluster) -> Result<()> {
     let mut routers = Vec::new();
-    for (kind, password) in [(Kind::Gobgpd, ENV_PASSWORD), (Kind::Bird, FILE_PASSWORD)] {
-        let mut conf = Conf::new(kind);
+    for (kind, password) in [(RouterKind::Gobgpd, ENV_PASSWORD), (RouterKind::Bird, FILE_PASSWORD)] {
+        let mut conf = RouterConfig::new(kind);
         for neighbor in &mut conf.neighbors {
             neighbor.password = Some(password.to_owned());
         }
@@ -45,7 +45,7 @@ pub(in crate::scenarios) fn precedence_and_secrets(cluster: &mut Cluster) -> Res
 }
 
 /// A control-plane configuration with alternative flag spellings, and with variables that override some flags.
-fn conflicting_spec(cluster: &Cluster, node: &Host) -> Result<Spec> {
+fn conflicting_spec(cluster: &Cluster, node: &Host) -> Result<VipcastSpec> {
     let file = node.file("password");
     std::fs::write(&file, FILE_PASSWORD)?;
     Ok(cluster

@@ -12,7 +12,7 @@ use super::{AS, ConformanceFixture, FIRST_PORT, SPEAKER_HOST, good_open, peer, r
 use crate::events::{event, field};
 use crate::lab::{NODE_AS, Net};
 use crate::parts::scripted::{End, Listener, START_TIMEOUT, Session, TIMEOUT, wire};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::site::Site;
 
@@ -193,7 +193,7 @@ pub(in crate::scenarios) fn run_cases(site: &mut Site, cases: &[Case]) -> Result
 pub(in crate::scenarios) fn run_with(
     site: &mut Site,
     cases: &[Case],
-    configure: impl FnOnce(Spec) -> Spec,
+    configure: impl FnOnce(VipcastSpec) -> VipcastSpec,
 ) -> Result<()> {
     let fixture = ConformanceFixture::new(site, cases.len())?;
     let mut spec = spec(site);

@@ -16,7 +16,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::scripted::wire::{KEEPALIVE, capabilities, capability, open, parameter};
 use crate::parts::scripted::{End, Session, TIMEOUT};
-use crate::scenarios::expect::Undo;
+use crate::scenarios::expect::NetworkChange;
 use crate::site::Site;
 use crate::wait;
 
@@ -100,7 +100,7 @@ fn collide(site: &mut Site, id: Ipv4Addr, survivor: Initiator, first: Initiator)
     ends_with(&mut third, COLLISION).context("a third connection")?;
 
     // An unknown peer is rejected without receiving an OPEN.
-    let _address = Undo::address(&host, &format!("{UNKNOWN_PEER}/24"), Net::Data.device())?;
+    let _address = NetworkChange::address(&host, &format!("{UNKNOWN_PEER}/24"), Net::Data.device())?;
     ends_with(&mut dial(&host, UNKNOWN_PEER)?, REJECTED).context("an unknown peer")
 }
 

@@ -20,7 +20,7 @@ use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, END_OF_RIB, END_OF_RIB6, KEEPALIVE, message, route_refresh};
 use crate::parts::scripted::{End, Session, TIMEOUT};
 use crate::process::Process;
-use crate::scenarios::expect::{Undo, counted_packets, print_timing};
+use crate::scenarios::expect::{NetworkChange, counted_packets, print_timing};
 use crate::site::Site;
 use crate::{clock, wait};
 
@@ -243,7 +243,7 @@ pub(in crate::scenarios) fn ttl(site: &mut Site) -> Result<()> {
     let host = site.host("scripted", SPEAKER_HOST)?;
     let expected_ttls = [(FIRST_PORT, 1), (FIRST_PORT + 1, 64), (FIRST_PORT + 2, 50)];
     let counters = expected_ttls.map(|(port, ttl)| ttl_counters(port, ttl));
-    let _table = Undo::table(&host, &counters.join("; "))?;
+    let _table = NetworkChange::table(&host, &counters.join("; "))?;
 
     let fixture = ConformanceFixture::new(site, expected_ttls.len())?;
     let multihop = format!("{}:{AS}::true:{}", Net::Data.v4(SPEAKER_HOST), FIRST_PORT + 2);

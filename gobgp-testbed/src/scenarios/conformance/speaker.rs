@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::lab::{Net, VIP, VIP6};
 use crate::parts::scripted::{Listener, Session, TIMEOUT, wire};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::site::Site;
 
 /// The scripted speaker's number on the data network.
@@ -55,7 +55,7 @@ impl ConformanceFixture {
 }
 
 /// A configuration with both VIPs, debug logging and no peers.
-pub(in crate::scenarios) fn spec(site: &Site) -> Spec {
+pub(in crate::scenarios) fn spec(site: &Site) -> VipcastSpec {
     site.spec(1, &[]).flag("address", format!("{VIP},{VIP6}")).switch("log=-4")
 }
 

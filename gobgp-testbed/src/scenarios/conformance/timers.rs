@@ -17,7 +17,7 @@ use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{End, Event, Listener, Session, TIMEOUT};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::expect::print_timing;
 use crate::site::Site;
@@ -40,7 +40,7 @@ fn start(site: &mut Site, peers: usize) -> Result<(Rc<Process>, ConformanceFixtu
 fn start_with(
     site: &mut Site,
     peers: usize,
-    configure: impl FnOnce(Spec) -> Spec,
+    configure: impl FnOnce(VipcastSpec) -> VipcastSpec,
 ) -> Result<(Rc<Process>, ConformanceFixture)> {
     let fixture = ConformanceFixture::new(site, peers)?;
     let mut spec = spec(site);
@@ -193,7 +193,7 @@ fn with_hold_time(by_peer: &[Vec<Duration>], hold: u16) -> Vec<Duration> {
 /// The KEEPALIVE interval is 1 s for hold time 3, 3 s for hold time 9, and the configured 4 s for hold time 30. Jitter
 /// shortens the last two by up to a quarter. No KEEPALIVEs are sent for hold time 0.
 pub(in crate::scenarios) fn keepalive(site: &mut Site) -> Result<()> {
-    let configured = |spec: Spec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
+    let configured = |spec: VipcastSpec| spec.flag("bgpHoldTimer", 30).flag("bgpKeepAliveInterval", 4);
     let (_vipcast, fixture) = start_with(site, HOLD_TIMES.len(), configured)?;
     let received = in_parallel(&fixture.listeners, &HOLD_TIMES, |listener, hold| keepalive_intervals(listener, *hold))?;
     let for_hold_time = |hold| with_hold_time(&received, hold);

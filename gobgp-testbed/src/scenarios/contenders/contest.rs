@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::events::{Pattern, event, field};
 use crate::lab::node_address;
 use crate::parts::api::{LEASES, Lease};
-use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::router::Router;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -46,7 +46,7 @@ pub(super) struct Contest {
     pub(super) timing: Timing,
     gobgpd: Rc<Router>,
     vipcast: Option<Rc<Process>>,
-    contender: Option<Contender>,
+    contender: Option<Candidate>,
     /// The history of leadership. A process's log is added when it is replaced, and at the end.
     changes: Vec<Change>,
 }
@@ -89,15 +89,15 @@ impl Contest {
         cluster.api(self.node)?.lease_at(&format!("{LEASES}/{}", self.lease))?.context("there is no Lease")
     }
 
-    pub(super) fn start_contender(&mut self, cluster: &Cluster) -> Result<&Contender> {
+    pub(super) fn start_contender(&mut self, cluster: &Cluster) -> Result<&Candidate> {
         let kubeconfig = cluster.kubeconfig(self.node)?;
         self.collect_contender_changes();
         let config =
             CandidateConfig { lease: &self.lease, identity: IDENTITY, version: self.version, timing: self.timing };
-        Ok(self.contender.insert(Contender::start(cluster.site.node(self.node)?, &kubeconfig, config)?))
+        Ok(self.contender.insert(Candidate::start(cluster.site.node(self.node)?, &kubeconfig, config)?))
     }
 
-    pub(super) fn contender(&self) -> Result<&Contender> {
+    pub(super) fn contender(&self) -> Result<&Candidate> {
         self.contender.as_ref().context("no contender was started")
     }
 
@@ -201,7 +201,7 @@ impl Contest {
     }
 
     fn collect_contender_changes(&mut self) {
-        let events: Vec<_> = self.contender.iter().flat_map(Contender::events).collect();
+        let events: Vec<_> = self.contender.iter().flat_map(Candidate::events).collect();
         for (time, message) in events {
             match message.as_str() {
                 "started leading" => self.record(IDENTITY, Transition::Started, time),

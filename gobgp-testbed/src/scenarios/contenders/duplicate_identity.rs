@@ -10,8 +10,8 @@ use super::contest::text;
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
-use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -33,8 +33,8 @@ impl Instance<'_> {
 /// A second vipcast with the same node name and VIP runs on the same node, but peers with another router. The process
 /// that first sees the other's write steps down and never touches the address.
 pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let first_spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
     let first = cluster.site.vipcast(1, &first_spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -78,7 +78,7 @@ pub(in crate::scenarios) fn second_vipcast(cluster: &mut Cluster) -> Result<()> 
 /// A client-go candidate, such as kube-vip, holds the lease under the node's name. vipcast reports this, withdraws the
 /// route and keeps the address. It leads again when the other candidate has died.
 pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let spec = cluster.spec(1, &[&gobgpd])?.flag("logFormat", "json");
     let vipcast = cluster.site.vipcast(1, &spec)?;
     gobgpd.wait_best(PREFIX, node_address(1), TIMEOUT)?;
@@ -86,7 +86,7 @@ pub(in crate::scenarios) fn same_identity(cluster: &mut Cluster) -> Result<()> {
 
     let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
-    let duplicate = Contender::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, config)?;
+    let duplicate = Candidate::start(cluster.site.node(1)?, &cluster.kubeconfig(1)?, config)?;
     duplicate.wait_event("started leading", TIMEOUT)?;
     gobgpd.wait_gone(PREFIX, None, TIMEOUT)?;
 

@@ -11,11 +11,11 @@ use super::{Control, MASKED, take_events, vip};
 use crate::lab::{VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, Watch, external, print_timing, wait_paths};
+use crate::scenarios::expect::{GRACEFUL_SHUTDOWN, SessionWatch, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
 
@@ -23,7 +23,10 @@ use crate::{clock, wait};
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 fn routers(site: &mut Site) -> Result<[Rc<Router>; 2]> {
-    Ok([site.router(Kind::Frr, Conf::new(Kind::Frr))?, site.router(Kind::Bird, Conf::new(Kind::Bird))?])
+    Ok([
+        site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?,
+        site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?,
+    ])
 }
 
 /// One of two advertising nodes is drained, then undrained. Graceful shutdown is configured for FRR but not for BIRD.
@@ -40,21 +43,21 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
         wait_paths(router, PREFIX, std::slice::from_ref(&n1_path))?;
     }
     start(site, 2, &[&frr, &bird], &option)?;
-    let n2_backup = Path { best: false, ..n2_path.clone() };
+    let n2_backup = BgpPath { best: false, ..n2_path.clone() };
     for router in [&frr, &bird] {
         wait_paths(router, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
     }
 
-    site.lab.client_via(Kind::Frr.number())?;
+    site.lab.client_via(RouterKind::Frr.number())?;
     let probe = Probe::start(&site.lab.client, IpAddr::V4(VIP), Duration::from_millis(2))?;
     probe.wait_reply(1, clock::now(), TIMEOUT)?;
-    let watches = [&frr, &bird].map(|router| Watch::new(&n1, router.kind().address()));
+    let watches = [&frr, &bird].map(|router| SessionWatch::new(&n1, router.kind().address()));
 
     // During the grace period, FRR prefers n2 and BIRD sees no change.
     let control = Control::of(site.node(1)?);
     let drain_start = clock::now();
     control.run_ok(&["drain", "--timeout", "0"])?;
-    let marked = Path { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
+    let marked = BgpPath { communities: [GRACEFUL_SHUTDOWN.to_owned()].into(), best: false, ..n1_path.clone() };
     wait_paths(&frr, PREFIX, &[marked, n2_path.clone()])?;
     wait_paths(&bird, PREFIX, &[n1_path.clone(), n2_backup.clone()])?;
     timing!(
@@ -84,7 +87,7 @@ pub(super) fn manual(site: &mut Site) -> Result<()> {
         wait_restored(router)?;
     }
     print_timing("vipcast undrain to the route's return in both routers", clock::since(undrain_start));
-    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird, Kind::Frr]))?;
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird, RouterKind::Frr]))?;
 
     for watch in &watches {
         watch.expect_unchanged()?;
@@ -164,7 +167,7 @@ pub(super) fn restart(site: &mut Site) -> Result<()> {
     wait_paths(&frr, PREFIX, std::slice::from_ref(&path))
 }
 
-fn restart_vipcast(site: &mut Site, previous: &Process, spec: &Spec) -> Result<Rc<Process>> {
+fn restart_vipcast(site: &mut Site, previous: &Process, spec: &VipcastSpec) -> Result<Rc<Process>> {
     previous.term()?;
     previous.wait_exit(TIMEOUT)?;
     site.vipcast(1, spec)

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
 use super::MASKED;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 
 /// The expected status of an established peer.
-pub(in crate::scenarios) fn peer(kind: Kind, routes: &[&str]) -> Value {
+pub(in crate::scenarios) fn peer(kind: RouterKind, routes: &[&str]) -> Value {
     json!({
         "peer": format!("{}:179", kind.address()),
         "description": null,
@@ -36,8 +36,8 @@ pub(in crate::scenarios) fn with(mut value: Value, fields: Value) -> Value {
 }
 
 /// The expected status of a VIP that is advertised to the routers in `to`.
-pub(in crate::scenarios) fn vip(address: &str, to: &[Kind]) -> Value {
-    let established = |kind: &Kind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
+pub(in crate::scenarios) fn vip(address: &str, to: &[RouterKind]) -> Value {
+    let established = |kind: &RouterKind| json!({"peer": format!("{}:179", kind.address()), "since": MASKED});
     json!({
         "address": address,
         "wanted": true,

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::api::NODES;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{external, fence, print_timing, wait_paths};
 use crate::site::PREFIX;
@@ -41,7 +41,7 @@ fn leadership(role: &str, holder: &str) -> Value {
 /// The leader is drained, the follower takes over, and the former leader returns as a follower.
 pub(super) fn drain(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut controls = Vec::new();
     for number in [1, 2] {
         let spec = cluster.spec(number, &[&bird])?;
@@ -120,16 +120,16 @@ fn expect_handover_events(events: &[String]) -> Result<()> {
 fn expect_leader_and_follower(n1: &Control, n2: &Control, started: Duration) -> Result<()> {
     // The leader counts the follower as a candidate once the follower's session is up.
     n1.wait(started, "/leadership/fit_others", &json!(["n2"]))?;
-    let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+    let document = n1.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
     expect_part(&document, "mode", json!("lease"))?;
     expect_part(&document, "leadership", leadership("holder", "n1"))?;
-    expect_part(&document, "peers", json!([peer(Kind::Bird, &[PREFIX])]))?;
+    expect_part(&document, "peers", json!([peer(RouterKind::Bird, &[PREFIX])]))?;
     expect_status_table(n1, &["held by this node, n1, term ", "healthy candidates: n2", "healthy for"])?;
 
     let unwanted = json!({
         "wanted": false, "bound": false, "announced_to": [], "why_not": "n1 holds the lease",
     });
-    let document = n2.wait(started, "/peers", &json!([peer(Kind::Bird, &[])]))?;
+    let document = n2.wait(started, "/peers", &json!([peer(RouterKind::Bird, &[])]))?;
     expect_part(&document, "vips", json!([with(vip("10.88.0.40", &[]), unwanted)]))?;
     expect_part(&document, "leadership", leadership("follower", "n1"))?;
     let health = json!({"state": "fit", "since": MASKED, "reason": null, "last_error": null});
@@ -145,7 +145,7 @@ fn expect_part(document: &Value, name: &str, expected: Value) -> Result<()> {
 /// With `--drainOnCordon`, a cordoned node is drained.
 pub(super) fn cordon(cluster: &mut Cluster) -> Result<()> {
     let started = clock::now();
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec =
         cluster.spec(1, &[&bird])?.switch("drainOnCordon").without("leaderElection").switch("leaderElection=false");
     let vipcast = cluster.site.vipcast(1, &spec)?;

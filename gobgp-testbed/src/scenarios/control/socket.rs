@@ -14,9 +14,9 @@ use super::client::CommandOutput;
 use super::{Control, vip};
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Path};
+use crate::parts::router::{BgpPath, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Watch, external, print_timing, wait_paths};
+use crate::scenarios::expect::{SessionWatch, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
 use crate::{clock, paths, wait};
 
@@ -34,7 +34,7 @@ fn expect_output(output: CommandOutput, expected: &CommandOutput) -> Result<()> 
 
 /// Covers a missing socket, an unprivileged user, a socket in use, a stale socket and a frozen process.
 pub(super) fn availability(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let control = Control::of(&node);
 
@@ -64,7 +64,7 @@ pub(super) fn availability(site: &mut Site) -> Result<()> {
     second.wait_log(&in_use, TIMEOUT)?;
 
     let best = external(node_address(1), None);
-    let other = Path { best: false, ..external(node_address(2), None) };
+    let other = BgpPath { best: false, ..external(node_address(2), None) };
     wait_paths(&bird, PREFIX, &[best, other])?;
     control.wait(started, "/node", &json!("n1"))?;
 
@@ -115,13 +115,13 @@ fn unprivileged_user(path: &str) -> Result<()> {
 
 /// Malformed requests and idle connections affect neither the session nor the route.
 pub(super) fn bad_clients(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let started = clock::now();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
     let control = Control::of(site.node(1)?);
     wait_paths(&bird, PREFIX, &[external(node_address(1), None)])?;
-    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
-    let watch = Watch::new(&vipcast, bird.kind().address());
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
+    let watch = SessionWatch::new(&vipcast, bird.kind().address());
 
     let long = vec![b'{'; 1 << 20];
     let requests: [&[u8]; 6] = [

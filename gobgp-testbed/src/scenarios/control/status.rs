@@ -9,7 +9,7 @@ use crate::events::event;
 use crate::json::Lookup as _;
 use crate::lab::node_address;
 use crate::parts::bird;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::FAST;
 use crate::scenarios::expect::{PREFIX6, external, wait_paths};
@@ -24,10 +24,10 @@ const MD5_TIMEOUT: &str = "connection timed out after 5 s; MD5: no SYN was answe
 pub(super) fn status(site: &mut Site) -> Result<()> {
     let started = clock::now();
     let node = node_address(1);
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let neighbors = vec![Neighbor { password: Some("another-one".to_owned()), ..Neighbor::new(node) }];
-    let frr = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
+    let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
 
     let spec = site
         .spec(1, &[&gobgpd, &bird])
@@ -43,7 +43,7 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
     // Wait for FRR's failure, which comes last, and compare with the routers' own view.
     let mut document = control.wait(started, "/peers/2/last_error", &json!(MD5_TIMEOUT))?;
     let both = [PREFIX, PREFIX6];
-    expect_routers(&[&gobgpd, &bird, &frr], &[(Kind::Gobgpd, &both), (Kind::Bird, &[PREFIX])])?;
+    expect_routers(&[&gobgpd, &bird, &frr], &[(RouterKind::Gobgpd, &both), (RouterKind::Bird, &[PREFIX])])?;
 
     // The session is either between two attempts or in one.
     let state = document.text_at("/peers/2/state").to_owned();
@@ -68,26 +68,27 @@ pub(super) fn status(site: &mut Site) -> Result<()> {
 
 /// The document of the [`status`] scenario without its events. `frr_state` is the state of the failing session.
 fn expected_status(frr_state: &str) -> Value {
-    let unsent = format!("not sent to {}:179: the peer did not negotiate this address family", Kind::Bird.address());
+    let unsent =
+        format!("not sent to {}:179: the peer did not negotiate this address family", RouterKind::Bird.address());
     let no_session = json!({
         "state": frr_state, "times_up": 0, "hold_time_seconds": null, "last_error": MD5_TIMEOUT, "local": null,
     });
     let unsendable = json!([{"route": "fd88::40/128", "why": "the peer did not negotiate this address family"}]);
     let vips = [
         // A peer that was never established does not count against a VIP.
-        vip("10.88.0.40", &[Kind::Gobgpd, Kind::Bird]),
-        with(vip("fd88::40", &[Kind::Gobgpd]), json!({"why_not": unsent})),
+        vip("10.88.0.40", &[RouterKind::Gobgpd, RouterKind::Bird]),
+        with(vip("fd88::40", &[RouterKind::Gobgpd]), json!({"why_not": unsent})),
     ];
     let peers = [
-        with(peer(Kind::Gobgpd, &[PREFIX, PREFIX6]), json!({"description": "spine 1"})),
-        with(peer(Kind::Bird, &[PREFIX]), json!({"unsendable": unsendable})),
-        with(peer(Kind::Frr, &[]), no_session),
+        with(peer(RouterKind::Gobgpd, &[PREFIX, PREFIX6]), json!({"description": "spine 1"})),
+        with(peer(RouterKind::Bird, &[PREFIX]), json!({"unsendable": unsendable})),
+        with(peer(RouterKind::Frr, &[]), no_session),
     ];
     with(anycast("n1"), json!({"vips": vips, "peers": peers}))
 }
 
 /// Checks the routers' own view: only those in `up` have a session with node 1, and each has exactly the listed routes.
-fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
+fn expect_routers(routers: &[&Router], up: &[(RouterKind, &[&str])]) -> Result<()> {
     for router in routers {
         let routes = up.iter().find(|(kind, _)| *kind == router.kind()).map(|(_, routes)| *routes);
         let session = router.session(node_address(1))?;
@@ -104,14 +105,14 @@ fn expect_routers(routers: &[&Router], up: &[(Kind, &[&str])]) -> Result<()> {
 /// Checks the events that the [`status`] scenario records during startup, in any order.
 fn expect_startup_events(mut events: Vec<String>) -> Result<()> {
     events.sort();
-    let to = |kind: Kind| format!("{}:179", kind.address());
+    let to = |kind: RouterKind| format!("{}:179", kind.address());
     let expected = [
         "address: bound 10.88.0.40, fd88::40".to_owned(),
         "fitness: this node is healthy".to_owned(),
-        format!("peer: the session with {} came up", to(Kind::Gobgpd)),
-        format!("peer: the session with {} came up", to(Kind::Bird)),
-        format!("route: announced 10.88.0.40/32 to {}", to(Kind::Bird)),
-        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", to(Kind::Gobgpd)),
+        format!("peer: the session with {} came up", to(RouterKind::Gobgpd)),
+        format!("peer: the session with {} came up", to(RouterKind::Bird)),
+        format!("route: announced 10.88.0.40/32 to {}", to(RouterKind::Bird)),
+        format!("route: announced 10.88.0.40/32, fd88::40/128 to {}", to(RouterKind::Gobgpd)),
     ];
     ensure!(events == expected, "{events:#?} instead of {expected:#?}");
     Ok(())
@@ -138,17 +139,17 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     const MESSAGE: &str = "rack 7 is being moved";
     let started = clock::now();
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(node_address(1)) }];
-    let bird = site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
+    let bird = site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
     let spec = site.spec(1, &[&bird]).flag("bgpPeerOptions", "*;bfd;bfd-rx=50;bfd-tx=50;bfd-multiplier=3");
     let vipcast = site.vipcast(1, &spec)?;
     let control = Control::of(site.node(1)?);
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;
-    control.wait(started, "/vips/0", &vip("10.88.0.40", &[Kind::Bird]))?;
+    control.wait(started, "/vips/0", &vip("10.88.0.40", &[RouterKind::Bird]))?;
 
     let bfd = json!({
         "state": "Up", "since": MASKED, "detection_ms": 150.0, "failures": 0, "last_failure": null, "trouble": null,
     });
-    let with_bfd = with(peer(Kind::Bird, &[PREFIX]), json!({"bfd": bfd}));
+    let with_bfd = with(peer(RouterKind::Bird, &[PREFIX]), json!({"bfd": bfd}));
     control.wait(started, "/peers/0", &with_bfd)?;
 
     // The status shows the router's message.
@@ -171,7 +172,7 @@ pub(super) fn shutdown_message(site: &mut Site) -> Result<()> {
     let mut document = control.wait(started, "/peers/0/times_up", &json!(2))?;
 
     // The events and the metrics have the whole history.
-    let peer_event = |text: String| format!("peer: the session with {}:179 {text}", Kind::Bird.address());
+    let peer_event = |text: String| format!("peer: the session with {}:179 {text}", RouterKind::Bird.address());
     let mut events = take_events(&mut document)?;
     events.retain(|event| event.starts_with("peer: "));
     let up = peer_event("came up".to_owned());

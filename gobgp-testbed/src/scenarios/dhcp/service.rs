@@ -8,7 +8,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::api::Api;
 use crate::parts::dhcp::{Kind as Program, Server};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::scenarios::expect::{MAIN_SLICE, timed};
 use crate::scenarios::{TIMEOUT, services};
@@ -16,7 +16,7 @@ use crate::wait;
 
 /// A Service that requests 0.0.0.0 leases an address, keeps it when a node dies, and releases it on deletion.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let host = cluster.site.host("dhcp", SERVER_HOST)?;
     let server = Server::start(Program::Dnsmasq, &host, FIRST_POOL)?;
     let api = cluster.api(1)?;
@@ -44,9 +44,9 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     wait::until("the other nodes to advertise the address", TIMEOUT, || expect_route(&bird, address, 2))?;
 
     // Wait until the new owner has renewed the lease at least once.
-    let before = server.record()?;
+    let before = server.lease_file_contents()?;
     wait::until("the lease to be renewed", TIMEOUT, || {
-        ensure!(server.record()? != before, "not yet");
+        ensure!(server.lease_file_contents()? != before, "not yet");
         Ok(())
     })?;
 

@@ -11,7 +11,7 @@ use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
 
 /// Tracks the state changes of one BGP session in vipcast's log, from a given position on.
-pub(in crate::scenarios) struct Watch<'a> {
+pub(in crate::scenarios) struct SessionWatch<'a> {
     vipcast: &'a Process,
     /// The peer's name in the log.
     peer: String,
@@ -21,7 +21,7 @@ pub(in crate::scenarios) struct Watch<'a> {
     since: Duration,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> SessionWatch<'a> {
     /// Watches the session with the peer at `address`, port 179, from now on.
     pub(in crate::scenarios) fn new(vipcast: &'a Process, address: IpAddr) -> Self {
         Self {
@@ -37,7 +37,7 @@ impl<'a> Watch<'a> {
         Self { vipcast, peer: format!("{name}:179"), mark: vipcast.start_offset(), since: Duration::ZERO }
     }
 
-    /// Like [`Watch::new`], but from the start of the process.
+    /// Like [`SessionWatch::new`], but from the start of the process.
     pub(in crate::scenarios) fn from_start(vipcast: &'a Process, address: IpAddr) -> Self {
         Self { mark: vipcast.start_offset(), since: Duration::ZERO, ..Self::new(vipcast, address) }
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, node_address};
-use crate::parts::router::{Kind, Origin, Path, Router};
+use crate::parts::router::{BgpPath, Origin, Router, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
 use crate::wait;
@@ -35,8 +35,8 @@ pub(in crate::scenarios) fn fence(cluster: &Cluster) -> Result<Fence> {
 }
 
 /// A node's route to the IPv4 VIP, as an eBGP peer sees it.
-pub(in crate::scenarios) fn external(next_hop: IpAddr, med: Option<u32>) -> Path {
-    Path {
+pub(in crate::scenarios) fn external(next_hop: IpAddr, med: Option<u32>) -> BgpPath {
+    BgpPath {
         prefix: PREFIX.to_owned(),
         next_hop,
         as_path: vec![NODE_AS],
@@ -50,7 +50,7 @@ pub(in crate::scenarios) fn external(next_hop: IpAddr, med: Option<u32>) -> Path
 
 /// Returns `path` as a router of this kind displays it: with defaults for the attributes that were not sent, and with
 /// `LOCAL_PREF` 0 during a graceful shutdown.
-fn as_displayed(kind: Kind, path: &Path) -> Path {
+fn as_displayed(kind: RouterKind, path: &BgpPath) -> BgpPath {
     let mut path = path.clone();
     if kind.obeys_graceful_shutdown() && path.communities.contains(GRACEFUL_SHUTDOWN) {
         path.local_pref = Some(0);
@@ -58,14 +58,14 @@ fn as_displayed(kind: Kind, path: &Path) -> Path {
     if kind.shows_local_pref() {
         path.local_pref = path.local_pref.or(Some(DEFAULT_LOCAL_PREF));
     }
-    if kind == Kind::Openbgpd {
+    if kind == RouterKind::Openbgpd {
         path.med = path.med.or(Some(0));
     }
     path
 }
 
 /// Waits until the router has exactly these paths to `prefix`, in any order.
-pub(in crate::scenarios) fn wait_paths(router: &Router, prefix: &str, expected: &[Path]) -> Result<()> {
+pub(in crate::scenarios) fn wait_paths(router: &Router, prefix: &str, expected: &[BgpPath]) -> Result<()> {
     wait::until(&format!("{} to have {expected:?}", router.kind()), TIMEOUT, || {
         let paths = router.paths(prefix)?;
         expect_same_paths(router.kind(), paths, expected)
@@ -82,7 +82,7 @@ pub(in crate::scenarios) fn wait_equal(router: &Router, nodes: &[u8]) -> Result<
         for path in &mut paths {
             path.best = true;
         }
-        let expected: Vec<Path> = nodes.iter().map(|number| external(node_address(*number), None)).collect();
+        let expected: Vec<BgpPath> = nodes.iter().map(|number| external(node_address(*number), None)).collect();
         expect_same_paths(router.kind(), paths, &expected)
     })
 }
@@ -98,8 +98,8 @@ pub(in crate::scenarios) fn wait_only_route(router: &Router, node: u8) -> Result
     Ok(med)
 }
 
-fn expect_same_paths(kind: Kind, mut paths: Vec<Path>, expected: &[Path]) -> Result<()> {
-    let mut expected: Vec<Path> = expected.iter().map(|path| as_displayed(kind, path)).collect();
+fn expect_same_paths(kind: RouterKind, mut paths: Vec<BgpPath>, expected: &[BgpPath]) -> Result<()> {
+    let mut expected: Vec<BgpPath> = expected.iter().map(|path| as_displayed(kind, path)).collect();
     expected.sort_by_key(|path| path.next_hop);
     paths.sort_by_key(|path| path.next_hop);
     ensure!(paths == expected, "{kind} has {paths:?} instead of {expected:?}");

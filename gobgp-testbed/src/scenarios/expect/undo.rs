@@ -6,9 +6,9 @@ use crate::host::Host;
 
 /// A change to a host's network that is reverted on drop. Hosts outlive a scenario, so even one that fails must leave
 /// them as it found them.
-pub(in crate::scenarios) struct Undo(Option<Box<dyn FnOnce() -> Result<()>>>);
+pub(in crate::scenarios) struct NetworkChange(Option<Box<dyn FnOnce() -> Result<()>>>);
 
-impl Undo {
+impl NetworkChange {
     /// Runs `ip <add>` now and `ip <remove>` on drop.
     pub(in crate::scenarios) fn ip(host: &Host, add: &str, remove: &str) -> Result<Self> {
         host.ip(add)?;
@@ -30,7 +30,7 @@ impl Undo {
     }
 }
 
-impl Drop for Undo {
+impl Drop for NetworkChange {
     fn drop(&mut self) {
         let Some(undo) = self.0.take() else { return };
         if let Err(error) = undo() {

@@ -17,7 +17,7 @@ use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::api::Lease;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
@@ -37,7 +37,7 @@ const FULL_LENGTH: usize = FULL_PREPEND as usize + 1;
 const SUCCESSOR_LENGTH: usize = FULL_LENGTH - FENCE_STEP as usize;
 
 /// Partitions one leader after another, all within one hold time.
-pub(super) fn fence(cluster: &mut Cluster, kind: Kind, takeovers: u8) -> Result<()> {
+pub(super) fn fence(cluster: &mut Cluster, kind: RouterKind, takeovers: u8) -> Result<()> {
     let fabric = Fabric::build(&mut cluster.site, kind, LONG_HOLD, None)?;
     let mut vipcasts = Vec::new();
     for node in 1..=3 {
@@ -139,7 +139,9 @@ const SHORT_HOLD: u16 = 3;
 
 /// After one takeover, the full margin is restored first in the advertised path and then in the Lease.
 pub(super) fn restored(cluster: &mut Cluster) -> Result<()> {
-    let router = cluster.site.router(Kind::Bird, Conf { hold: SHORT_HOLD, ..Conf::new(Kind::Bird) })?;
+    let router = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { hold: SHORT_HOLD, ..RouterConfig::new(RouterKind::Bird) })?;
     let n1 = start_with_short_hold_time(cluster, &router, 1)?;
     wait_length(&router, 1, FULL_LENGTH)?;
     start_with_short_hold_time(cluster, &router, 2)?;
@@ -211,10 +213,12 @@ pub(super) fn other_as(cluster: &mut Cluster) -> Result<()> {
     for fence in [FenceSetting::Off, FenceSetting::Default, FenceSetting::Configured] {
         cluster.reset()?;
         let mut routers = Vec::new();
-        for kind in [Kind::Bird, Kind::Frr] {
+        for kind in [RouterKind::Bird, RouterKind::Frr] {
             let neighbor = |node| Neighbor { asn: as_of(node), ..Neighbor::new(node_address(node)) };
             let neighbors = [1, 2].map(neighbor).to_vec();
-            routers.push(cluster.site.router(kind, Conf { hold: LONG_HOLD, neighbors, ..Conf::new(kind) })?);
+            routers.push(
+                cluster.site.router(kind, RouterConfig { hold: LONG_HOLD, neighbors, ..RouterConfig::new(kind) })?,
+            );
         }
 
         let n2 = start_in_two_ases(cluster, &routers, fence)?;

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::{CONVERGENCE, LONG_HOLD};
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::{PREFIX, Site};
 use crate::wait;
@@ -80,12 +80,14 @@ pub(super) fn reach(site: &mut Site) -> Result<()> {
 /// Starts BIRD and FRR with ECMP, so that equal paths would share the load.
 fn routers(site: &mut Site, peering: Peering) -> Result<Vec<Rc<Router>>> {
     let mut routers = Vec::new();
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         let asn = match peering {
             Peering::Ebgp => kind.asn(),
             Peering::Ibgp => NODE_AS,
         };
-        routers.push(site.router(kind, Conf { asn, hold: LONG_HOLD, multipath: true, ..Conf::new(kind) })?);
+        routers.push(
+            site.router(kind, RouterConfig { asn, hold: LONG_HOLD, multipath: true, ..RouterConfig::new(kind) })?,
+        );
     }
     Ok(routers)
 }

@@ -12,7 +12,7 @@ use crate::lab::{VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::probe::{Probe, Reply};
 use crate::parts::responders::{Responders, longest};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TrafficPattern};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
@@ -63,7 +63,7 @@ impl Client {
     /// A client on the LAN of an address in ARP mode. Each client needs its own host.
     pub(super) fn on_lan(site: &mut Site, host: LanHost, address: Ipv4Addr) -> Result<Self> {
         // The nodes probe their gateway to check their own link, so it must exist.
-        site.router_host(Kind::Bird)?;
+        site.router_host(RouterKind::Bird)?;
 
         let host = host.on(site)?;
         let responders = Responders::watch(site, vec![address])?;

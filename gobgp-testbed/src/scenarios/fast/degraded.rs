@@ -11,9 +11,9 @@ use crate::cluster::Cluster;
 use crate::heartbeats::Role;
 use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, Watch, print_timing};
+use crate::scenarios::expect::{NetworkChange, SessionWatch, print_timing};
 use crate::site::PREFIX;
 
 /// The bound for a handover after the leader has lost one of its sessions.
@@ -23,8 +23,9 @@ const API_LOSS_BOUND: Duration = Duration::from_secs(5);
 
 /// The first leader loses one of two sessions. Its successor then loses its API server.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf { hold: 3, ..Conf::new(Kind::Gobgpd) })?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let gobgpd =
+        cluster.site.router(RouterKind::Gobgpd, RouterConfig { hold: 3, ..RouterConfig::new(RouterKind::Gobgpd) })?;
     let specs = (1..=3).map(|number| cluster.spec(number, &[&bird, &gobgpd])).collect::<Result<Vec<_>>>()?;
     cluster.wait_all_servers_listed()?;
     let fixture = FailoverFixture::start(&mut cluster.site, Role::Leader, specs)?;
@@ -32,10 +33,11 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let first = fixture.wait_ready(&cluster.site, &client)?;
 
     // One router drops the leader's session.
-    let session = Watch::new(fixture.nodes.vipcast(first)?, Kind::Gobgpd.address());
+    let session = SessionWatch::new(fixture.nodes.vipcast(first)?, RouterKind::Gobgpd.address());
     let from = clock::now();
     let rule = format!("ip saddr {} tcp dport 179 drop", node_address(first));
-    let _filter = Undo::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let _filter =
+        NetworkChange::table(gobgpd.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     session.wait_failure()?;
     let dropped_at = clock::now();
 

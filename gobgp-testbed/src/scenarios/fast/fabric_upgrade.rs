@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::fabric::Layout;
 use crate::outcome::skip;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths};
 
@@ -36,7 +36,7 @@ impl Fence {
     }
 
     /// Completes a node's flags, for the release in `program`.
-    fn configure(self, spec: Spec, program: &Path) -> Spec {
+    fn configure(self, spec: VipcastSpec, program: &Path) -> VipcastSpec {
         let spec = setups::with_elected_services(spec).program(program.to_owned());
         match self {
             Self::Enabled => spec.flag("bgpASPathFence", 3),
@@ -76,7 +76,7 @@ pub(super) fn run(cluster: &mut Cluster, fence: Fence) -> Result<()> {
 }
 
 /// Stops a node gracefully, starts it with `spec`, and waits until it could take over any address.
-fn replace_node(cluster: &mut Cluster, racks: &mut Racks, node: u8, spec: Spec) -> Result<()> {
+fn replace_node(cluster: &mut Cluster, racks: &mut Racks, node: u8, spec: VipcastSpec) -> Result<()> {
     let nodes = &mut racks.fixture.nodes;
     nodes.vipcast(node)?.terminate(TIMEOUT)?;
     nodes.start(&mut cluster.site, node, spec)?;

@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::nodes::{Fault, Nodes};
 use crate::parts::tcp_traffic::serve;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -41,7 +41,7 @@ pub(super) struct FailoverFixture {
 
 impl FailoverFixture {
     /// Starts one vipcast per spec, from n1 on.
-    pub(super) fn start(site: &mut Site, role: Role, specs: impl IntoIterator<Item = Spec>) -> Result<Self> {
+    pub(super) fn start(site: &mut Site, role: Role, specs: impl IntoIterator<Item = VipcastSpec>) -> Result<Self> {
         let mut nodes = Nodes::default();
         for (number, spec) in (1..).zip(specs) {
             nodes.start(site, number, spec)?;

@@ -15,7 +15,7 @@ use crate::lab::{Net, node_address};
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 
 /// How long an address is watched after the API returns: a lease duration, in which a stale record could expire.
@@ -113,7 +113,7 @@ pub(super) fn bgp(cluster: &mut Cluster) -> Result<()> {
     outage_shorter_than_lease(cluster)?;
     cluster.reset().context(SetupFailed)?;
 
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
     let control_plane = format!("{OTHER_VIP}/32");

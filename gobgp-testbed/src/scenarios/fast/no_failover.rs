@@ -17,7 +17,7 @@ use crate::fabric::{Fabric, Layout};
 use crate::heartbeats::Role;
 use crate::host::Host;
 use crate::lab::{Net, VIP};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::tcp_traffic;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
@@ -52,7 +52,7 @@ const RESTARTS: [Restart; 4] = [
 
 /// All nodes lose their only session at once, so no node is a better owner than the current one.
 pub(super) fn router_restarts(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut specs = Vec::new();
     for node in 1..=3 {
         let spec = cluster.spec(node, &[&bird])?;

@@ -14,7 +14,7 @@ use crate::fabric::{Attachment, Fabric, HostRouter, Layout, Leaf, Links, NodeAs}
 use crate::heartbeats::Role;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::{clock, wait};
 
@@ -37,10 +37,14 @@ pub(super) struct Racks {
 impl Racks {
     /// Starts a new cluster that n1 leads. Routers prefer n1's route to an equal one, because its leaf has the lowest
     /// router ID, so only a fence displaces it.
-    pub(super) fn start(cluster: &mut Cluster, layout: Layout, configure: impl Fn(Spec) -> Spec) -> Result<Self> {
+    pub(super) fn start(
+        cluster: &mut Cluster,
+        layout: Layout,
+        configure: impl Fn(VipcastSpec) -> VipcastSpec,
+    ) -> Result<Self> {
         cluster.wait_all_servers_listed()?;
         let fabric = Fabric::start(&mut cluster.site, layout)?;
-        let spec = |cluster: &Cluster, node: u8| -> Result<Spec> {
+        let spec = |cluster: &Cluster, node: u8| -> Result<VipcastSpec> {
             let base = cluster.spec(node, &[])?;
             Ok(configure(fabric.peered(base, node)))
         };

@@ -11,9 +11,9 @@ use crate::events::event;
 use crate::heartbeats::{self, Role};
 use crate::lab::{Net, VIP, VIP6};
 use crate::lan;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 
@@ -27,10 +27,14 @@ pub(super) const OTHER_VIP: &str = "10.88.0.41";
 const ELECTED: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 88, 0, 51), Ipv4Addr::new(10, 88, 0, 52)];
 
 /// Adds flags to a configuration.
-pub(super) type Configure = fn(Spec) -> Spec;
+pub(super) type Configure = fn(VipcastSpec) -> VipcastSpec;
 
 /// Starts three nodes, each with the flags that `spec` returns for its number.
-fn start(cluster: &mut Cluster, role: Role, spec: impl Fn(&Cluster, u8) -> Result<Spec>) -> Result<FailoverFixture> {
+fn start(
+    cluster: &mut Cluster,
+    role: Role,
+    spec: impl Fn(&Cluster, u8) -> Result<VipcastSpec>,
+) -> Result<FailoverFixture> {
     let specs = (1..=3).map(|number| spec(cluster, number)).collect::<Result<Vec<_>>>()?;
     FailoverFixture::start(&mut cluster.site, role, specs)
 }
@@ -46,7 +50,7 @@ pub(super) fn control_plane_client(site: &mut Site, host: LanHost) -> Result<Cli
 
 /// A dual-stack control-plane VIP, advertised to BIRD.
 pub(super) fn bgp(cluster: &mut Cluster, configure: Configure) -> Result<(FailoverFixture, Client)> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let fixture = start(cluster, Role::Leader, |cluster, number| {
         let spec = cluster.spec(number, &[&bird])?.flag("address", format!("{VIP},{VIP6}"));
         Ok(configure(spec))
@@ -86,12 +90,12 @@ pub(super) fn bgp_service(cluster: &mut Cluster, bird: &Router) -> Result<(Failo
 }
 
 /// Adds elected Services to a node in BGP mode. Their addresses are bound, so that they answer pings.
-pub(super) fn with_elected_services(spec: Spec) -> Spec {
+pub(super) fn with_elected_services(spec: VipcastSpec) -> VipcastSpec {
     spec.switch("services").switch("servicesElection").switch("bgpAttachIPToInterface")
 }
 
 /// Sets the lease timers to 15, 10 and 2 s.
-pub(super) fn with_long_lease(spec: Spec) -> Spec {
+pub(super) fn with_long_lease(spec: VipcastSpec) -> VipcastSpec {
     spec.flag("leaseDuration", 15).flag("leaseRenewDuration", 10).flag("leaseRetry", 2)
 }
 

@@ -9,9 +9,9 @@ use super::setups;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::{next_node, node_address};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::Undo;
+use crate::scenarios::expect::NetworkChange;
 
 /// Longer than a lost session is tolerated, and than a planned move takes.
 const DETECTION_TIME: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ const API_OUTAGE: Duration = Duration::from_secs(5);
 const API_START: Duration = Duration::from_secs(120);
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     let owner = fixture.wait_ready(&cluster.site, &client)?;
 
@@ -41,7 +41,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
 fn restart_router(bird: &Router, owner: u8) -> Result<()> {
     bird.kill();
     let rule = format!("ip saddr {} tcp dport 179 reject with tcp reset", node_address(owner));
-    let filter = Undo::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let filter =
+        NetworkChange::table(bird.host(), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     sleep(DETECTION_TIME);
     bird.restart()?;
 

@@ -21,7 +21,7 @@ use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::prometheus::wait_alert;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::Undo;
+use crate::scenarios::expect::NetworkChange;
 use crate::site::Site;
 use crate::wait;
 
@@ -160,7 +160,7 @@ fn block_heartbeats(site: &mut Site, fixture: &FailoverFixture, leader: u8) -> R
     let vipcast = fixture.nodes.vipcast(leader)?;
     let mark = vipcast.log().mark();
     let chain = format!("chain input {{ type filter hook input priority 0; udp dport {PORT}-{LAST_PORT} drop; }}");
-    let _rules = site.lab.nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+    let _rules = site.lab.nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
     sleep(FAULT_DURATION);
     vipcast.wait_log_since(mark, &event("fast_failover_unavailable"), TIMEOUT)?;
     wait_alert(&site.lab.nodes, "VipcastFailoverDegraded", "instance", &[&format!("n{leader}:2112")], TIMEOUT)?;

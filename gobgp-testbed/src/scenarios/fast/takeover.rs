@@ -14,7 +14,7 @@ use crate::lan;
 use crate::nodes::Fault;
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 
@@ -57,7 +57,7 @@ pub(super) fn services(cluster: &mut Cluster) -> Result<()> {
     fail_over(&mut cluster.site, fixture, client, &[SILENT_LINK, Fault::PowerLoss])?;
 
     cluster.reset().context(SetupFailed)?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let (fixture, client) = setups::bgp_service(cluster, &bird)?;
     fail_over(&mut cluster.site, fixture, client, &[Fault::Killed])
 }
@@ -85,10 +85,10 @@ fn etcd_election_by_bgp(site: &mut Site) -> Result<()> {
     etcd.wait_healthy(TIMEOUT * 2).context(SetupFailed)?;
 
     let neighbors = (1..=3).map(|number| Neighbor::new(node_address6(number))).collect();
-    site.router(Kind::Bird, Conf { neighbors, ..Conf::new(Kind::Bird) })?;
+    site.router(RouterKind::Bird, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Bird) })?;
     let specs = [1, 2, 3].map(|number| {
         let spec = site.spec(number, &[]).etcd_election(&etcd);
-        spec.plain_peer(Kind::Bird.address6(), Kind::Bird.asn())
+        spec.plain_peer(RouterKind::Bird.address6(), RouterKind::Bird.asn())
     });
     let fixture = FailoverFixture::start(site, Role::Leader, specs)?;
     let client = Client::routed(site)?;

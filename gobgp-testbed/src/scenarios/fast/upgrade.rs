@@ -15,7 +15,7 @@ use crate::lab::{Cut, VIP, VIP6, next_node, node_address};
 use crate::nodes::{Fault, Nodes};
 use crate::outcome::skip;
 use crate::parts::api::LEASES;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::{clock, paths, wait};
 
@@ -36,7 +36,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut rollout = Rollout { cluster, nodes: Nodes::default(), bird, previous };
     for node in 1..=3 {
         rollout.start(node, Release::Previous)?;

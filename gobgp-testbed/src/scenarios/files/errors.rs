@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{SIMPLE_PASSWORD, write};
 use crate::host::Host;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::commandline::{error_report, expect_rejected};
 use crate::site::Site;
 
@@ -91,7 +91,7 @@ pub(super) fn config_errors(site: &mut Site) -> Result<()> {
 }
 
 fn expect_file_rejected(node: &Host, path: &str, errors: &[String]) -> Result<()> {
-    let spec = Spec::manager().flag("config-file", path);
+    let spec = VipcastSpec::manager().flag("config-file", path);
     let output = expect_rejected(node, &spec, &error_report(errors))?;
     ensure!(!output.contains(SIMPLE_PASSWORD), "a password is in\n{output}");
     Ok(())

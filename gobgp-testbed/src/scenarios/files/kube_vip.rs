@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use super::{SIMPLE_PASSWORD, routers, write};
 use crate::events::event;
 use crate::lab::VIP;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{expect_not_logged, wait_equal};
 use crate::site::Site;
@@ -107,8 +107,8 @@ pub(super) fn kube_vip_formats(site: &mut Site) -> Result<()> {
     for (number, KubeVipFile { name, text, source }) in (1..).zip(files) {
         let path = write(site.node(number)?, name, &text)?;
         let spec = match source {
-            Source::Flag => Spec::start_command().flag("config", path.display()),
-            Source::Variable => Spec::manager().env("config_file", path.display()),
+            Source::Flag => VipcastSpec::start_command().flag("config", path.display()),
+            Source::Variable => VipcastSpec::manager().env("config_file", path.display()),
         };
 
         // A site has no API server to check.

@@ -9,11 +9,11 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::kubevip::{self, Environment};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::vipcast::socket;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::Undo;
+use crate::scenarios::expect::NetworkChange;
 use crate::site::PREFIX;
 use crate::{lan, paths, wait};
 
@@ -57,12 +57,12 @@ enum Phase {
 
 /// Runs both programs with each case in ARP mode, on `lo`, and in BGP mode with a peer of any AS.
 pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = cluster.site.node(1)?.clone();
     let device = Net::Data.device();
     let altnames = |verb: &str| format!("link property {verb} dev {device} {ALTNAMES}");
-    let _altnames = Undo::ip(&node, &altnames("add"), &altnames("del"))?;
-    node.names(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
+    let _altnames = NetworkChange::ip(&node, &altnames("add"), &altnames("del"))?;
+    node.set_hosts_file(&format!("{} api.lab.test api_1.lab.test\n", lan::vip()))?;
 
     let arp = kubevip::arp_environment(cluster, 1)?;
     let bgp = kubevip::bgp_environment(cluster, 1, &bird)?;
@@ -80,7 +80,7 @@ pub(super) fn same_settings(cluster: &mut Cluster) -> Result<()> {
         }
     })?;
 
-    node.names("")?;
+    node.set_hosts_file("")?;
     rejects_one_lease_for_both(cluster, &arp)?;
     hands_over_between_underscore_names(cluster)
 }

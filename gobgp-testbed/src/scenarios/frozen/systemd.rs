@@ -7,14 +7,14 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::HANG_SIGNAL;
 use crate::events::event;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::site::Site;
 use crate::wait;
 
 /// systemd receives the ready, watchdog and stopping notifications. A hung process sends none, so systemd restarts it.
 pub(super) fn supervised(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let path = site.node(1)?.file("notify.sock");
     let socket = UnixDatagram::bind(&path)?;
     socket.set_read_timeout(Some(TIMEOUT))?;

@@ -12,7 +12,7 @@ use super::fixture::wait_best;
 use super::traffic::{Impact, Traffic};
 use crate::clock;
 use crate::lab::{NODE_AS, Net, VIP, VIP6, node_address, node_address6};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::expect::PREFIX6;
 use crate::site::{PREFIX, Site};
@@ -33,7 +33,7 @@ pub(super) enum Scheduling {
 
 /// Each router receives a better route, and the withdrawal of the old one half a second later.
 pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         let impacts = replace(site, kind, ROUNDS, Scheduling::Normal)?;
         report(kind, &impacts);
     }
@@ -41,8 +41,8 @@ pub(super) fn replaced_routes(site: &mut Site) -> Result<()> {
 }
 
 /// Moves the routes `rounds` times on one router.
-pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Scheduling) -> Result<Vec<Impact>> {
-    let router = site.router(kind, Conf::new(kind))?;
+pub(super) fn replace(site: &mut Site, kind: RouterKind, rounds: u32, scheduling: Scheduling) -> Result<Vec<Impact>> {
+    let router = site.router(kind, RouterConfig::new(kind))?;
     let speakers = [start_speaker(site, kind, 1)?, start_speaker(site, kind, 2)?];
     site.lab.client_via(kind.number())?;
     for number in [1, 2] {
@@ -88,14 +88,19 @@ pub(super) fn replace(site: &mut Site, kind: Kind, rounds: u32, scheduling: Sche
 }
 
 /// Binds the VIPs on a node and starts gobgpd there, as a peer of the router of this kind.
-fn start_speaker(site: &mut Site, kind: Kind, number: u8) -> Result<Rc<Router>> {
+fn start_speaker(site: &mut Site, kind: RouterKind, number: u8) -> Result<Rc<Router>> {
     let node = site.node(number)?.clone();
     node.ip(&format!("address replace {VIP}/32 dev lo"))?;
     node.ip(&format!("address replace {VIP6}/128 dev lo nodad"))?;
 
     let neighbors = vec![Neighbor { asn: kind.asn(), dial: true, ..Neighbor::new(kind.address()) }];
-    let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(10 + number), neighbors, ..Conf::new(Kind::Gobgpd) };
-    site.router_on(&node, Kind::Gobgpd, conf)
+    let conf = RouterConfig {
+        asn: NODE_AS,
+        router_id: Net::Data.v4(10 + number),
+        neighbors,
+        ..RouterConfig::new(RouterKind::Gobgpd)
+    };
+    site.router_on(&node, RouterKind::Gobgpd, conf)
 }
 
 fn announce(speaker: &Router, number: u8, med: u32) -> Result<()> {
@@ -119,7 +124,7 @@ impl RouteMonitor {
     }
 
     /// Prints whether the router replaced the route in place or deleted it first.
-    fn report(&self, kind: Kind, rounds: u32) {
+    fn report(&self, kind: RouterKind, rounds: u32) {
         let output = self.process.output();
         let events: Vec<&str> = output.lines().filter(|line| line.contains(&self.vip.to_string())).collect();
         let deleted = events.iter().filter(|line| line.starts_with("Deleted")).count();
@@ -137,7 +142,7 @@ const fn ip_version(address: IpAddr) -> u8 {
 }
 
 /// Prints what the clients lost in each change.
-fn report(kind: Kind, impacts: &[Impact]) {
+fn report(kind: RouterKind, impacts: &[Impact]) {
     for family in ["IPv4", "IPv6"] {
         let of_family = || impacts.iter().filter(|impact| impact.family == family);
         let lost: Vec<usize> = of_family().map(|impact| impact.lost).collect();

@@ -12,7 +12,7 @@ use crate::events::event;
 use crate::host::capture;
 use crate::lab::node_address;
 use crate::parts::api::LEASES;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::vipcast::socket;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -140,13 +140,13 @@ fn wait_reported_health(cluster: &Cluster, number: u8, expected: &str) -> Result
 
 /// Hands over three times by SIGTERM and then by `vipcast drain`. A drained node keeps running without VIPs, and is a
 /// candidate again after `undrain`.
-pub(super) fn planned(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+pub(super) fn planned(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     expect_unnoticed(cluster, kind, &[Cause::Sigterm, Cause::Sigterm, Cause::Sigterm, Cause::Drain])
 }
 
 /// The leader's API server is killed. The leader renews through another one until a healthy node has the VIPs.
 pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         cluster.reset()?;
         expect_unnoticed(cluster, kind, &[Cause::Unhealthy])?;
     }
@@ -154,7 +154,7 @@ pub(super) fn local_api_failure(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Runs one handover for each cause, behind a router of this kind. Clients must not notice any of them.
-fn expect_unnoticed(cluster: &mut Cluster, kind: Kind, causes: &[Cause]) -> Result<()> {
+fn expect_unnoticed(cluster: &mut Cluster, kind: RouterKind, causes: &[Cause]) -> Result<()> {
     let mut fixture = HandoverFixture::build(cluster, kind)?;
     for cause in causes {
         for impact in cause.run(&mut fixture)? {

@@ -14,11 +14,11 @@ use crate::heartbeats::{self, Role};
 use crate::lab::{Cut, Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{LEASES, Lease};
-use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::expect::{NetworkChange, print_timing};
 use crate::{clock, wait};
 
 /// The lease duration in [`Cluster::spec`].
@@ -43,12 +43,12 @@ fn expect_handover(fixture: &HandoverFixture<'_>, impacts: &[Impact]) -> Result<
     if has_expired {
         return Ok(());
     }
-    impacts.iter().try_for_each(|impact| impact.expect_none(Kind::Bird))
+    impacts.iter().try_for_each(|impact| impact.expect_none(RouterKind::Bird))
 }
 
 /// The first candidate has just been killed and still counts as healthy. The second candidate takes the lease.
 pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
+    let mut fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
 
     fixture.vipcast(2)?.kill();
@@ -61,11 +61,11 @@ pub(super) fn dead_candidate(cluster: &mut Cluster) -> Result<()> {
 
 /// The node that has been healthy longest has a session with only one of two routers. The other node takes the lease.
 pub(super) fn partly_connected_candidate(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let frr = cluster.site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let frr = cluster.site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
     let drop_bird =
-        format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", Kind::Bird.address());
-    let _firewall = Undo::table(cluster.site.node(2)?, &drop_bird)?;
+        format!("chain input {{ type filter hook input priority 0; ip saddr {} drop; }}", RouterKind::Bird.address());
+    let _firewall = NetworkChange::table(cluster.site.node(2)?, &drop_bird)?;
 
     let routers = [bird.as_ref(), frr.as_ref()];
     let leader = start_candidate(cluster, 1, &routers, &[&frr, &bird])?;
@@ -103,7 +103,7 @@ fn wait_healthy(cluster: &Cluster, number: u8, expected: &str) -> Result<()> {
 
 /// The first candidate is frozen, and resumes after the second has taken the lease. It must not take the lease back.
 pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
-    let mut fixture = HandoverFixture::build(cluster, Kind::Bird)?;
+    let mut fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
     heartbeats::wait_ready(fixture.vipcast(1)?, Role::Leader, 2, TIMEOUT)?;
 
     fixture.vipcast(2)?.freeze()?;
@@ -123,7 +123,7 @@ pub(super) fn late_candidate(cluster: &mut Cluster) -> Result<()> {
 /// The successor dies as soon as it holds the lease. The old leader advertises for as long as it may, then the lease
 /// expires and the third node takes it.
 pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
-    let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
+    let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
     let successor = fixture.vipcast(2)?;
     // With the feature `test-faults`, SIGALRM makes the process exit when it acquires the lease.
     successor.signal(Signal::ALARM)?;
@@ -146,7 +146,7 @@ pub(super) fn successor_dies(cluster: &mut Cluster) -> Result<()> {
 
 /// An unaccepted offer outlives its author, because client-go preserves annotations. The named node must ignore it.
 pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
-    let fixture = HandoverFixture::build(cluster, Kind::Bird)?;
+    let fixture = HandoverFixture::build(cluster, RouterKind::Bird)?;
 
     // Kill n3 and partition n2 from the API, before the leader can notice either.
     fixture.vipcast(3)?.kill();
@@ -159,7 +159,7 @@ pub(super) fn stale_offer(cluster: &mut Cluster) -> Result<()> {
     let kubeconfig = fixture.cluster.kubeconfig(3)?;
     let config =
         CandidateConfig { lease: "plndr-cp-lock", identity: "go", version: Version::Current, timing: Timing::FAST };
-    let contender = Contender::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
+    let contender = Candidate::start(fixture.cluster.site.node(3)?, &kubeconfig, config)?;
     fixture.cluster.wait_holder("go", LEASE + TIMEOUT)?;
     let taken = lease(fixture.cluster)?;
     ensure!(taken.annotation(OFFER) == Some(&offer), "client-go did not keep the offer: {:#}", taken.0);

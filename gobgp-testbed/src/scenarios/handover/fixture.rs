@@ -10,7 +10,7 @@ use super::traffic::{Impact, Traffic};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, VIP6, node_address, node_address6};
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::PREFIX6;
@@ -36,10 +36,10 @@ pub(super) struct HandoverFixture<'a> {
 
 impl<'a> HandoverFixture<'a> {
     /// Starts n1 as the leader and n2 and n3 as healthy candidates, and waits until the clients are served.
-    pub(super) fn build(cluster: &'a mut Cluster, kind: Kind) -> Result<Self> {
+    pub(super) fn build(cluster: &'a mut Cluster, kind: RouterKind) -> Result<Self> {
         // Replies always return through BIRD's host, whichever router forwards the requests. See `Lab`.
-        cluster.site.router_host(Kind::Bird)?;
-        let router = cluster.site.router(kind, Conf::new(kind))?;
+        cluster.site.router_host(RouterKind::Bird)?;
+        let router = cluster.site.router(kind, RouterConfig::new(kind))?;
         cluster.site.lab.client_via(kind.number())?;
 
         let mut vipcasts = BTreeMap::new();

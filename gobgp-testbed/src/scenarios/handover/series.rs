@@ -9,7 +9,7 @@ use super::fixture::HandoverFixture;
 use super::traffic::{Impact, Reconnect, is_unreachable};
 use crate::bench;
 use crate::cluster::Cluster;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::tcp_traffic::TrafficPattern;
 use crate::site::{Site, check_tools};
 
@@ -29,7 +29,7 @@ pub fn handovers(times: u32) -> Result<()> {
 
     let mut cluster = Cluster::start(Site::build()?)?;
     let mut samples = Vec::new();
-    for kind in [Kind::Bird, Kind::Frr] {
+    for kind in [RouterKind::Bird, RouterKind::Frr] {
         cluster.reset()?;
         let impacts = baseline::replace(&mut cluster.site, kind, times, Scheduling::Realtime)?;
 
@@ -58,7 +58,7 @@ pub fn handovers(times: u32) -> Result<()> {
     Ok(())
 }
 
-fn sample(cause: &str, router: Kind, run: u32, impact: &Impact) -> Sample {
+fn sample(cause: &str, router: RouterKind, run: u32, impact: &Impact) -> Sample {
     Sample {
         cause: cause.to_owned(),
         router: router.to_string(),

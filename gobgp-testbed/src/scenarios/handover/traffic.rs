@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use crate::lab::{Lab, VIP, VIP6};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::tcp_traffic::{ConnectionChange, PersistentClient, TcpAttempt, TcpProbe, TrafficPattern, serve};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -181,8 +181,8 @@ impl Impact {
     ///
     /// FRR deletes an IPv6 kernel route before it adds the replacement (see `42-control`). Connections that find no
     /// route in between are not counted against vipcast.
-    pub(super) fn expect_none(&self, router: Kind) -> Result<()> {
-        let is_known_gap = router == Kind::Frr && self.family == "IPv6";
+    pub(super) fn expect_none(&self, router: RouterKind) -> Result<()> {
+        let is_known_gap = router == RouterKind::Frr && self.family == "IPv6";
         let failed: Vec<&TcpAttempt> =
             self.failed.iter().filter(|attempt| !(is_known_gap && is_unreachable(attempt))).collect();
         ensure!(failed.is_empty(), "{}: new connections failed: {failed:?}", self.family);

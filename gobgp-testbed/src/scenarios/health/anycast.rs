@@ -11,12 +11,13 @@ use crate::lab::{NODE_AS, node_address};
 use crate::parts::apiserver::PORT;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::pki::Pki;
-use crate::parts::router::{Conf, Kind, Path, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    LO, Undo, VIP_ADDRESS, Watch, counted_packets, external, print_timing, timed, wait_equal, wait_paths,
+    LO, NetworkChange, SessionWatch, VIP_ADDRESS, counted_packets, external, print_timing, timed, wait_equal,
+    wait_paths,
 };
 use crate::site::{PREFIX, Site};
 use crate::{clock, wait};
@@ -29,14 +30,14 @@ const OBSERVATION: Duration = Duration::from_secs(5);
 const FAIL_OPEN_PATH_LENGTH: usize = 7;
 
 /// A configuration that checks the scenario's mock server once per second.
-fn checked_spec(site: &Site, number: u8, routers: &[&Router]) -> Spec {
+fn checked_spec(site: &Site, number: u8, routers: &[&Router]) -> VipcastSpec {
     let spec = site.spec(number, routers).flag(CHECK_ADDRESS, Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }
 
 /// One node, with BIRD and a mock health endpoint whose response the scenario controls.
 pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let server = Healthz::start(&node, Response::Unhealthy)?;
     let vipcast = site.vipcast(1, &checked_spec(site, 1, &[&bird]))?;
@@ -49,7 +50,7 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
     ensure!(bird.paths(PREFIX)?.is_empty(), "an unhealthy node advertises");
 
     // Each kind of failure removes the route and the address, and a successful check restores them.
-    let session = Watch::new(&vipcast, bird.kind().address());
+    let session = SessionWatch::new(&vipcast, bird.kind().address());
     timed("first successful check to route", || server.set(Response::Healthy), || wait_equal(&bird, &[1]))?;
     let failures = [
         (Response::Unhealthy, "500 Internal Server Error"),
@@ -79,12 +80,12 @@ pub(in crate::scenarios) fn responses(site: &mut Site) -> Result<()> {
 
 /// The link that carries the session's address is deleted and recreated under the same name.
 pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
-    let bird = site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let node = site.node(1)?.clone();
     let vipcast = site.vipcast(1, &site.spec(1, &[&bird]))?;
     wait_equal(&bird, &[1])?;
 
-    let session = Watch::new(&vipcast, bird.kind().address());
+    let session = SessionWatch::new(&vipcast, bird.kind().address());
     let mark = vipcast.log().mark();
     site.lab.renew_uplink(&node, 1)?;
     vipcast.wait_log_since(mark, &event("serving_degraded"), TIMEOUT)?;
@@ -95,8 +96,8 @@ pub(in crate::scenarios) fn uplink_recreated(site: &mut Site) -> Result<()> {
 
 /// Two nodes become unhealthy. Only n2 fails open.
 pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
-    let gobgpd = site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let frr = site.router(Kind::Frr, Conf::new(Kind::Frr))?;
+    let gobgpd = site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let frr = site.router(RouterKind::Frr, RouterConfig::new(RouterKind::Frr))?;
     let routers = [&gobgpd, &frr];
     let servers =
         [Healthz::start(site.node(1)?, Response::Healthy)?, Healthz::start(site.node(2)?, Response::Healthy)?];
@@ -112,14 +113,14 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
     // The fail-open node is unhealthy: its route stays, but is less preferred.
     n2_health.set(Response::Unhealthy)?;
     for router in routers {
-        let healthy = Path { best: true, ..external(node_address(1), None) };
-        wait_paths(router, PREFIX, &[healthy, Path { best: false, ..last_resort(2) }])?;
+        let healthy = BgpPath { best: true, ..external(node_address(1), None) };
+        wait_paths(router, PREFIX, &[healthy, BgpPath { best: false, ..last_resort(2) }])?;
     }
 
     // Both nodes are unhealthy: n1 withdraws its route, and only the fail-open route remains.
     n1_health.set(Response::Unhealthy)?;
     for router in routers {
-        wait_paths(router, PREFIX, &[Path { best: true, ..last_resort(2) }])?;
+        wait_paths(router, PREFIX, &[BgpPath { best: true, ..last_resort(2) }])?;
     }
     site.node(1)?.expect_unbound(LO, VIP_ADDRESS)?;
     site.node(2)?.expect_bound(LO, VIP_ADDRESS)?;
@@ -137,20 +138,22 @@ pub(in crate::scenarios) fn all_unhealthy(site: &mut Site) -> Result<()> {
 }
 
 /// The route of an unhealthy node that fails open, with a longer AS path and the highest MED.
-fn last_resort(number: u8) -> Path {
+fn last_resort(number: u8) -> BgpPath {
     let as_path = vec![NODE_AS; FAIL_OPEN_PATH_LENGTH];
-    Path { as_path, ..external(node_address(number), Some(u32::MAX)) }
+    BgpPath { as_path, ..external(node_address(number), Some(u32::MAX)) }
 }
 
 /// A configuration with the default health check, which takes its CA from the kubeconfig.
-pub(super) fn with_own_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<Spec> {
+pub(super) fn with_own_check(cluster: &Cluster, number: u8, routers: &[&Router]) -> Result<VipcastSpec> {
     let spec = cluster.site.spec(number, routers).without(CHECK_ADDRESS);
     Ok(spec.flag("k8sConfigPath", cluster.kubeconfig(number)?.display()))
 }
 
 /// n1's API server is killed and restarted, and n2's is frozen and thawed. Each node's route follows its own server.
 pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let mut vipcasts: Vec<Rc<Process>> = Vec::new();
     for number in [1, 2] {
         let spec = with_own_check(cluster, number, &[&bird])?;
@@ -158,7 +161,8 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     }
     wait_equal(&bird, &[1, 2])?;
 
-    let sessions: Vec<Watch<'_>> = vipcasts.iter().map(|vipcast| Watch::new(vipcast, bird.kind().address())).collect();
+    let sessions: Vec<SessionWatch<'_>> =
+        vipcasts.iter().map(|vipcast| SessionWatch::new(vipcast, bird.kind().address())).collect();
     expect_connection_reuse(cluster)?;
 
     let killed = clock::now();
@@ -177,13 +181,13 @@ pub(in crate::scenarios) fn own_api(cluster: &mut Cluster) -> Result<()> {
     let server = cluster.server(2)?;
     timed("API server frozen to no route", || server.process()?.freeze(), || wait_equal(&bird, &[1]))?;
     timed("API server thawed to the route", || server.process()?.thaw(), || wait_equal(&bird, &[1, 2]))?;
-    sessions.iter().try_for_each(Watch::expect_unchanged)
+    sessions.iter().try_for_each(SessionWatch::expect_unchanged)
 }
 
 /// Checks that successful health checks open no new connections.
 fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
-    let _rules = Undo::table(
+    let _rules = NetworkChange::table(
         node,
         &format!(
             "counter made {{ }}; counter used {{ }}; chain out {{ type filter hook output priority 0; \
@@ -210,7 +214,7 @@ fn expect_connection_reuse(cluster: &Cluster) -> Result<()> {
 
 /// A certificate that cannot be verified is logged as an error, and the node advertises nothing.
 pub(in crate::scenarios) fn certificate(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let unknown = Pki::create(&cluster.site.lab.run.dir().join("stranger"))?;
     let valid = with_own_check(cluster, 1, &[&bird])?;
     let without_kubeconfig = valid.clone().flag("k8sConfigPath", "/nowhere/admin.conf");

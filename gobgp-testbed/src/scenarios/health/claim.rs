@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
@@ -18,7 +18,7 @@ const CLAIM_DELAY: Duration = Duration::from_secs(28);
 
 /// The node's own API server is down, but it could write the lease through the others at any time.
 pub(in crate::scenarios) fn unhealthy_last(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     cluster.server(1)?.kill();
 
     // The kubeconfig names another node's API server.

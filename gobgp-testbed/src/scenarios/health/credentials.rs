@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::apiserver::PORT;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::wait_equal;
 use crate::site::PREFIX;
@@ -26,7 +26,9 @@ const AUTOUPDATE: &str = "/metadata/annotations/rbac.authorization.kubernetes.io
 /// n1's API server rejects anonymous requests with 401, and n2's with 403. Both nodes serve with the kubeconfig's
 /// credentials. With only a CA, neither does, and the log gives the reason.
 pub(in crate::scenarios) fn with_credentials(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let authenticated =
         json!([{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "system:authenticated"}]);
     let before = set_subjects(cluster, &authenticated, "false")?;

@@ -12,8 +12,8 @@ use crate::events::event;
 use crate::host::capture;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver::PORT;
-use crate::parts::pki::Pair;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::pki::KeyPairFiles;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::expect::management_address;
 use crate::scenarios::{TIMEOUT, services};
@@ -24,7 +24,7 @@ const API_START: Duration = Duration::from_secs(120);
 
 /// The default health check and the documented URL both pass, and neither n1 nor a worker logs a warning.
 pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let dir = cluster.site.node(1)?.file("p521");
     create_certificates(&dir, &cluster.pki.ca)?;
     let address = restart_api_server(cluster, &dir)?;
@@ -32,7 +32,7 @@ pub(in crate::scenarios) fn run(cluster: &mut Cluster) -> Result<()> {
     // The kubeconfig has relative paths, and trusts both CAs.
     let kubeconfig = dir.join("admin.conf");
     let ca = cluster.pki.ca.display().to_string();
-    let client = Pair { certificate: "client.crt".into(), key: "client.key".into() };
+    let client = KeyPairFiles { certificate: "client.crt".into(), key: "client.key".into() };
     cluster.pki.kubeconfig(&kubeconfig, &format!("https://{VIP}:{PORT}"), &client)?;
     let text = fs::read_to_string(&kubeconfig)?;
     fs::write(&kubeconfig, text.replace(&ca, "bundle.crt"))?;

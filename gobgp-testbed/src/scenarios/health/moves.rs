@@ -14,8 +14,8 @@ use crate::outcome::timing;
 use crate::parts::api::LEASES;
 use crate::parts::healthz::{Healthz, Response};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -42,9 +42,9 @@ struct Fixture {
 }
 
 /// Starts the fixture with `configure` applied to each vipcast, and waits until n2 and n3 report as healthy.
-fn fixture(cluster: &mut Cluster, configure: impl Fn(Spec) -> Spec) -> Result<Fixture> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+fn fixture(cluster: &mut Cluster, configure: impl Fn(VipcastSpec) -> VipcastSpec) -> Result<Fixture> {
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let mut vipcasts = Vec::new();
     for number in 1..=3 {
         let spec = configure(cluster.spec(number, &[&gobgpd, &bird])?);
@@ -225,7 +225,7 @@ pub(in crate::scenarios) fn none_healthy(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn with_mock_check(spec: Spec) -> Spec {
+fn with_mock_check(spec: VipcastSpec) -> VipcastSpec {
     let spec = spec.flag("controlPlaneHealthCheckAddress", Healthz::url());
     spec.flag("controlPlaneHealthCheckPeriodSeconds", 1).flag("controlPlaneHealthCheckTimeoutSeconds", 1)
 }

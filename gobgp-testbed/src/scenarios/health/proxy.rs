@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::lab::{VIP, node_address};
 use crate::parts::apiserver::PORT;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -21,7 +21,7 @@ use crate::{clock, paths, wait};
 
 /// n1 is the worker, and starts first.
 pub(in crate::scenarios) fn worker_proxy(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     cluster.server(1)?.kill();
     let _proxy = start_proxy(cluster)?;
     let node = cluster.site.node(1)?.clone();

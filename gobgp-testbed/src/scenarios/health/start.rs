@@ -8,8 +8,8 @@ use crate::clock;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::outcome::timing;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 use crate::site::PREFIX;
@@ -20,7 +20,7 @@ const MAX_DELAY: Duration = Duration::from_millis(300);
 
 /// Compares the time from start to route with and without a health check, when the lease is uncontested.
 pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let checked = cluster.spec(1, &[&bird])?;
     let unchecked = checked.clone().flag("controlPlaneHealthCheckAddress", "off");
     let mut with_check = Vec::new();
@@ -38,7 +38,7 @@ pub(in crate::scenarios) fn to_route(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn time_to_route(cluster: &mut Cluster, bird: &Router, spec: &Spec) -> Result<Duration> {
+fn time_to_route(cluster: &mut Cluster, bird: &Router, spec: &VipcastSpec) -> Result<Duration> {
     let start = clock::now();
     let vipcast = cluster.site.vipcast(1, spec)?;
     bird.wait_best(PREFIX, node_address(1), TIMEOUT)?;

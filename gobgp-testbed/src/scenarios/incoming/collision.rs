@@ -7,16 +7,16 @@ use anyhow::{Context, Result, bail, ensure};
 use super::{active_conf, spec};
 use crate::host::Host;
 use crate::lab::node_address;
-use crate::parts::router::{Kind, Router};
+use crate::parts::router::{Router, RouterKind};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, Watch, wait_equal};
+use crate::scenarios::expect::{NetworkChange, SessionWatch, wait_equal};
 use crate::site::{PREFIX, Site};
 use crate::wait;
 
 /// Number of collisions. Each side has the higher BGP Identifier in half of them.
 const ROUNDS: u32 = 10;
 /// Routers that keep connecting while an incoming connection is in progress.
-const COLLIDING: [Kind; 2] = [Kind::Bird, Kind::Frr];
+const COLLIDING: [RouterKind; 2] = [RouterKind::Bird, RouterKind::Frr];
 
 /// The direction of a connection, as vipcast logs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,11 +81,11 @@ fn collide(site: &mut Site, routers: &[Rc<Router>], preferred: Side) -> Result<V
              tcp sport 179 tcp flags & psh == psh drop; }}"
         )
     });
-    let drop_payload = Undo::table(&node, &chains.join("; "))?;
+    let drop_payload = NetworkChange::table(&node, &chains.join("; "))?;
 
     let vipcast = site.vipcast(1, &spec(site, &COLLIDING, "", "*;connect=both").flag("bgpRouterID", id))?;
-    let sessions: Vec<Watch<'_>> =
-        routers.iter().map(|router| Watch::from_start(&vipcast, router.kind().address())).collect();
+    let sessions: Vec<SessionWatch<'_>> =
+        routers.iter().map(|router| SessionWatch::from_start(&vipcast, router.kind().address())).collect();
     for session in &sessions {
         for connection in ["outgoing", "incoming"] {
             session.wait_change(&[&format!("connection=\"{connection}\""), "to=OpenSent"])?;
@@ -135,7 +135,7 @@ fn position(changes: &[String], side: Side, fragment: &str) -> Option<usize> {
 }
 
 /// Waits until exactly one TCP connection with the router is left on the node.
-fn wait_single_connection(node: &Host, kind: Kind) -> Result<()> {
+fn wait_single_connection(node: &Host, kind: RouterKind) -> Result<()> {
     wait::until(&format!("one connection with {kind}"), TIMEOUT, || {
         let address = kind.address().to_string();
         let text = node.exec("ss", &["-Htn", "state", "established", "dst", &address])?;

@@ -12,7 +12,7 @@ use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::kubelet::Kubelet;
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::neighbor_host;
@@ -72,13 +72,13 @@ fn generate_pod(cluster: &Cluster) -> Result<Value> {
 pub(super) fn generated(cluster: &mut Cluster) -> Result<()> {
     let manifest = generate_pod(cluster)?;
 
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let mut conf = Conf::new(Kind::Bird);
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let mut conf = RouterConfig::new(RouterKind::Bird);
     for neighbor in &mut conf.neighbors {
         neighbor.password = Some(PASSWORD.to_owned());
     }
 
-    let bird = cluster.site.router(Kind::Bird, conf)?;
+    let bird = cluster.site.router(RouterKind::Bird, conf)?;
 
     // A pod starts only once its secret file exists.
     let mut pods = Vec::new();

@@ -10,7 +10,7 @@ use crate::events::event;
 use crate::lab::{Net, VIP, node_address};
 use crate::lan;
 use crate::parts::kubelet::Kubelet;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -34,13 +34,13 @@ const PAST_VERSIONS: [&str; 8] = [
 
 /// Each manifest starts on a node, announces the VIP and shuts down cleanly.
 pub(super) fn past_versions(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let mut conf = Conf::new(Kind::Bird);
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let mut conf = RouterConfig::new(RouterKind::Bird);
     for neighbor in &mut conf.neighbors {
         neighbor.password = Some(PASSWORD.to_owned());
     }
 
-    let bird = cluster.site.router(Kind::Bird, conf)?;
+    let bird = cluster.site.router(RouterKind::Bird, conf)?;
 
     // Only the Services manifest announces this Service.
     let service = Service::at(&cluster.api(1)?, "web", &VIP.to_string())?;

@@ -11,7 +11,7 @@ use crate::events::event;
 use crate::lab::node_address;
 use crate::parts::api::Api;
 use crate::parts::kubelet::Kubelet;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::site::PREFIX;
@@ -115,7 +115,7 @@ fn start(cluster: &Cluster, number: u8, user: &str, lease: &str) -> Result<Proce
 
 /// Elects a leader and hands over on a cordon. No request may be denied.
 fn expect_sufficient(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let nodes =
         (1..=3).map(|number| start(cluster, number, "kube-vip", "plndr-cp-lock")).collect::<Result<Vec<_>>>()?;
     let leader = cluster.wait_leader(TIMEOUT)?;

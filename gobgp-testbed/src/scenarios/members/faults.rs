@@ -17,7 +17,7 @@ use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
 use crate::parts::tcp_traffic::{PORT, TcpProbe, serve};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{NEIGHBOR, management_address, neighbor_host, print_timing};
@@ -110,9 +110,9 @@ fn start_member(site: &mut Site, number: u8) -> Result<Rc<Process>> {
     let text = config_file(number, &[1, 2, 3], |number| management_address(number).to_string());
     let backend = format!("{{port: {PORT}, address: servers.example}}");
     let balancer = format!("{{name: Servers, type: tcp, port: {PORT}, bindToVip: no, backends: [{backend}]}}");
-    node.names(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
+    node.set_hosts_file(&format!("{} servers.example\n", Net::Data.v4(NEIGHBOR)))?;
     std::fs::write(&path, format!("{text}memberKeyFile: {}\nloadBalancers: [{balancer}]\n", secret.display()))?;
-    site.vipcast(number, &Spec::start_command().flag("config", path.display()))
+    site.vipcast(number, &VipcastSpec::start_command().flag("config", path.display()))
 }
 
 impl Fixture {
@@ -120,7 +120,7 @@ impl Fixture {
     fn remove_backend_name(&self, site: &Site) -> Result<()> {
         let removed = clock::now();
         for node in &site.lab.nodes {
-            node.names("")?;
+            node.set_hosts_file("")?;
         }
         sleep(Duration::from_secs(2));
         self.expect_served("without names", removed, MAX_STOP_OUTAGE)
@@ -307,7 +307,7 @@ fn check_keys(node: &Host) -> Result<()> {
 }
 
 fn expect_members_finding(node: &Host, config: &Path, expected: &Finding) -> Result<()> {
-    let findings = inspect(node, &Spec::start_command().flag("config", config.display()))?.checks;
+    let findings = inspect(node, &VipcastSpec::start_command().flag("config", config.display()))?.checks;
     let finding = findings.get("members").context("the status has no members")?;
     ensure!(finding == expected, "check reported {finding:?} instead of {expected:?}");
     Ok(())

@@ -17,7 +17,7 @@ use crate::lab::{Net, node_host_number, node_ipv4};
 use crate::lan::{AddressMonitor, vip};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
@@ -62,7 +62,7 @@ impl Members {
         let host = self.host(number)?;
         let path = host.file("vip.yaml");
         std::fs::write(&path, config_file(number, all, self.address_of))?;
-        let process = Spec::start_command().flag("config", path.display()).start(host)?;
+        let process = VipcastSpec::start_command().flag("config", path.display()).start(host)?;
         self.running.insert(number, process);
         Ok(())
     }
@@ -92,7 +92,7 @@ pub(super) fn five_members(site: &mut Site) -> Result<()> {
     let names: String =
         (1..=5).map(|number| format!("{} {}\n", Net::Data.v6(node_host_number(number)), name(number))).collect();
     for host in &members.hosts {
-        host.names(&names)?;
+        host.set_hosts_file(&names)?;
     }
 
     for number in 1..=5 {

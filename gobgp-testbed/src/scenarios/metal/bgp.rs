@@ -10,7 +10,7 @@ use crate::clock;
 use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::metal::{Metal, TOKEN, neighbor, state};
-use crate::parts::router::{Conf, Kind, Neighbor};
+use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{expect_not_logged, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
@@ -28,8 +28,9 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     let peer = IpAddr::V4(Net::Far.v4(1));
     let node_neighbor =
         Neighbor { password: Some(PASSWORD.to_owned()), multihop: Some(5), ..Neighbor::new(node_address(1)) };
-    let kind = Kind::Gobgpd;
-    let router = site.router_on(&far_router, kind, Conf { neighbors: vec![node_neighbor], ..Conf::new(kind) })?;
+    let kind = RouterKind::Gobgpd;
+    let router =
+        site.router_on(&far_router, kind, RouterConfig { neighbors: vec![node_neighbor], ..RouterConfig::new(kind) })?;
 
     let metal = Metal::start(site, &state(OTHER_DEVICES, &[]))?;
     let spec = with_metal_api(site.spec(1, &[]), &metal);

@@ -9,7 +9,7 @@ use super::{RESERVATION_LENGTH, WRONG_TOKEN, with_metal_api};
 use crate::events::{event, field};
 use crate::lab::VIP;
 use crate::parts::metal::{Effect, Fault, Metal, PROJECT, TOKEN, device, state};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::expect::expect_not_logged;
 use crate::site::Site;
 use crate::wait;
@@ -20,7 +20,7 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(20);
 /// A cause of an error, and the message that vipcast must log for it.
 struct Case {
     fault: Option<Fault>,
-    configure: fn(Spec) -> Spec,
+    configure: fn(VipcastSpec) -> VipcastSpec,
     /// `P` stands for the project ID, and `#` for a number.
     message: &'static str,
 }
@@ -113,7 +113,7 @@ const INTERRUPTIONS: &[Interruption] = &[
 ];
 
 /// Uses Elastic IP mode, which queries the API at startup and so needs no Kubernetes cluster.
-fn spec(site: &Site, metal: &Metal) -> Spec {
+fn spec(site: &Site, metal: &Metal) -> VipcastSpec {
     with_metal_api(site.spec(1, &[]), metal)
         .without("bgp")
         .without("leaderElection=false")
@@ -171,7 +171,12 @@ fn with_project_id(template: &str) -> String {
 }
 
 /// Starts vipcast and returns the message of its first Elastic IP error.
-fn first_error(site: &mut Site, metal: &Metal, faults: &[Fault], change: impl Fn(Spec) -> Spec) -> Result<String> {
+fn first_error(
+    site: &mut Site,
+    metal: &Metal,
+    faults: &[Fault],
+    change: impl Fn(VipcastSpec) -> VipcastSpec,
+) -> Result<String> {
     metal.set_faults(faults)?;
     let spec = change(spec(site, metal));
     let vipcast = site.vipcast(1, &spec)?;

@@ -23,11 +23,13 @@ use crate::parts::apiserver;
 use crate::parts::arp::Observer;
 use crate::parts::metallb::{self, Crds, Installation, NAMESPACE, object};
 use crate::parts::responders::{Responders, longest};
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, Undo, expect_not_logged, neighbor_host, print_timing, wait_warning};
+use crate::scenarios::expect::{
+    MAIN_SLICE, NetworkChange, expect_not_logged, neighbor_host, print_timing, wait_warning,
+};
 use crate::scenarios::monitoring::expect_metrics;
 use crate::{clock, wait};
 
@@ -75,9 +77,13 @@ struct Fixture {
     routed: Service,
 }
 
-fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: Conf) -> Result<Rc<Router>> {
+fn start_router(cluster: &mut Cluster, name: &str, number: u8, conf: RouterConfig) -> Result<Rc<Router>> {
     let host = cluster.site.host(name, number)?;
-    cluster.site.router_on(&host, Kind::Bird, Conf { router_id: Net::Data.v4(number), no_kernel_routes: true, ..conf })
+    cluster.site.router_on(
+        &host,
+        RouterKind::Bird,
+        RouterConfig { router_id: Net::Data.v4(number), no_kernel_routes: true, ..conf },
+    )
 }
 
 fn create_service(installation: &Installation, name: &str, annotations: &[(&str, &str)], port: u16) -> Result<Service> {
@@ -104,10 +110,10 @@ fn reaches_api(host: &Host, address: IpAddr) -> Result<bool> {
 
 impl Fixture {
     fn start(cluster: &mut Cluster) -> Result<Self> {
-        let conf = Conf { hold: 90, ..Conf::new(Kind::Bird) };
+        let conf = RouterConfig { hold: 90, ..RouterConfig::new(RouterKind::Bird) };
         let far_node =
             Neighbor { asn: FAR_NODE_AS, password: Some(PASSWORD.to_owned()), ..Neighbor::new(node_address(3)) };
-        let far_conf = Conf { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
+        let far_conf = RouterConfig { asn: FAR_LEAF_AS, neighbors: vec![far_node], ..conf.clone() };
         let installation = Installation::new(cluster, Crds::Vipcast)?;
 
         // `racks` checks that this password fails, and then corrects it.
@@ -115,9 +121,9 @@ impl Fixture {
         configuration().iter().try_for_each(|object| installation.api.apply(object))?;
 
         let mut fixture = Self {
-            near_leaf: cluster.site.router(Kind::Bird, conf.clone())?,
+            near_leaf: cluster.site.router(RouterKind::Bird, conf.clone())?,
             far_leaf: start_router(cluster, "rack", FAR_LEAF, far_conf)?,
-            spine: start_router(cluster, "spine", SPINE, Conf { asn: SPINE_AS, ..conf })?,
+            spine: start_router(cluster, "spine", SPINE, RouterConfig { asn: SPINE_AS, ..conf })?,
             neighbor: neighbor_host(&mut cluster.site)?,
             observer: arp_observer(&mut cluster.site)?,
             vipcasts: Vec::new(),
@@ -144,7 +150,7 @@ impl Fixture {
                     .flag("interface", "lo")
                     .switch("bgp")
                     .flag("localAS", NODE_AS)
-                    .plain_peer(Kind::Bird.address(), Kind::Bird.asn());
+                    .plain_peer(RouterKind::Bird.address(), RouterKind::Bird.asn());
             }
             self.vipcasts.push(cluster.site.vipcast(number, &spec)?);
         }
@@ -214,7 +220,7 @@ impl Fixture {
 
     /// No node answers for an address while another host uses it.
     fn conflict(&self) -> Result<()> {
-        let other_host = Undo::address(&self.neighbor, &format!("{TAKEN}/24"), Net::Data.device())?;
+        let other_host = NetworkChange::address(&self.neighbor, &format!("{TAKEN}/24"), Net::Data.device())?;
         let request = [("metallb.universe.tf/loadBalancerIPs", &*TAKEN.to_string())];
         let service = create_service(&self.installation, "taken", &request, 80)?;
         wait_warning(|| service.events(), &TAKEN.to_string())?;
@@ -339,7 +345,7 @@ impl Fixture {
         wait::until("all nodes to recover", TIMEOUT * 2, || {
             wait::holds("the Services", Duration::from_secs(3), || self.expect_served())
         })?;
-        let outage = nodes.iter().map(|node| Undo::table(node, &chain)).collect::<Result<Vec<_>>>()?;
+        let outage = nodes.iter().map(|node| NetworkChange::table(node, &chain)).collect::<Result<Vec<_>>>()?;
         wait::holds("the Services without the API", Duration::from_secs(8), || self.expect_served())?;
         drop(outage);
         wait::holds("the Services after the outage", Duration::from_secs(2), || self.expect_served())

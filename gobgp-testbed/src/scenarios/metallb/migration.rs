@@ -19,7 +19,7 @@ use crate::events::event;
 use crate::lab::NODE_AS;
 use crate::parts::kubelet::Kubelet;
 use crate::parts::metallb::{self, Installation};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::manifests::account;
@@ -31,7 +31,9 @@ const DELETE_WEBHOOK: &str =
     "kubectl delete --ignore-not-found validatingwebhookconfiguration metallb-webhook-configuration";
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let router = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let router = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let installation = Installation::without_crds(cluster)?;
     let mut migration = Migration { guide: Guide::new(cluster)?, installation, router };
     let outcome = migration.there_and_back(cluster);
@@ -77,7 +79,8 @@ impl Migration {
 
         let racks = json!([{"matchExpressions": [{"key": "rack", "operator": "Exists"}]}]);
         let peer = json!({
-            "myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address(), "nodeSelectors": racks,
+            "myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address(),
+            "nodeSelectors": racks,
         });
         let objects = [
             metallb::object("IPAddressPool", "lan", json!({"addresses": ["10.77.0.100-10.77.0.109"]})),

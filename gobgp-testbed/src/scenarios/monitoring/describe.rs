@@ -7,7 +7,7 @@ use super::expect_metrics;
 use crate::cluster::Cluster;
 use crate::lab::node_address;
 use crate::parts::api::{Api, LEASE_EVENTS, NODES};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::EVENTS;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -36,8 +36,8 @@ const AFTER_ROUTER_RESTART: &[&str] = &[HEALTHY, HEALTHY, SESSION_UP, SESSION_UP
 /// Checks what `kubectl describe` and `kubectl get nodes --selector` would show.
 pub(super) fn describe(cluster: &mut Cluster) -> Result<()> {
     // Each node has its own router, so that a restart of n2's gives the VIP no cause to move.
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     for name in ["n1", "n2"] {

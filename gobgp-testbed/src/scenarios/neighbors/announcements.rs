@@ -14,9 +14,9 @@ use crate::lab::Net;
 use crate::outcome::timing;
 use crate::parts::capture::Capture;
 use crate::parts::probe::Probe;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, neighbor_host};
+use crate::scenarios::expect::{NetworkChange, neighbor_host};
 use crate::site::Site;
 use crate::{clock, lan, paths, wait};
 
@@ -31,8 +31,9 @@ pub(super) fn single_node(site: &mut Site) -> Result<()> {
     let neighbor = site.lab.ops.clone();
     let ipv4 = IpAddr::V4(net.v4(75));
     let ipv6 = IpAddr::V6(net.v6(75));
-    let conflict = Undo::address(&neighbor, &format!("{ipv4}/24"), net.device())?;
-    let spec = Spec::start_command().switch("arp").switch("singleNode").flag("address", format!("{ipv4},{ipv6}"));
+    let conflict = NetworkChange::address(&neighbor, &format!("{ipv4}/24"), net.device())?;
+    let spec =
+        VipcastSpec::start_command().switch("arp").switch("singleNode").flag("address", format!("{ipv4},{ipv6}"));
     expect_fix_suggested(&node, net.device(), &spec)?;
     let vipcast = site.vipcast(1, &spec.env("vip_arpRate", 500))?;
 
@@ -96,7 +97,7 @@ fn expect_reannounced(site: &Site, net: Net, capture: &Capture, vip: IpAddr) -> 
 
 /// Sets `arp_ignore` so that the kernel ignores requests for the VIP, and checks that the command suggested by `vipcast
 /// check` fixes it.
-fn expect_fix_suggested(node: &Host, device: &str, spec: &Spec) -> Result<()> {
+fn expect_fix_suggested(node: &Host, device: &str, spec: &VipcastSpec) -> Result<()> {
     // With 2, the kernel replies only to senders within the subnet of the requested address.
     set_arp_ignore(node, device, 2)?;
     let finding = arp_finding(node, spec)?;
@@ -116,7 +117,7 @@ fn set_arp_ignore(node: &Host, device: &str, value: u8) -> Result<()> {
 }
 
 /// What `vipcast check` reports about ARP.
-fn arp_finding(node: &Host, spec: &Spec) -> Result<Value> {
+fn arp_finding(node: &Host, spec: &VipcastSpec) -> Result<Value> {
     let mut command = node.command(paths::vipcast()?);
     command.args(spec.clone().check().switch("json").args());
     find_check(command, |name| name.starts_with("ARP on") || name.starts_with("arp_ignore of"))
@@ -140,7 +141,7 @@ pub(super) fn arp_disabled(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?.clone();
     let chain = "chain output { type filter hook output priority 0; icmpv6 type nd-neighbor-advert drop; }";
-    let firewall = Undo::table(&node, chain)?;
+    let firewall = NetworkChange::table(&node, chain)?;
     let addresses = dual_stack_vips();
     let n1_spec = lan_spec_for(cluster, 1, &addresses)?;
     let n1 = cluster.site.vipcast(1, &n1_spec)?;
@@ -157,6 +158,6 @@ pub(super) fn arp_partly_disabled(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Configures a node in ARP mode with these comma-separated VIPs.
-fn lan_spec_for(cluster: &Cluster, number: u8, addresses: &str) -> Result<Spec> {
+fn lan_spec_for(cluster: &Cluster, number: u8, addresses: &str) -> Result<VipcastSpec> {
     Ok(cluster.lan_spec(number, Net::Data.device())?.flag("address", addresses))
 }

@@ -14,7 +14,7 @@ use crate::lab::Net;
 use crate::lan::{self, Lan, vip6};
 use crate::outcome::timing;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::expect::{NetworkChange, print_timing};
 use crate::scenarios::monitoring::expect_event;
 use crate::{clock, paths, wait};
 
@@ -33,12 +33,12 @@ const THIEF: Rival = Rival { name: "thief", host_number: 73, mac: "02:00:00:00:4
 
 impl Rival {
     /// Adds the VIP to the host until the returned guard is dropped.
-    fn claim(&self, cluster: &mut Cluster, vip: IpAddr) -> Result<(Host, Undo)> {
+    fn claim(&self, cluster: &mut Cluster, vip: IpAddr) -> Result<(Host, NetworkChange)> {
         let host = cluster.site.host(self.name, self.host_number)?;
 
         // Skip duplicate address detection, which would reject the IPv6 address.
         let suffix = if vip.is_ipv4() { "24" } else { "64 nodad" };
-        let address = Undo::address(&host, &format!("{vip}/{suffix}"), Net::Data.device())?;
+        let address = NetworkChange::address(&host, &format!("{vip}/{suffix}"), Net::Data.device())?;
         Ok((host, address))
     }
 }

@@ -9,8 +9,8 @@ use super::PING_INTERVAL;
 use crate::cluster::Cluster;
 use crate::lab::{Net, VIP, node_address};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
-use crate::parts::vipcast::Spec;
+use crate::parts::router::{Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{VIP_ADDRESS, neighbor_host};
@@ -27,7 +27,7 @@ pub(in crate::scenarios) struct ArpAndBgp {
 
 impl ArpAndBgp {
     pub(in crate::scenarios) fn start(cluster: &mut Cluster) -> Result<Self> {
-        let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+        let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
         let neighbor = neighbor_host(&mut cluster.site)?;
         // The VIP lies outside the LAN's subnet, so the neighbor needs a route to send ARP requests for it.
         neighbor.ip(&format!("route replace {VIP}/32 dev {}", Net::Data.device()))?;
@@ -45,7 +45,7 @@ impl ArpAndBgp {
 }
 
 /// Configures a node that announces by both ARP and BGP.
-fn arp_and_bgp_spec(cluster: &Cluster, number: u8, router: &Router) -> Result<Spec> {
+fn arp_and_bgp_spec(cluster: &Cluster, number: u8, router: &Router) -> Result<VipcastSpec> {
     Ok(cluster.spec(number, &[router])?.switch("arp").flag("interface", Net::Data.device()))
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::host::Host;
 use crate::json::Lookup as _;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 
 /// The result of `vipcast check`.
@@ -58,12 +58,12 @@ impl Verdict {
 }
 
 /// Runs `vipcast check` on `node` with the testbed's privileges.
-pub(in crate::scenarios) fn inspect(node: &Host, spec: &Spec) -> Result<Findings> {
+pub(in crate::scenarios) fn inspect(node: &Host, spec: &VipcastSpec) -> Result<Findings> {
     run_check(node.command(paths::vipcast()?), spec)
 }
 
 /// Runs `vipcast check` on `node` as the user nobody, without capabilities.
-pub(super) fn inspect_unprivileged(node: &Host, spec: &Spec) -> Result<Findings> {
+pub(super) fn inspect_unprivileged(node: &Host, spec: &VipcastSpec) -> Result<Findings> {
     let program = paths::vipcast()?;
     let mut command = node.command("/usr/bin/setpriv");
     command.args(["--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=-all", "--bounding-set=-all"]);
@@ -71,7 +71,7 @@ pub(super) fn inspect_unprivileged(node: &Host, spec: &Spec) -> Result<Findings>
     run_check(command, spec)
 }
 
-fn run_check(mut command: Command, spec: &Spec) -> Result<Findings> {
+fn run_check(mut command: Command, spec: &VipcastSpec) -> Result<Findings> {
     let output = command.args(spec.clone().check().switch("json").args()).output()?;
     let text = String::from_utf8(output.stdout)?;
     let code = output.status.code().context("vipcast check was killed by a signal")?;

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::node::{NO_OPTIONS, NODE, Node, config_file};
 use super::{FIRST_VIP, SECOND_VIP, WITH_BFD};
 use crate::lab::node_address;
-use crate::parts::router::{Conf, Kind, Neighbor, Router};
+use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::FAST;
@@ -22,13 +22,13 @@ pub(super) fn repeated_reloads(site: &mut Site) -> Result<()> {
     const ROUNDS: u32 = 75;
     let address = node_address(NODE);
     let neighbors = vec![Neighbor { bfd: Some(FAST), ..Neighbor::new(address) }];
-    let frr = site.router(Kind::Frr, Conf { neighbors, ..Conf::new(Kind::Frr) })?;
-    let routers = [frr, site.router(Kind::Bird, Conf::new(Kind::Bird))?];
-    let both = config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, NO_OPTIONS)]);
+    let frr = site.router(RouterKind::Frr, RouterConfig { neighbors, ..RouterConfig::new(RouterKind::Frr) })?;
+    let routers = [frr, site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?];
+    let both = config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, NO_OPTIONS)]);
     let steps = [
-        config_file(&[FIRST_VIP], &[(Kind::Frr, WITH_BFD)]),
-        config_file(&[FIRST_VIP, SECOND_VIP], &[(Kind::Frr, WITH_BFD), (Kind::Bird, ", connect: passive")]),
-        config_file(&[FIRST_VIP], &[(Kind::Frr, ", med: 5"), (Kind::Bird, ", bfd: {}")]),
+        config_file(&[FIRST_VIP], &[(RouterKind::Frr, WITH_BFD)]),
+        config_file(&[FIRST_VIP, SECOND_VIP], &[(RouterKind::Frr, WITH_BFD), (RouterKind::Bird, ", connect: passive")]),
+        config_file(&[FIRST_VIP], &[(RouterKind::Frr, ", med: 5"), (RouterKind::Bird, ", bfd: {}")]),
         both.clone(),
     ];
     let node = Node::start(site, &both)?;

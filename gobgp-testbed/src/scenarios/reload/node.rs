@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::events::event;
 use crate::host::Host;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::Control;
-use crate::scenarios::expect::{MountedFile, Watch};
+use crate::scenarios::expect::{MountedFile, SessionWatch};
 use crate::site::Site;
 
 /// The number of the node under test.
@@ -23,9 +23,10 @@ pub(super) const NODE: u8 = 1;
 pub(super) const NO_OPTIONS: &str = "";
 
 /// Renders a configuration file. Each peer comes with extra YAML fields to append after its AS.
-pub(super) fn config_file(vips: &[&str], peers: &[(Kind, &str)]) -> String {
-    let peer =
-        |(kind, extra): &(Kind, &str)| format!("    - {{address: {}, as: {}{extra}}}\n", kind.address(), kind.asn());
+pub(super) fn config_file(vips: &[&str], peers: &[(RouterKind, &str)]) -> String {
+    let peer = |(kind, extra): &(RouterKind, &str)| {
+        format!("    - {{address: {}, as: {}{extra}}}\n", kind.address(), kind.asn())
+    };
     let peers: String = peers.iter().map(peer).collect();
     format!("apiVersion: vipcast.io/v1alpha1\nkind: Config\nvips: [{}]\nbgp:\n  peers:\n{peers}", vips.join(", "))
 }
@@ -88,7 +89,7 @@ impl Node {
     }
 
     /// Watches the session with this router from now on.
-    pub(super) fn watch(&self, kind: Kind) -> Watch<'_> {
-        Watch::new(&self.vipcast, kind.address())
+    pub(super) fn watch(&self, kind: RouterKind) -> SessionWatch<'_> {
+        SessionWatch::new(&self.vipcast, kind.address())
     }
 }

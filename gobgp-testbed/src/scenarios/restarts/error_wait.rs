@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, node_address};
-use crate::parts::router::{Conf, Kind, Router, Session};
+use crate::parts::router::{Router, RouterConfig, RouterKind, Session};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Watch, external, fence, print_timing, timed, wait_paths};
+use crate::scenarios::expect::{SessionWatch, external, fence, print_timing, timed, wait_paths};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
@@ -30,7 +30,9 @@ fn vipcast_on(running: &Running, node: u8) -> Result<&Process> {
 
 /// No graceful operation triggers BIRD's default `error wait time` of at least 60 s.
 pub(in crate::scenarios) fn bird_error_wait(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { default_error_wait: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { default_error_wait: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let n1_spec = cluster.spec(1, &[&bird])?;
     let n2_spec = cluster.spec(2, &[&bird])?;
 
@@ -73,7 +75,7 @@ fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &
     let leaving = vipcast_on(running, holder)?;
     let other = vipcast_on(running, other_node(holder))?;
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
-    let session = Watch::new(other, bird.kind().address());
+    let session = SessionWatch::new(other, bird.kind().address());
     leaving.terminate(TIMEOUT)?;
     bird.wait_best(PREFIX, node_address(other_node(holder)), TIMEOUT)?;
     cluster.wait_holder(&format!("n{}", other_node(holder)), Duration::ZERO)?;
@@ -84,7 +86,7 @@ fn shut_down_gracefully(cluster: &Cluster, bird: &Router, holder: u8, running: &
 /// Partitions the leader from the API beyond its renew deadline. The Lease moves, and the session stays up.
 fn lose_lease(cluster: &Cluster, bird: &Router, running: &Running) -> Result<()> {
     let holder = cluster.wait_leader(TIMEOUT)?;
-    let session = Watch::new(vipcast_on(running, holder)?, bird.kind().address());
+    let session = SessionWatch::new(vipcast_on(running, holder)?, bird.kind().address());
     bird.wait_best(PREFIX, node_address(holder), TIMEOUT)?;
     let node = cluster.site.node(holder)?;
     let next = node_address(other_node(holder));

@@ -7,10 +7,10 @@ use anyhow::Result;
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::Lab;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::parts::{kubeproxy, tcp_traffic};
 use crate::process::Process;
-use crate::scenarios::expect::{Undo, management_address, register_node};
+use crate::scenarios::expect::{NetworkChange, management_address, register_node};
 
 /// n1's interface on the second network.
 pub(super) const LAN: &str = "lan1";
@@ -29,7 +29,7 @@ pub(super) fn addresses(net: u8, host: u8) -> [IpAddr; 2] {
 /// The hosts, and what runs on them besides vipcast. The fields with an underscore only keep things alive.
 pub(super) struct Fixture {
     _processes: Vec<Process>,
-    _links: [Undo; 2],
+    _links: [NetworkChange; 2],
     pub(super) node: Host,
     pub(super) gateway: Host,
     pub(super) remote: Host,
@@ -38,7 +38,7 @@ pub(super) struct Fixture {
 
 impl Fixture {
     pub(super) fn new(cluster: &mut Cluster) -> Result<Self> {
-        let default_router = cluster.site.router_host(Kind::Bird)?;
+        let default_router = cluster.site.router_host(RouterKind::Bird)?;
         let lab = &cluster.site.lab;
         let node = cluster.site.node(1)?.clone();
         let gateway = lab.forwarding_host("gateway", &[])?;
@@ -49,7 +49,7 @@ impl Fixture {
         connect(lab, &gateway, &remote, "wan0", REMOTE_NET)?;
         connect(lab, &node, &pod, "pod0", POD_NET)?;
 
-        let remove = |device| Undo::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
+        let remove = |device| NetworkChange::ip(&node, &format!("link set {device} up"), &format!("link del {device}"));
         let links = [remove(LAN)?, remove("pod0")?];
         for (host, net) in [(&remote, REMOTE_NET), (&pod, POD_NET)] {
             for via in &addresses(net, 1) {

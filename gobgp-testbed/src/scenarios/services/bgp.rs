@@ -13,13 +13,13 @@ use crate::events::event;
 use crate::lab::{NODE_AS, VIP};
 use crate::parts::api::Api;
 use crate::parts::prometheus::wait_alert;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, not_ready_on, ready_on, terminating_on};
 use crate::parts::{apiserver, kubeproxy};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{
-    MAIN_SLICE, VIP_ADDRESS, Watch, dual_stack, management_address, policy_local, register_node, timed,
+    MAIN_SLICE, SessionWatch, VIP_ADDRESS, dual_stack, management_address, policy_local, register_node, timed,
 };
 use crate::scenarios::monitoring::expect_metrics;
 use crate::wait;
@@ -32,9 +32,12 @@ const IDLE_IP: &str = "10.90.0.4";
 /// The route of the Service `other` and the sessions must be unaffected throughout. `idle` never has an endpoint, and
 /// `pending` never has an address.
 pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
-    let frr = cluster.site.router(Kind::Frr, Conf { multipath: true, ..Conf::new(Kind::Frr) })?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
+    let frr =
+        cluster.site.router(RouterKind::Frr, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Frr) })?;
     let routers = [gobgpd.as_ref(), bird.as_ref(), frr.as_ref()];
     let api = cluster.api(2)?;
     api.grant_events()?;
@@ -51,7 +54,8 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
     }
 
     let n1 = vipcasts.first().context("no vipcast")?;
-    let watches: Vec<Watch<'_>> = routers.iter().map(|router| Watch::new(n1, router.kind().address())).collect();
+    let watches: Vec<SessionWatch<'_>> =
+        routers.iter().map(|router| SessionWatch::new(n1, router.kind().address())).collect();
     let idle = Service::at(&api, "idle", IDLE_IP)?;
     let pending = Service::create(&api, "pending", &[], &json!({}))?;
 
@@ -70,7 +74,7 @@ pub(super) fn advertise(cluster: &mut Cluster) -> Result<()> {
 
     // The other Services noticed none of this.
     wait_nodes(&gobgpd, OTHER_IP, &[1, 2, 3])?;
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     n1.never_logged(&event("route_withdrawn").field("prefix", host_prefix(OTHER_IP)))?;
     idle.wait_event("Warning NotServed: no ready IPv4 endpoints", TIMEOUT)?;
     let remedy = format!("set the annotation {ADDRESSES}, or configure a pool with --servicesPool (svc_pool)");
@@ -201,7 +205,7 @@ fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
         Ok(())
     })?;
 
-    options(&format!("peers={} {}", Kind::Bird.address(), Kind::Frr.address()))?;
+    options(&format!("peers={} {}", RouterKind::Bird.address(), RouterKind::Frr.address()))?;
     wait_nodes(gobgpd, WEB_IP, &[])?;
 
     // An invalid annotation leaves the previous options in force.
@@ -224,7 +228,7 @@ fn restrict_advertisement(web: &Service, routers: &[&Router; 3]) -> Result<()> {
 
 /// With `externalTrafficPolicy: Local`, the routes follow the endpoints from node to node.
 pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let _vipcasts = start_bgp_nodes(cluster, &[1, 2, 3], &[&gobgpd])?;
     let api = cluster.api(1)?;
     let annotation = [(ADDRESSES, WEB_IP)];
@@ -261,7 +265,7 @@ pub(super) fn local(cluster: &mut Cluster) -> Result<()> {
 ///
 /// The API servers are the backends, and the Service's address is the VIP that their certificates name.
 pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let address = VIP.to_string();
     let api = cluster.api(1)?;
     let port_spec =
@@ -305,7 +309,9 @@ pub(super) fn traffic(cluster: &mut Cluster) -> Result<()> {
 /// Routes outlive an outage of all API servers, and a node that restarts during it advertises again afterwards.
 pub(super) fn api_outage(cluster: &mut Cluster) -> Result<()> {
     // gobgpd refuses a peer for 5 s after a lost session.
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let api = cluster.api(1)?;
     let services = [Service::at(&api, "web-1", WEB_IP)?, Service::at(&api, "web-2", OTHER_IP)?];
     for service in &services {

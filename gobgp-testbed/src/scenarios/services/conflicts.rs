@@ -9,7 +9,7 @@ use crate::events::event;
 use crate::lab::Net;
 use crate::parts::service::Service;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, neighbor_host};
+use crate::scenarios::expect::{NetworkChange, neighbor_host};
 use crate::wait;
 
 /// One Service requests another host's address, and one the control-plane VIP. No leader binds either until it is free.
@@ -17,7 +17,7 @@ pub(super) fn address_in_use(cluster: &mut Cluster) -> Result<()> {
     let other_host = neighbor_host(&mut cluster.site)?;
     let control_plane_vip = lan_address(CONTROL_PLANE_HOST);
     let foreign_ip = lan_address(78);
-    let occupy_address = || Undo::address(&other_host, &format!("{foreign_ip}/24"), Net::Data.device());
+    let occupy_address = || NetworkChange::address(&other_host, &format!("{foreign_ip}/24"), Net::Data.device());
     let conflict = occupy_address()?;
     let api = cluster.api(1)?;
     api.grant_events()?;

@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::lab::Net;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, Undo, dual_stack};
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, dual_stack};
 use crate::scenarios::monitoring::expect_metrics;
 use crate::wait;
 
@@ -34,7 +34,7 @@ pub(super) fn flush(cluster: &mut Cluster) -> Result<()> {
     let vips = [lan_address(WEB_HOST), IpAddr::V6(Net::Data.v6(WEB_HOST))];
 
     // The kernel tracks connections only while some rule needs it.
-    let _tracking = Undo::table(&node, "chain output { type filter hook output priority 0; ct state new; }")?;
+    let _tracking = NetworkChange::table(&node, "chain output { type filter hook output priority 0; ct state new; }")?;
     let addresses = format!("{},{}", vips[0], vips[1]);
 
     let annotations = [

@@ -21,7 +21,7 @@ pub(super) fn names(cluster: &mut Cluster) -> Result<()> {
     let old_ip = lan_address(WEB_HOST);
     let new_ip = lan_address(WEB_HOST + 1);
     let ipv6 = Net::Data.v6(WEB_HOST).to_string();
-    let set_hosts_file = |lines: String| nodes.iter().try_for_each(|node| node.names(&lines));
+    let set_hosts_file = |lines: String| nodes.iter().try_for_each(|node| node.set_hosts_file(&lines));
     set_hosts_file(format!("{old_ip} web.test\n{ipv6} web.test\n"))?;
 
     let web = Service::create(&api, "web", &[(ADDRESSES, "web.test")], &dual_stack())?;

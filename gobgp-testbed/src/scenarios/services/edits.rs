@@ -16,7 +16,7 @@ use crate::outcome::timing;
 use crate::parts::api::Api;
 use crate::parts::service::{ADDRESSES, SERVICES as DEFAULT_NAMESPACE, Service, ready_on};
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, Undo, neighbor_host, timed};
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, timed};
 use crate::wait;
 
 const OTHER_NAMESPACE: &str = "/api/v1/namespaces/kube-system/services";
@@ -130,7 +130,7 @@ fn unusable(cluster: &mut Cluster, api: &Api) -> Result<()> {
 
     // The allocator skips an address that a host on the LAN answers for.
     let neighbor = neighbor_host(&mut cluster.site)?;
-    let _occupied = Undo::address(&neighbor, &format!("{}/24", lan_ip(POOL_THIRD)), Net::Data.device())?;
+    let _occupied = NetworkChange::address(&neighbor, &format!("{}/24", lan_ip(POOL_THIRD)), Net::Data.device())?;
     let next = Service::create(api, "next", &[], &json!({}))?;
     next.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
     wait_allocated(&next, &[&lan_ip(POOL_FOURTH)])?;

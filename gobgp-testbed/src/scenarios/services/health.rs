@@ -15,7 +15,7 @@ use crate::events::event;
 use crate::outcome::timing;
 use crate::parts::api::{Api, NODES};
 use crate::parts::kubeproxy;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{management_address, print_timing};
@@ -83,7 +83,9 @@ pub(super) fn health(cluster: &mut Cluster) -> Result<()> {
 
 /// Without an election, an unhealthy node withdraws only while a healthier one advertises.
 pub(super) fn ecmp(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let api = cluster.api(1)?;
     create_nodes(&api)?;
     let web = ready_service(&api, "web", WEB_IP.parse()?, &[])?;

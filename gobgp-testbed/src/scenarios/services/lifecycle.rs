@@ -14,19 +14,21 @@ use crate::events::event;
 use crate::lab::{Net, node_address};
 use crate::outcome::timing;
 use crate::parts::api::{Api, LEASE};
-use crate::parts::client_go::{CandidateConfig, Contender, Timing, Version};
+use crate::parts::client_go::{Candidate, CandidateConfig, Timing, Version};
 use crate::parts::probe::Probe;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{SERVICES, Service, ready_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, VIP_ADDRESS, Watch, print_timing, wait_first_reply};
+use crate::scenarios::expect::{MAIN_SLICE, SessionWatch, VIP_ADDRESS, print_timing, wait_first_reply};
 use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// Restarts and kills nodes while a client pings a Service whose address all three have bound.
 pub(super) fn rolling(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let address = VIP_ADDRESS;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", &address.to_string())?;
@@ -75,7 +77,9 @@ fn start_binding(cluster: &mut Cluster, router: &Router, number: u8) -> Result<R
 /// Only the leader advertises the control-plane VIP. All nodes, including a worker, advertise the Service regardless of
 /// that lease.
 pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf { multipath: true, ..Conf::new(Kind::Bird) })?;
+    let bird = cluster
+        .site
+        .router(RouterKind::Bird, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Bird) })?;
     let api = cluster.api(1)?;
     let web = Service::at(&api, "web", WEB_IP)?;
     web.set_endpoints(MAIN_SLICE, &[ready_on("n1")])?;
@@ -98,7 +102,8 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
         ensure!(state == Some(&json!("services-only")), "the state is {state:?}");
         Ok(())
     })?;
-    let watches: Vec<Watch<'_>> = vipcasts.iter().map(|vipcast| Watch::new(vipcast, Kind::Bird.address())).collect();
+    let watches: Vec<SessionWatch<'_>> =
+        vipcasts.iter().map(|vipcast| SessionWatch::new(vipcast, RouterKind::Bird.address())).collect();
 
     // Another program takes the lease.
     let rival = json!({"spec": {"holderIdentity": "rival", "leaseDurationSeconds": 600, "leaseTransitions": 99}});
@@ -109,7 +114,7 @@ pub(super) fn hybrid(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     wait_nodes(&bird, WEB_IP, &[1, 2, 3])?;
-    watches.iter().try_for_each(Watch::expect_unchanged)?;
+    watches.iter().try_for_each(SessionWatch::expect_unchanged)?;
     for vipcast in &vipcasts {
         vipcast.never_logged(&event("route_withdrawn").field("prefix", host_prefix(WEB_IP)))?;
     }
@@ -146,7 +151,7 @@ pub(super) fn leftovers(cluster: &mut Cluster) -> Result<()> {
     let address: IpAddr = WEB_IP.parse()?;
     let web = service_with_status(&api, "routed", address)?;
     add_leftover(1, address)?;
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let spec = spec(cluster, 1, &[&bird])?.flag("interface", device);
 
     // The announcer looks for a leftover only while a Service claims the address.
@@ -184,7 +189,7 @@ pub(super) fn beside_other_controllers(cluster: &mut Cluster) -> Result<()> {
     let node = cluster.site.node(1)?;
     let config =
         CandidateConfig { lease: "plndr-svcs-lock", identity: "n1", version: Version::Current, timing: Timing::FAST };
-    let kube_vip = Contender::start(node, &cluster.kubeconfig(1)?, config)?;
+    let kube_vip = Candidate::start(node, &cluster.kubeconfig(1)?, config)?;
     kube_vip.wait_event("started leading", TIMEOUT)?;
     for number in 2..=3 {
         let spec = lan_spec(cluster, number)?;

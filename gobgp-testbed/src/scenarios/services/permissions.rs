@@ -10,9 +10,9 @@ use crate::events::event;
 use crate::json::Lookup as _;
 use crate::parts::api::{Api, NODES};
 use crate::parts::apiserver;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SLICES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, management_address, policy_local, print_timing};
 use crate::{clock, paths, wait};
@@ -32,7 +32,7 @@ const SLICE_RULE: &str = "{apiGroups: ['discovery.k8s.io'], resources: [endpoint
 /// The Service at [`WEB_IP`] has policy Cluster and no endpoints. The one at [`OTHER_IP`] has policy Local and a pod on
 /// n1, listed only in Endpoints. So the routes show which source of endpoints vipcast reads.
 pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
     let idle = Service::at(&api, "idle", WEB_IP)?;
     let local = Service::create(&api, "local", &[(ADDRESSES, OTHER_IP)], &policy_local())?;
@@ -52,7 +52,7 @@ pub(super) fn degraded(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A Role without endpoints, Nodes, Events or `update` on Services.
-fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
+fn namespaced_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
     grant(&api, Some("default"), CORE_GROUP, &["services"], &["get", "list", "watch"])?;
     grant(&api, Some("default"), CORE_GROUP, &["services/status"], &["update"])?;
@@ -84,7 +84,7 @@ fn namespaced_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Ser
 }
 
 /// kube-vip's ClusterRole before 1.0, which has no EndpointSlices; they are then granted while vipcast runs.
-fn legacy_cluster_role(cluster: &mut Cluster, spec: &Spec, bird: &Router, idle: &Service) -> Result<()> {
+fn legacy_cluster_role(cluster: &mut Cluster, spec: &VipcastSpec, bird: &Router, idle: &Service) -> Result<()> {
     let api = cluster.api(1)?;
     grant(
         &api,
@@ -155,7 +155,7 @@ fn grant(api: &Api, namespace: Option<&str>, group: &str, resources: &[&str], ve
 }
 
 /// Fails unless the `permissions` result of `vipcast check` has this verdict and contains `text`.
-fn expect_check(cluster: &Cluster, spec: &Spec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
+fn expect_check(cluster: &Cluster, spec: &VipcastSpec, env: &[(&str, &str)], verdict: &str, text: &str) -> Result<()> {
     let arguments = spec.clone().check().switch("json").args();
     let mut command = cluster.site.node(1)?.command(paths::vipcast()?);
     let output = command.args(arguments).envs(env.iter().copied()).output()?;

@@ -19,7 +19,7 @@ use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on, terminating_on};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{MAIN_SLICE, Undo, neighbor_host, policy_local, print_timing, wait_warning};
+use crate::scenarios::expect::{MAIN_SLICE, NetworkChange, neighbor_host, policy_local, print_timing, wait_warning};
 use crate::{clock, wait};
 
 /// Starts a node in ARP mode.
@@ -153,8 +153,8 @@ fn expect_inherited_address(cluster: &Cluster, api: &Api, other_speaker: &Host) 
 }
 
 /// Gives a host an address in a second subnet of the data network, until the result is dropped.
-fn attach(host: &Host, host_number: u8) -> Result<Undo> {
-    Undo::address(host, &format!("10.76.0.{host_number}/24"), Net::Data.device())
+fn attach(host: &Host, host_number: u8) -> Result<NetworkChange> {
+    NetworkChange::address(host, &format!("10.76.0.{host_number}/24"), Net::Data.device())
 }
 
 /// The Leases of a node belong to its Node object, so that Kubernetes deletes them with it.

@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::events::event;
 use crate::parts::api::Api;
 use crate::parts::prometheus::wait_alert;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -58,7 +58,7 @@ fn cloud_provider_service(api: &Api) -> Result<Service> {
 
 /// Forty Services fill the pool while the allocator changes twice. A further one waits for a free address.
 pub(super) fn pool(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     make_pool(&api)?;

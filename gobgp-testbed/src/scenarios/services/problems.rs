@@ -13,7 +13,7 @@ use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, VIP, node_address};
 use crate::parts::api::NODES;
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, SERVICES, Service, ready_on};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, policy_local, register_node};
@@ -61,7 +61,7 @@ fn wait_services_down(node: &Host, expected: &[&str]) -> Result<()> {
 
 /// Services request addresses that they cannot have. Each is refused with its reason, and nothing else is disturbed.
 pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
-    let bird = cluster.site.router(Kind::Bird, Conf::new(Kind::Bird))?;
+    let bird = cluster.site.router(RouterKind::Bird, RouterConfig::new(RouterKind::Bird))?;
     let api = cluster.api(1)?;
     api.grant_events()?;
     let elsewhere = lan_address(90);
@@ -80,7 +80,7 @@ pub(super) fn refused(cluster: &mut Cluster) -> Result<()> {
         conflicting("twice", WEB_IP.parse()?, "is already used by default/good on port 80/TCP"),
         conflicting("own", node_address(1), "belongs to a node"),
         conflicting("another", elsewhere, "belongs to a node"),
-        conflicting("router", Kind::Bird.address(), "belongs to a router"),
+        conflicting("router", RouterKind::Bird.address(), "belongs to a router"),
         conflicting("plane", VIP.into(), "is a control-plane VIP"),
         RefusedAddress {
             service: "long",

@@ -10,9 +10,9 @@ use super::{host_prefix, spec};
 use crate::cluster::Cluster;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::api::Api;
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{LO, MAIN_SLICE};
@@ -70,12 +70,12 @@ fn create_service(api: &Api, name: &str, number: u8, annotations: &[(&str, &str)
 /// An option, the flags that set it, and the numbers of the Services that must then be advertised.
 struct Case {
     option: &'static str,
-    spec: Spec,
+    spec: VipcastSpec,
     served: &'static [u8],
 }
 
 impl Case {
-    const fn new(option: &'static str, spec: Spec, served: &'static [u8]) -> Self {
+    const fn new(option: &'static str, spec: VipcastSpec, served: &'static [u8]) -> Self {
         Self { option, spec, served }
     }
 
@@ -115,12 +115,13 @@ fn stop(vipcast: &Process) -> Result<()> {
 /// Starts vipcast with one option after the other, and compares which Services it advertises.
 pub(super) fn selection(cluster: &mut Cluster) -> Result<()> {
     // Use iBGP, so that LOCAL_PREF is sent.
-    let bird = cluster.site.router(Kind::Bird, Conf { asn: NODE_AS, ..Conf::new(Kind::Bird) })?;
+    let bird =
+        cluster.site.router(RouterKind::Bird, RouterConfig { asn: NODE_AS, ..RouterConfig::new(RouterKind::Bird) })?;
     let api = cluster.api(1)?;
     let node = cluster.site.node(1)?.clone();
     let services = create_services(&api)?;
     let plain = services.first().context("no Service")?;
-    let base = spec(cluster, 1, &[])?.plain_peer(Kind::Bird.address(), NODE_AS);
+    let base = spec(cluster, 1, &[])?.plain_peer(RouterKind::Bird.address(), NODE_AS);
 
     // This runs first, while no process has written a status.
     let no_updates = Case::new("--disableServiceUpdates", base.clone().switch("disableServiceUpdates"), &[1, 2, 6]);

@@ -17,7 +17,7 @@ use crate::outcome::{skip, timing};
 use crate::parts::api::{Api, LEASES};
 use crate::parts::probe::Probe;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, neighbor_host, print_timing, wait_first_reply};
@@ -36,7 +36,7 @@ enum Release {
 struct Launcher {
     /// The binary of the previous release.
     previous: PathBuf,
-    configure: fn(Spec) -> Spec,
+    configure: fn(VipcastSpec) -> VipcastSpec,
 }
 
 impl Launcher {
@@ -59,7 +59,7 @@ pub(super) fn with_election(cluster: &mut Cluster) -> Result<()> {
 
 /// Restarts one node after the other with the current release, then with the previous one. `configure` adds flags to
 /// both.
-fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(Spec) -> Spec) -> Result<()> {
+fn upgrade_and_roll_back(cluster: &mut Cluster, configure: fn(VipcastSpec) -> VipcastSpec) -> Result<()> {
     let Ok(previous) = paths::cached("vipcast-previous") else {
         return skip("the previous release was not built, because this checkout lacks its commit");
     };

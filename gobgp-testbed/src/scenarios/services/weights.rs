@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::NODE_AS;
 use crate::parts::metallb::{Crds, Installation, object};
-use crate::parts::router::{Conf, Kind, Router};
+use crate::parts::router::{Router, RouterConfig, RouterKind};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{MAIN_SLICE, policy_local};
@@ -24,16 +24,17 @@ const QUARTER: RangeInclusive<u64> = 400..=600;
 
 /// The weights, and the flows with them, follow the numbers of ready pods until the annotation is removed.
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
-    let frr = cluster.site.router(Kind::Frr, Conf { multipath: true, ..Conf::new(Kind::Frr) })?;
+    let frr =
+        cluster.site.router(RouterKind::Frr, RouterConfig { multipath: true, ..RouterConfig::new(RouterKind::Frr) })?;
     // There is only one client, so ECMP must hash on ports as well as addresses.
     frr.host().sysctl(&["net.ipv4.fib_multipath_hash_policy=1"])?;
-    cluster.site.lab.client_via(Kind::Frr.number())?;
+    cluster.site.lab.client_via(RouterKind::Frr.number())?;
 
     let mut installation = Installation::new(cluster, Crds::Vipcast)?;
     let api = installation.api.clone();
     api.apply(&object("IPAddressPool", "pool", json!({"addresses": [format!("{ADDRESS}/32")]})))?;
     api.apply(&object("BGPAdvertisement", "all", json!({})))?;
-    let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": Kind::Frr.address()});
+    let peer = json!({"myASN": NODE_AS, "peerASN": frr.asn(), "peerAddress": RouterKind::Frr.address()});
     api.apply(&object("BGPPeer", "frr", peer))?;
 
     let web = Service::create(&api, "web", &[(WEIGHTED, "true")], &policy_local())?;
@@ -81,7 +82,7 @@ fn count_flows(client: &Host, nodes: [&Host; 2]) -> Result<[u64; 2]> {
         node.nft(&format!("table ip flows {{\nchain count {{\n{rule}\n}}\n}}"))?;
     }
     // The neighbour queue would overflow if the client had yet to resolve its router.
-    client.exec("ping", &["-qc", "1", &Kind::Frr.address().to_string()])?;
+    client.exec("ping", &["-qc", "1", &RouterKind::Frr.address().to_string()])?;
     client.in_namespace(|| {
         for port in (20_000..).take(usize::try_from(FLOWS)?) {
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?.send_to(b"flow", (ADDRESS, 80))?;

@@ -10,7 +10,7 @@ use crate::events::event;
 use crate::host::Host;
 use crate::lab::{Cut, Net, VIP, VIP6, node_address};
 use crate::parts::capture::{Capture, EventKind};
-use crate::parts::router::{Conf, Kind};
+use crate::parts::router::{RouterConfig, RouterKind};
 use crate::parts::scripted::wire::{self, KEEPALIVE, capabilities};
 use crate::parts::scripted::{Listener, Session};
 use crate::scenarios::TIMEOUT;
@@ -30,7 +30,7 @@ const FULL_SEND_QUEUE: u64 = 4096;
 /// A peer stops reading, and the node then loses the API. The withdrawal cannot be delivered, so vipcast must reset
 /// that session before its right to advertise ends.
 pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
-    let gobgpd = cluster.site.router(Kind::Gobgpd, Conf::new(Kind::Gobgpd))?;
+    let gobgpd = cluster.site.router(RouterKind::Gobgpd, RouterConfig::new(RouterKind::Gobgpd))?;
     let host = cluster.site.host("scripted", SPEAKER_HOST)?;
     let listener = Listener::with_small_buffer(&host, SocketAddr::from((Net::Data.v4(SPEAKER_HOST), FIRST_PORT)))?;
 
@@ -78,9 +78,9 @@ pub(super) fn zero_window(cluster: &mut Cluster) -> Result<()> {
 
 /// The stalled peer must not delay the withdrawal to the healthy peer beyond the grant deadline.
 fn expect_timely_withdrawal(capture: &Capture, cut: Duration) -> Result<()> {
-    let healthy = Kind::Gobgpd.address();
+    let healthy = RouterKind::Gobgpd.address();
     let withdrawal = capture
-        .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.what == EventKind::Withdraw)?;
+        .wait("a withdrawal to gobgpd", cut, TIMEOUT, |seen| seen.to == healthy && seen.kind == EventKind::Withdraw)?;
     let elapsed = withdrawal.at.saturating_sub(cut);
     print_timing("withdrawal reaches a healthy peer after", elapsed);
     ensure!(elapsed < ADVERTISE_WINDOW + SLACK, "the withdrawal came after the grant deadline");

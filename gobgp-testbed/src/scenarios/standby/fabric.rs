@@ -11,14 +11,14 @@ use crate::fabric::Fabric;
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::bfd::FAST;
 use crate::scenarios::expect::print_timing;
 use crate::{clock, wait};
 
 /// Runs the leader in one rack and the standbys in the other, with the AS-path fence enabled.
-pub(super) fn run(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     cluster.reset()?;
     let fabric = Fabric::build(&mut cluster.site, kind, HOLD, Some(FAST))?;
     start_nodes(cluster, &fabric)?;

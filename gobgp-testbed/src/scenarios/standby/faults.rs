@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::lab::{Cut, Net, VIP};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::print_timing;
 
@@ -25,7 +25,7 @@ enum LeaderFault {
     UplinkDead,
 }
 
-pub(super) fn run(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     let mut fixture = Fixture::build(cluster, kind)?;
     for fault in [LeaderFault::Killed, LeaderFault::CutOff, LeaderFault::UplinkDead] {
         fail_over(&mut fixture, fault)?;

@@ -11,7 +11,7 @@ use super::{Fixture, HOLD, OBSERVATION, PING_INTERVAL, wait_other_holder};
 use crate::cluster::Cluster;
 use crate::lab::{VIP, node_address};
 use crate::parts::probe::Probe;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::control::{Control, MASKED, anycast, peer, take_events, vip, with};
@@ -20,7 +20,7 @@ use crate::site::PREFIX;
 use crate::{clock, wait};
 
 /// The leader shuts down and returns as a standby. No ping is lost, and the router always has exactly one next hop.
-pub(super) fn shut_down(cluster: &mut Cluster, kind: Kind) -> Result<()> {
+pub(super) fn shut_down(cluster: &mut Cluster, kind: RouterKind) -> Result<()> {
     cluster.reset()?;
     let started = clock::now();
     let mut fixture = Fixture::build(cluster, kind)?;

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use crate::host::Host;
 use crate::lab::{NODE_AS, VIP, node_address, node_ipv4};
 use crate::parts::frr::frr_id;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::paths::debian;
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
@@ -22,7 +22,7 @@ pub(super) fn start_bird(node: &Host) -> Result<Vec<Process>> {
     let file = node.file("node-bird.conf");
     let socket = node.file("node-bird.ctl");
     let id = node_address(1);
-    let peer = Kind::Gobgpd;
+    let peer = RouterKind::Gobgpd;
     std::fs::write(
         &file,
         format!(
@@ -51,7 +51,7 @@ pub(super) fn start_frr(node: &Host) -> Result<Vec<Process>> {
     chown(&dir, Some(frr_id("-u")?), Some(frr_id("-g")?))?;
 
     let id = node_ipv4(1);
-    let peer = Kind::Gobgpd;
+    let peer = RouterKind::Gobgpd;
     std::fs::write(dir.join("zebra.conf"), "log stdout\n")?;
     std::fs::write(
         dir.join("bgpd.conf"),

@@ -11,7 +11,7 @@ use crate::lab::Net;
 use crate::outcome::SetupFailed;
 use crate::parts::etcd::Etcd;
 use crate::parts::pki::Pki;
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::process::Process;
 use crate::scenarios::control::Control;
 use crate::scenarios::expect::{hosts_with, management_address, print_timing};
@@ -101,8 +101,8 @@ fn expect_http_ports_diagnosed(site: &mut Site, etcd: &Etcd, started: Duration) 
 }
 
 /// Flags that kube-vip and vipcast both accept.
-fn spec(number: u8, etcd: &Etcd) -> Spec {
-    let spec = Spec::manager().switch("arp").switch("controlplane").flag("interface", Net::Data.device());
+fn spec(number: u8, etcd: &Etcd) -> VipcastSpec {
+    let spec = VipcastSpec::manager().switch("arp").switch("controlplane").flag("interface", Net::Data.device());
     spec.flag("address", lan::vip()).flag("vipSubnet", 32).flag("nodeName", format!("n{number}")).etcd_election(etcd)
 }
 
@@ -137,7 +137,13 @@ fn expect_stable_owner(site: &Site, number: u8) -> Result<()> {
     })
 }
 
-pub(super) fn expect_check(node: &Host, spec: &Spec, name: &str, verdict: Verdict, fragment: &str) -> Result<()> {
+pub(super) fn expect_check(
+    node: &Host,
+    spec: &VipcastSpec,
+    name: &str,
+    verdict: Verdict,
+    fragment: &str,
+) -> Result<()> {
     let findings = inspect(node, spec)?.checks;
     let matches =
         findings.get(name).is_some_and(|finding| finding.verdict == verdict && finding.text.contains(fragment));

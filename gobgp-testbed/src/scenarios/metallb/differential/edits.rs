@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::lab::{NODE_AS, Net};
 use crate::parts::metallb::object;
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 use crate::random::Random;
 
 /// The namespaces of the Services.
@@ -94,7 +94,7 @@ enum Request {
     /// In the annotation `loadBalancerIPs`.
     Annotation(Ipv4Addr),
     /// In `spec.loadBalancerIP`.
-    Spec(Ipv4Addr),
+    VipcastSpec(Ipv4Addr),
 }
 
 /// The properties of a generated Service that edits can vary.
@@ -140,7 +140,7 @@ impl ServiceSpec {
             Request::Annotation(address) => {
                 annotations.insert(self.annotation_key("loadBalancerIPs"), address.to_string());
             }
-            Request::Spec(address) => {
+            Request::VipcastSpec(address) => {
                 spec.insert("loadBalancerIP", json!(address));
             }
         }
@@ -214,7 +214,8 @@ impl Generator {
     /// A whole configuration.
     pub(super) fn first(&mut self) -> Edit {
         let team = json!({"name": "team", "labels": {"routed": "yes"}});
-        let external = json!({"myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address()});
+        let external =
+            json!({"myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address()});
         let mut objects = vec![
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": team}),
             object("BGPPeer", "external", external),
@@ -307,7 +308,7 @@ impl Generator {
         let index = self.random.index(addresses.len() + 1);
         let address = addresses.get(index).copied().unwrap_or(Ipv4Addr::new(10, 90, 9, 9));
         let pool = Request::Pool(self.random.pick(POOLS));
-        self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::Spec(address)])
+        self.random.pick([Request::Any, pool, pool, Request::Annotation(address), Request::VipcastSpec(address)])
     }
 
     /// Changes one of the label, the port, the type and the requested address.

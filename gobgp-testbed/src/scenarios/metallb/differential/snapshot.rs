@@ -15,7 +15,7 @@ use crate::json::Lookup as _;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::api::Api;
 use crate::parts::arp::Observer;
-use crate::parts::router::{Conf, Kind, Path, Router};
+use crate::parts::router::{BgpPath, Router, RouterConfig, RouterKind};
 use crate::parts::{bird, metallb};
 use crate::scenarios::metallb::arp_observer;
 
@@ -33,11 +33,11 @@ pub(super) struct Vantage {
 
 impl Vantage {
     pub(super) fn start(cluster: &mut Cluster) -> Result<Self> {
-        let conf = Conf { no_kernel_routes: true, hold: 90, ..Conf::new(Kind::Bird) };
-        let external = cluster.site.router(Kind::Bird, conf.clone())?;
+        let conf = RouterConfig { no_kernel_routes: true, hold: 90, ..RouterConfig::new(RouterKind::Bird) };
+        let external = cluster.site.router(RouterKind::Bird, conf.clone())?;
         let host = cluster.site.host("rack", INTERNAL_ROUTER)?;
-        let conf = Conf { asn: NODE_AS, router_id: Net::Data.v4(INTERNAL_ROUTER), ..conf };
-        let internal = cluster.site.router_on(&host, Kind::Bird, conf)?;
+        let conf = RouterConfig { asn: NODE_AS, router_id: Net::Data.v4(INTERNAL_ROUTER), ..conf };
+        let internal = cluster.site.router_on(&host, RouterKind::Bird, conf)?;
         Ok(Self { api: cluster.api(1)?, observer: arp_observer(&mut cluster.site)?, external, internal })
     }
 
@@ -107,8 +107,8 @@ struct Route {
 }
 
 impl Route {
-    fn new(router: &Router, path: Path) -> Self {
-        let Path { prefix, next_hop, as_path, origin, med, local_pref, communities, best: _ } = path;
+    fn new(router: &Router, path: BgpPath) -> Self {
+        let BgpPath { prefix, next_hop, as_path, origin, med, local_pref, communities, best: _ } = path;
         // A deliberate difference: without `localPref`, the native backend sends 0 and vipcast the usual 100.
         let local_pref = local_pref.filter(|value| *value != 0).unwrap_or(100);
         let attributes = format!("{as_path:?} {origin:?} MED {med:?} LOCAL_PREF {local_pref} {communities:?}");

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::lab::{NODE_AS, Net};
 use crate::parts::metallb::{NAMESPACE, object};
-use crate::parts::router::Kind;
+use crate::parts::router::RouterKind;
 
 /// The host numbers of the additional routers.
 pub(super) const FAR_LEAF: u8 = 6;
@@ -16,7 +16,7 @@ pub(super) const FAR_NODE_AS: u32 = 65100;
 /// The valid configuration: two pools with their advertisements, and a peer for each router.
 pub(super) fn configuration() -> Vec<Value> {
     let near = json!({
-        "myASN": NODE_AS, "peerASN": Kind::Bird.asn(), "peerAddress": Kind::Bird.address(),
+        "myASN": NODE_AS, "peerASN": RouterKind::Bird.asn(), "peerAddress": RouterKind::Bird.address(),
         "nodeSelectors": [{"matchExpressions": [{"key": "rack", "operator": "In", "values": ["r1", "r2"]}]}],
     });
     let far = json!({

@@ -19,7 +19,7 @@ use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT};
 use crate::process::Process;
 use crate::scenarios::TIMEOUT;
-use crate::scenarios::expect::{Undo, print_timing};
+use crate::scenarios::expect::{NetworkChange, print_timing};
 use crate::scenarios::services::SELECTOR;
 use crate::scenarios::services::observe::{status_document, wait_host};
 use crate::{clock, paths, wait};
@@ -138,7 +138,7 @@ fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [Ip
     wait::until("all VIPs to be up", TIMEOUT, check_readiness)?;
 
     let chain = format!("chain input {{ type filter hook input priority 100; udp dport {TUNNEL_PORT} drop; }}");
-    let firewall = Undo::table(cluster.site.node(2)?, &chain)?;
+    let firewall = NetworkChange::table(cluster.site.node(2)?, &chain)?;
     wait_dropped(pod, "by the firewall")?;
     for (node, peer) in [("n2", "n3"), ("n3", "n2")] {
         let problem = format!("no egress tunnel packets arrive from node {peer}");
@@ -158,7 +158,7 @@ fn reports_blocked_tunnel(cluster: &Cluster, web: &Service, pod: &Pod, vips: [Ip
 /// KubeSpan would not encrypt a tunnel packet that has one of its marks.
 fn avoids_kubespan_marks(nodes: [&Host; 2], pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let chain = "chain output { type filter hook output priority 0; meta mark & 0x60 != 0 drop; }";
-    let _filters = nodes.map(|node| Undo::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
+    let _filters = nodes.map(|node| NetworkChange::table(node, chain)).into_iter().collect::<Result<Vec<_>>>()?;
     wait_sources(pod, vips)
 }
 
@@ -201,7 +201,7 @@ fn restores_removed_state(node: &Host, pod: &Pod, vips: [IpAddr; 2]) -> Result<(
 fn expect_large_packets_pass(cluster: &Cluster, pod: &Pod, vips: [IpAddr; 2]) -> Result<()> {
     let filter = "chain input { type filter hook input priority 0; icmp type destination-unreachable drop; \
                   icmpv6 type packet-too-big drop; }";
-    let filters = [Undo::table(&pod.host, filter)?, Undo::table(&cluster.site.lab.client, filter)?];
+    let filters = [NetworkChange::table(&pod.host, filter)?, NetworkChange::table(&cluster.site.lab.client, filter)?];
     for server in server() {
         source_server::transfer(&pod.host, server, 1)?;
     }

@@ -13,7 +13,7 @@ use crate::parts::api::{Api, NODES};
 use crate::parts::egress::{ALL_NODES, EGRESS};
 use crate::parts::machine;
 use crate::parts::service::{ADDRESSES, Service, ready_on};
-use crate::parts::vipcast::Spec;
+use crate::parts::vipcast::VipcastSpec;
 use crate::paths;
 use crate::scenarios::expect::MAIN_SLICE;
 use crate::scenarios::services::observe::wait_host;
@@ -107,7 +107,7 @@ pub(in crate::scenarios::services) fn reaches_cluster_ips(cluster: &mut Cluster)
 }
 
 /// A node for Services with long lease timers, because the emulated CPU starves the other processes.
-fn slow_spec(cluster: &Cluster, number: u8) -> Result<Spec> {
+fn slow_spec(cluster: &Cluster, number: u8) -> Result<VipcastSpec> {
     let spec = cluster
         .lan_spec(number, Net::Data.device())?
         .without("address")
