@@ -34,6 +34,15 @@ pub use layout::{Attachment, HostRouter, Layout, Leaf, Links, NodeAs, Side};
 /// Timeout for the sessions between the fabric's routers.
 const CONVERGENCE: Duration = Duration::from_secs(20);
 
+/// Whether a router prefers a path to its other paths for the prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PathRank {
+    /// The router selected this path.
+    Best,
+    /// The router has this path, but selected another.
+    Backup,
+}
+
 /// The routers of a fabric. [`Site::reset`] stops them and reconnects the nodes; drop this first.
 #[derive(Debug)]
 pub struct Fabric {
@@ -166,7 +175,7 @@ impl Fabric {
     /// # Errors
     /// If a network command fails.
     pub fn drop_uplink_carrier(lab: &Lab, leaf: Leaf) -> Result<()> {
-        lab.segment_carrier(&leaf.name(), false)
+        lab.drop_segment_carrier(&leaf.name())
     }
 
     /// Reverses [`Fabric::drop_uplink_carrier`].
@@ -174,7 +183,7 @@ impl Fabric {
     /// # Errors
     /// If a network command fails.
     pub fn restore_uplink_carrier(lab: &Lab, leaf: Leaf) -> Result<()> {
-        lab.segment_carrier(&leaf.name(), true)
+        lab.restore_segment_carrier(&leaf.name())
     }
 
     /// Drops all frames between these leaves and the spine, without loss of carrier, until [`Lab::heal_all`].
@@ -197,7 +206,7 @@ impl Fabric {
         router.freeze()?;
         Self::drop_uplink_carrier(lab, leaf)?;
         for node in self.layout.nodes_in(leaf.rack) {
-            lab.segment_carrier(&self.layout.link(node, leaf).segment, false)?;
+            lab.drop_segment_carrier(&self.layout.link(node, leaf).segment)?;
         }
         router.kill();
         Ok(())
@@ -239,11 +248,12 @@ impl Fabric {
         wait::until(&format!("leaves and spine to forward to n{node}"), within, || self.expect_all_toward(node))
     }
 
-    /// Asserts that a node's leaf has its route, and that `best` says whether that is the best path.
+    /// Asserts that a node's leaf has its route, with this rank.
     ///
     /// # Errors
-    /// If the route is missing.
-    pub fn expect_leaf_route(&self, node: u8, best: bool) -> Result<()> {
+    /// If the route is missing or has the other rank.
+    pub fn expect_leaf_route(&self, node: u8, rank: PathRank) -> Result<()> {
+        let best = rank == PathRank::Best;
         let leaf = self.leaf_of(node);
         let paths = leaf.paths(PREFIX)?;
         let has_route = paths.iter().any(|path| path.next_hop == self.session_address(node) && path.best == best);

@@ -159,22 +159,14 @@ impl Host {
             .collect()
     }
 
-    /// Asserts that `address` is on `device` or, if `is_present` is false, that it is not.
-    ///
-    /// # Errors
-    /// If the assertion fails.
-    pub fn expect_address(&self, device: &str, address: IpAddr, is_present: bool) -> Result<()> {
-        let all = self.addresses(device)?;
-        ensure!(all.contains(&address) == is_present, "{device} of {} has {all:?}", self.name());
-        Ok(())
-    }
-
     /// Checks that the device has the address.
     ///
     /// # Errors
     /// If it does not.
     pub fn expect_bound(&self, device: &str, address: IpAddr) -> Result<()> {
-        self.expect_address(device, address, true)
+        let all = self.addresses(device)?;
+        ensure!(all.contains(&address), "{device} of {} has {all:?}", self.name());
+        Ok(())
     }
 
     /// Checks that the device does not have the address.
@@ -182,7 +174,9 @@ impl Host {
     /// # Errors
     /// If it does.
     pub fn expect_unbound(&self, device: &str, address: IpAddr) -> Result<()> {
-        self.expect_address(device, address, false)
+        let all = self.addresses(device)?;
+        ensure!(!all.contains(&address), "{device} of {} has {all:?}", self.name());
+        Ok(())
     }
 }
 

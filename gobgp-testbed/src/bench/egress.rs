@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::heartbeats::{Role, wait_ready};
 use crate::lab::{node_address, node_address6};
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
-use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::service::{Service, not_ready_on, ready_on};
 use crate::parts::source_server::{self, PORT};
 use crate::process::Process;
@@ -50,7 +50,7 @@ pub(super) fn measure(cluster: &mut Cluster, results: &mut Measurements) -> Resu
         let local = fixture.network.pod(cluster, 2, POD_HOST)?;
         let remote = fixture.network.pod(cluster, 3, POD_HOST)?;
         let service = fixture.service(cluster, &ANNOTATIONS)?;
-        set_endpoints(&service, PORT, &[&local, &remote], true)?;
+        set_ready_endpoints(&service, PORT, &[&local, &remote])?;
         fixture.vipcast(cluster, 1)?;
         fixture.vipcast(cluster, 3)?;
 
@@ -128,7 +128,7 @@ impl Workload<'_> {
 
     /// Adds a running pod on another node to the endpoints. The time includes the API request.
     fn measure_new_pod(&self, results: &mut Measurements) -> Result<()> {
-        set_endpoints(self.service, PORT, &[self.local], true)?;
+        set_ready_endpoints(self.service, PORT, &[self.local])?;
         wait_sources(self.remote, [node_address(3), node_address6(3)])?;
 
         let addresses = [self.local, self.remote].map(|pod| pod.ipv4().to_string());
@@ -138,7 +138,7 @@ impl Workload<'_> {
         let translated = self.wait_remote_translated()?;
         results.add(&EGRESS_RULE, Program::Vipcast, millis(from, translated));
 
-        set_endpoints(self.service, PORT, &[self.local, self.remote], true)
+        set_ready_endpoints(self.service, PORT, &[self.local, self.remote])
     }
 
     /// Returns the time at which a new connection of the remote pod first arrives with the Service's address.

@@ -8,7 +8,7 @@ use super::GRACEFUL_SHUTDOWN_DELAY;
 use crate::host::Host;
 use crate::lab::{NODE_AS, Net};
 use crate::parts::router::{Neighbor, Router, RouterKind};
-use crate::parts::vipcast::VipcastSpec;
+use crate::parts::vipcast::{PeerDistance, VipcastSpec};
 use crate::wait::Fatal;
 
 const PASSWORD: &str = "correct-horse";
@@ -149,7 +149,7 @@ impl Cell {
         let router = if self.v6 { kind.address6() } else { kind.address() };
         let [v4, v6] = self.vips();
         // Only eBGP sessions are limited to one hop by default.
-        let multihop = self.multihop && !self.internal;
+        let distance = if self.multihop && !self.internal { PeerDistance::Multihop } else { PeerDistance::Direct };
         VipcastSpec::manager()
             .switch("bgp")
             .switch("controlplane")
@@ -162,7 +162,7 @@ impl Cell {
             .flag("bgpHoldTimer", self.hold)
             .flag("bgpPeerOptions", format!("*;graceful-shutdown={}", GRACEFUL_SHUTDOWN_DELAY.as_millis()))
             .flag("sourceIP", self.address())
-            .peer(router, kind.asn(), self.md5.vipcast_password(), multihop)
+            .peer(router, kind.asn(), self.md5.vipcast_password(), distance)
     }
 
     /// Asserts that the router has exactly one path for the prefix, with the expected AS path and next hop.

@@ -122,24 +122,12 @@ impl Lab {
         self.fabric.nft(&format!("{verb} element bridge lab {set} {}", nft_set(ports)))
     }
 
-    /// Removes or restores the carrier of a host's link, like unplugging a cable.
-    ///
-    /// # Errors
-    /// If a network command fails.
-    pub fn carrier(&self, host: &Host, net: Net, up: bool) -> Result<()> {
-        let state = if up { "up" } else { "down" };
-        for port in self.ports(host, net) {
-            self.fabric.ip(&format!("link set {port} {state}"))?;
-        }
-        Ok(())
-    }
-
-    /// Removes the carrier of a host's link.
+    /// Removes the carrier of a host's link, like unplugging a cable.
     ///
     /// # Errors
     /// If a network command fails.
     pub fn drop_carrier(&self, host: &Host, net: Net) -> Result<()> {
-        self.carrier(host, net, false)
+        self.set_port_state(self.ports(host, net), "down")
     }
 
     /// Reverses [`Lab::drop_carrier`].
@@ -147,7 +135,15 @@ impl Lab {
     /// # Errors
     /// If a network command fails.
     pub fn restore_carrier(&self, host: &Host, net: Net) -> Result<()> {
-        self.carrier(host, net, true)
+        self.set_port_state(self.ports(host, net), "up")
+    }
+
+    /// Sets bridge ports `up` or `down`. The other end of a port that is down has no carrier.
+    pub(super) fn set_port_state(&self, ports: Vec<String>, state: &str) -> Result<()> {
+        for port in ports {
+            self.fabric.ip(&format!("link set {port} {state}"))?;
+        }
+        Ok(())
     }
 
     /// The bridge ports of [`Lab::devices`].

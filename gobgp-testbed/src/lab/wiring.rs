@@ -105,16 +105,20 @@ impl Lab {
         self.renew_uplink(node, number)
     }
 
-    /// Removes or restores the carrier at all ends of a segment.
+    /// Removes the carrier at all ends of a segment.
     ///
     /// # Errors
     /// If there is no such segment.
-    pub fn segment_carrier(&self, segment: &str, up: bool) -> Result<()> {
-        let state = if up { "up" } else { "down" };
-        for port in self.segment_ports(segment)? {
-            self.fabric.ip(&format!("link set {port} {state}"))?;
-        }
-        Ok(())
+    pub fn drop_segment_carrier(&self, segment: &str) -> Result<()> {
+        self.set_port_state(self.segment_ports(segment)?, "down")
+    }
+
+    /// Reverses [`Lab::drop_segment_carrier`].
+    ///
+    /// # Errors
+    /// If there is no such segment.
+    pub fn restore_segment_carrier(&self, segment: &str) -> Result<()> {
+        self.set_port_state(self.segment_ports(segment)?, "up")
     }
 
     /// Drops all frames on these segments from the same instant, without loss of carrier, until [`Lab::heal_all`].

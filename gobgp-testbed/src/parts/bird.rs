@@ -43,9 +43,9 @@ pub(super) fn reload(host: &Host, conf: &RouterConfig) -> Result<()> {
     Ok(())
 }
 
-/// Enables or disables the static protocol with the routes of [`RouterConfig::flood`].
-pub(super) fn flap(host: &Host, announced: bool) -> Result<()> {
-    let output = query(host, &[if announced { "enable" } else { "disable" }, "flood"])?;
+/// Applies `enable` or `disable` to the static protocol with the routes of [`RouterConfig::flood`].
+pub(super) fn switch_flood(host: &Host, command: &str) -> Result<()> {
+    let output = query(host, &[command, "flood"])?;
     ensure!(output.contains("flood: "), "unexpected birdc output: {output:?}");
     Ok(())
 }

@@ -19,28 +19,33 @@ pub enum Version {
     Old,
 }
 
-/// Lease duration, renew deadline and retry period, in seconds.
+/// The timers of a leader election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing(pub u64, pub u64, pub u64);
+pub struct Timing {
+    /// How long other candidates wait for a renewal before they take the lease.
+    pub lease_duration_secs: u64,
+    /// How long the leader tries to renew before it steps down.
+    pub renew_deadline_secs: u64,
+    /// The pause between attempts to acquire or renew the lease.
+    pub retry_period_secs: u64,
+}
 
 impl Timing {
     /// kube-vip's defaults.
-    pub const FAST: Self = Self(5, 3, 1);
+    pub const FAST: Self = Self { lease_duration_secs: 5, renew_deadline_secs: 3, retry_period_secs: 1 };
     /// client-go's defaults.
-    pub const SLOW: Self = Self(15, 10, 2);
+    pub const SLOW: Self = Self { lease_duration_secs: 15, renew_deadline_secs: 10, retry_period_secs: 2 };
 
     /// The lease duration.
     #[must_use]
     pub fn lease(self) -> Duration {
-        let Self(lease_duration, ..) = self;
-        Duration::from_secs(lease_duration)
+        Duration::from_secs(self.lease_duration_secs)
     }
 
     /// The longest polling interval of a client-go candidate, whose jitter adds up to 1.2 retry periods.
     #[must_use]
     pub fn max_poll_interval(self) -> Duration {
-        let Self(.., retry_period) = self;
-        Duration::from_secs(retry_period).mul_f64(2.2)
+        Duration::from_secs(self.retry_period_secs).mul_f64(2.2)
     }
 }
 
@@ -69,7 +74,7 @@ impl Candidate {
     /// # Errors
     /// If the program is missing.
     pub fn start(host: &Host, kubeconfig: &Path, config: CandidateConfig<'_>) -> Result<Self> {
-        let CandidateConfig { lease, identity, version, timing: Timing(duration, deadline, retry) } = config;
+        let CandidateConfig { lease, identity, version, timing } = config;
         let name = format!("contend-{lease}");
         let program = match version {
             Version::Current => "contend",
@@ -78,9 +83,9 @@ impl Candidate {
         let process = host.spawn(&name, &cached(program)?, |command| {
             command.arg("--kubeconfig").arg(kubeconfig).args(["--lease", lease, "--identity", identity]);
             command.args([
-                format!("--lease-duration={duration}s"),
-                format!("--renew-deadline={deadline}s"),
-                format!("--retry-period={retry}s"),
+                format!("--lease-duration={}s", timing.lease_duration_secs),
+                format!("--renew-deadline={}s", timing.renew_deadline_secs),
+                format!("--retry-period={}s", timing.retry_period_secs),
             ]);
         })?;
         Ok(Self { process })

@@ -93,11 +93,10 @@ pub(crate) fn control_plane_variables(number: u8, kubeconfig: &Path) -> Environm
 
 /// The variables for these lease timers.
 pub(crate) fn lease_variables(timing: Timing) -> Environment {
-    let Timing(lease_duration, renew_deadline, retry_period) = timing;
     vec![
-        variable("vip_leaseduration", lease_duration),
-        variable("vip_renewdeadline", renew_deadline),
-        variable("vip_retryperiod", retry_period),
+        variable("vip_leaseduration", timing.lease_duration_secs),
+        variable("vip_renewdeadline", timing.renew_deadline_secs),
+        variable("vip_retryperiod", timing.retry_period_secs),
     ]
 }
 

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::helper::{replace_control_file, start_server};
 use super::pki::Pki;
+use super::vipcast::PeerDistance;
 use crate::host::Host;
 use crate::json::Lookup as _;
 use crate::lab::Net;
@@ -203,7 +204,7 @@ pub fn neighbor(
     peers: &[IpAddr],
     peer_as: u32,
     password: Option<&str>,
-    multihop: bool,
+    distance: PeerDistance,
 ) -> Value {
     json!({
         "address_family": if local.is_ipv4() { 4 } else { 6 },
@@ -211,7 +212,7 @@ pub fn neighbor(
         "customer_ip": local.to_string(),
         "md5_enabled": password.is_some(),
         "md5_password": password,
-        "multihop": multihop,
+        "multihop": distance == PeerDistance::Multihop,
         "peer_as": peer_as,
         "peer_ips": peers.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "routes_in": [],

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::api::NODES;
 use super::kubeproxy;
-use super::service::{Service, not_ready_on, ready_on};
+use super::service::{Endpoint, Service, not_ready_on, ready_on};
 use crate::cluster::Cluster;
 use crate::host::{Host, capture};
 use crate::lab::{node_address, node_address6, node_ipv4};
@@ -157,13 +157,24 @@ impl Drop for PodNetwork {
     }
 }
 
-/// Makes `pods` the endpoints of a Service at `port`, in both families.
+/// Makes `pods` the ready endpoints of a Service at `port`, in both families.
 ///
 /// # Errors
 /// If the API server rejects a slice.
-pub fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], is_ready: bool) -> Result<()> {
+pub fn set_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> Result<()> {
+    set_endpoints(service, port, pods, ready_on)
+}
+
+/// Like [`set_ready_endpoints`], but the endpoints are neither ready nor serving.
+///
+/// # Errors
+/// If the API server rejects a slice.
+pub fn set_not_ready_endpoints(service: &Service, port: u16, pods: &[&Pod]) -> Result<()> {
+    set_endpoints(service, port, pods, not_ready_on)
+}
+
+fn set_endpoints(service: &Service, port: u16, pods: &[&Pod], endpoint_on: fn(&str) -> Endpoint<'_>) -> Result<()> {
     let nodes: Vec<String> = pods.iter().map(|pod| format!("n{}", pod.node)).collect();
-    let endpoint_on = if is_ready { ready_on } else { not_ready_on };
     let endpoints: Vec<_> = nodes.iter().map(|node| endpoint_on(node)).collect();
 
     // The address of a slice without pods only selects its family.

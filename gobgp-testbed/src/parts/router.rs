@@ -259,13 +259,22 @@ impl Router {
         }
     }
 
-    /// Advertises or withdraws all prefixes of [`RouterConfig::flood`] at once. BIRD only.
+    /// Advertises all prefixes of [`RouterConfig::flood`] at once. BIRD only.
     ///
     /// # Errors
     /// If the router is not BIRD or rejects the command.
-    pub fn flap(&self, announced: bool) -> Result<()> {
+    pub fn advertise_flood(&self) -> Result<()> {
         ensure!(self.kind == RouterKind::Bird, "only BIRD can flood routes");
-        bird::flap(&self.host, announced)
+        bird::switch_flood(&self.host, "enable")
+    }
+
+    /// Reverses [`Router::advertise_flood`].
+    ///
+    /// # Errors
+    /// If the router is not BIRD or rejects the command.
+    pub fn withdraw_flood(&self) -> Result<()> {
+        ensure!(self.kind == RouterKind::Bird, "only BIRD can flood routes");
+        bird::switch_flood(&self.host, "disable")
     }
 
     /// Originates a route with this next hop and MED, when gobgpd stands in for vipcast.

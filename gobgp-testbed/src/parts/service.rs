@@ -27,25 +27,30 @@ pub struct Service {
     pub name: String,
 }
 
-/// An endpoint: its node name and its `ready` and `serving` conditions.
-pub type Endpoint<'a> = (&'a str, bool, bool);
+/// An endpoint of an EndpointSlice, without its address.
+#[derive(Debug, Clone, Copy)]
+pub struct Endpoint<'a> {
+    node: &'a str,
+    ready: bool,
+    serving: bool,
+}
 
 /// A ready endpoint on this node.
 #[must_use]
 pub const fn ready_on(node: &str) -> Endpoint<'_> {
-    (node, true, true)
+    Endpoint { node, ready: true, serving: true }
 }
 
 /// An endpoint on this node that still serves, but is no longer ready.
 #[must_use]
 pub const fn terminating_on(node: &str) -> Endpoint<'_> {
-    (node, false, true)
+    Endpoint { node, ready: false, serving: true }
 }
 
 /// An endpoint on this node that is neither ready nor serving.
 #[must_use]
 pub const fn not_ready_on(node: &str) -> Endpoint<'_> {
-    (node, false, false)
+    Endpoint { node, ready: false, serving: false }
 }
 
 impl Service {
@@ -123,7 +128,7 @@ impl Service {
         endpoints: &[Endpoint<'_>],
     ) -> Result<()> {
         let mut items = Vec::new();
-        for (index, &(node, ready, serving)) in endpoints.iter().enumerate() {
+        for (index, &Endpoint { node, ready, serving }) in endpoints.iter().enumerate() {
             let conditions = json!({"ready": ready, "serving": serving, "terminating": serving && !ready});
             items.push(json!({"addresses": [address(index)], "nodeName": node, "conditions": conditions}));
         }

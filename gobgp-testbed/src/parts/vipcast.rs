@@ -12,6 +12,15 @@ use crate::lab::{Net, node_host_number};
 use crate::process::Process;
 use crate::{heartbeats, paths};
 
+/// The `multihop` setting of a BGP peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerDistance {
+    /// The setting is off, so an eBGP peer must be directly connected.
+    Direct,
+    /// The peer may be several hops away.
+    Multihop,
+}
+
 /// A builder for vipcast's command line and environment.
 #[derive(Debug, Clone, Default)]
 pub struct VipcastSpec {
@@ -71,7 +80,8 @@ impl VipcastSpec {
 
     /// Adds a peer to `--bgppeers` as `address:AS:password:multihop`, with IPv6 addresses in brackets.
     #[must_use]
-    pub fn peer(self, address: IpAddr, asn: u32, password: &str, multihop: bool) -> Self {
+    pub fn peer(self, address: IpAddr, asn: u32, password: &str, distance: PeerDistance) -> Self {
+        let multihop = distance == PeerDistance::Multihop;
         let address = match address {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("[{address}]"),
@@ -82,13 +92,13 @@ impl VipcastSpec {
     /// Adds a directly connected peer without a password.
     #[must_use]
     pub fn plain_peer(self, address: IpAddr, asn: u32) -> Self {
-        self.peer(address, asn, "", false)
+        self.peer(address, asn, "", PeerDistance::Direct)
     }
 
     /// Adds a directly connected peer with a TCP-MD5 password. An empty password turns TCP-MD5 off.
     #[must_use]
     pub fn md5_peer(self, address: IpAddr, asn: u32, password: &str) -> Self {
-        self.peer(address, asn, password, false)
+        self.peer(address, asn, password, PeerDistance::Direct)
     }
 
     /// Adds a peer to `--bgppeers`, in any syntax.
@@ -223,7 +233,7 @@ mod tests {
             .switch("arp")
             .without("arp")
             .plain_peer(IpAddr::from([10, 77, 0, 1]), 65001)
-            .peer("fd77::2".parse().unwrap(), 65002, "secret", true);
+            .peer("fd77::2".parse().unwrap(), 65002, "secret", PeerDistance::Multihop);
         let expected = [
             "manager",
             "--bgp",

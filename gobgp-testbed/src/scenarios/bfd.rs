@@ -16,6 +16,7 @@ use crate::host::Host;
 use crate::lab::node_address;
 use crate::parts::bfd::Bfd;
 use crate::parts::router::{Neighbor, Router, RouterConfig, RouterKind};
+use crate::parts::vipcast::PeerDistance;
 use crate::process::Process;
 use crate::site::{PREFIX, Site};
 
@@ -37,24 +38,25 @@ const MULTIHOP_PORT: u16 = 4784;
 /// The only TTL that single-hop BFD accepts (RFC 5881 §5).
 const SINGLE_HOP_TTL: u8 = 255;
 
-/// Formats a `--bgppeers` entry with BFD. `suffix` is appended after the multiplier.
-pub(crate) fn peer_text(address: IpAddr, asn: u32, multihop: bool, bfd: Bfd, suffix: &str) -> String {
+/// Formats a `--bgppeers` entry with BFD.
+fn peer_text(address: IpAddr, asn: u32, distance: PeerDistance, bfd: Bfd) -> String {
+    let multihop = distance == PeerDistance::Multihop;
     let address = match address {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("[{address}]"),
     };
     let Bfd { tx, rx, multiplier } = bfd;
-    format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}{suffix}")
+    format!("{address}:{asn}::{multihop}:::true;{rx};{tx};{multiplier}")
 }
 
 /// A `--bgppeers` entry for a directly connected peer with BFD.
 pub(crate) fn direct_peer(address: IpAddr, asn: u32, bfd: Bfd) -> String {
-    peer_text(address, asn, false, bfd, "")
+    peer_text(address, asn, PeerDistance::Direct, bfd)
 }
 
 /// A `--bgppeers` entry for a multihop peer with BFD.
 pub(crate) fn multihop_peer(address: IpAddr, asn: u32, bfd: Bfd) -> String {
-    peer_text(address, asn, true, bfd, "")
+    peer_text(address, asn, PeerDistance::Multihop, bfd)
 }
 
 /// A BGP session between a router and the node, with BFD at both ends.

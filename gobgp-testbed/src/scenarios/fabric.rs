@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::{Run, Scenario, TIMEOUT};
-use crate::fabric::Fabric;
+use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, Net, node_address};
 use crate::parts::router::RouterKind;
 use crate::process::Process;
@@ -79,7 +79,7 @@ fn paths(site: &mut Site, kind: RouterKind) -> Result<()> {
     let second = announce(site, &fabric, 2, "med=10;prepend=12")?;
     fabric.leaf_of(2).wait_best(PREFIX, node_address(2), TIMEOUT)?;
     wait::holds("the spine on the dead path", CONVERGENCE, || {
-        fabric.expect_leaf_route(1, true)?;
+        fabric.expect_leaf_route(1, PathRank::Best)?;
         let rack = fabric.spine_toward()?;
         ensure!(rack == 1, "the spine forwards to rack {rack}");
         Ok(())
@@ -95,7 +95,7 @@ fn paths(site: &mut Site, kind: RouterKind) -> Result<()> {
     println!("    figure: from start to the last router: {} ms", clock::since(started).as_millis());
 
     // The dead node's route is still present, but no longer the best.
-    fabric.expect_leaf_route(1, false)?;
+    fabric.expect_leaf_route(1, PathRank::Backup)?;
     let lengths = toward.map(|path| path.as_path.len());
     ensure!(lengths == [10, 11, 12], "the paths at leaf, spine and other leaf have {lengths:?} ASes");
     Ok(())

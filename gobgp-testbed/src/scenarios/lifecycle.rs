@@ -116,8 +116,9 @@ pub(super) fn sigterm_under_flood(cluster: &mut Cluster) -> Result<()> {
     let first_med = wait_only_route(&fixture.gobgpd, 1)?;
 
     // Flap the whole table so that the leader's socket has unread input throughout the shutdown.
-    for announced in [false, true, false, true] {
-        fixture.bird.flap(announced)?;
+    for _ in 0..2 {
+        fixture.bird.withdraw_flood()?;
+        fixture.bird.advertise_flood()?;
     }
 
     shut_down_in_turn(cluster, &fixture, first_med)

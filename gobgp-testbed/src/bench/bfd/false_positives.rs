@@ -16,7 +16,7 @@ use crate::parts::bfd::Session;
 use crate::parts::router::{Neighbor, Router, RouterConfig};
 use crate::parts::vipcast::VipcastSpec;
 use crate::process::{Log, Process};
-use crate::scenarios::bfd::{FAST, NODE, peer_text};
+use crate::scenarios::bfd::{FAST, NODE, direct_peer};
 use crate::site::{PREFIX, Site};
 use crate::{bench, clock, paths, wait};
 
@@ -154,7 +154,7 @@ fn count_false_positives(log: &Log, mark: u64) -> FalsePositives {
 
 /// Starts vipcast, and waits until it has logged that its BFD thread has this scheduling policy.
 fn start_vipcast(site: &Site, number: u8, scheduling: Scheduling) -> Result<Process> {
-    let peers = KINDS.map(|kind| peer_text(kind.address(), kind.asn(), false, FAST, ""));
+    let peers = KINDS.map(|kind| direct_peer(kind.address(), kind.asn(), FAST));
     let spec = peers.into_iter().fold(site.spec(number, &[]), VipcastSpec::peer_text);
     let host = site.node(number)?;
     let program = paths::vipcast()?;

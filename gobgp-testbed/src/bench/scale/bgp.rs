@@ -7,6 +7,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 
 use super::api_meter::{ApiMeter, describe_idle};
+use super::fleet::EndpointChange;
 use super::{Options, Program, START_LIMIT, fleet, nodes, print_row};
 use crate::bench::TIMEOUT;
 use crate::bench::usage::{CpuMeter, cpu_percent, resident_megabytes};
@@ -47,7 +48,7 @@ pub(super) fn measure(cluster: &mut Cluster, options: &Options) -> Result<()> {
             print_row(cluster, program, size, result)?;
             wait_routes(&bird, 0, TIMEOUT)?;
             // A failed measurement may have left the endpoint removed.
-            fleet::set_endpoint(&api, CHANGING_SERVICE, true)?;
+            fleet::change_endpoint(&api, CHANGING_SERVICE, EndpointChange::Add)?;
         }
     }
     Ok(())
@@ -113,11 +114,11 @@ fn change_routes(api: &Api, bird: &Router, process: &Process, size: u32) -> Resu
     let mut meter = CpuMeter::new(process)?;
     let mut changes = Changes { count: 0, elapsed: Duration::ZERO, cpu: Duration::ZERO };
     while changes.elapsed < WINDOW {
-        for exists in [false, true] {
+        for (change, routes) in [(EndpointChange::Remove, size - 1), (EndpointChange::Add, size)] {
             let from = clock::now();
-            fleet::set_endpoint(api, CHANGING_SERVICE, exists)?;
+            fleet::change_endpoint(api, CHANGING_SERVICE, change)?;
             sleep(CHANGE_INTERVAL.saturating_sub(clock::since(from)));
-            wait_routes(bird, if exists { size } else { size - 1 }, WINDOW)?;
+            wait_routes(bird, routes, WINDOW)?;
             changes.count += 1;
         }
         changes.cpu = meter.read()?;

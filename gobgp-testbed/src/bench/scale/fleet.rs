@@ -36,9 +36,19 @@ pub(super) fn write_statuses(cluster: &Cluster, numbers: Range<u32>) -> Result<(
     send(cluster, numbers.map(status_request))
 }
 
+/// What [`change_endpoint`] does.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum EndpointChange {
+    Add,
+    Remove,
+}
+
 /// Adds or removes the only endpoint of a Service. kube-vip ignores readiness with the traffic policy `Cluster`.
-pub(super) fn set_endpoint(api: &Api, number: u32, exists: bool) -> Result<()> {
-    let endpoints = if exists { endpoints() } else { json!([]) };
+pub(super) fn change_endpoint(api: &Api, number: u32, change: EndpointChange) -> Result<()> {
+    let endpoints = match change {
+        EndpointChange::Add => endpoints(),
+        EndpointChange::Remove => json!([]),
+    };
     api.merge(&format!("{SLICES}/{}", name(number)), &json!({"endpoints": endpoints}))
 }
 

@@ -51,7 +51,8 @@ pub struct RouterConfig {
     pub multipath: bool,
     /// Do not install kernel routes (BIRD only).
     pub no_kernel_routes: bool,
-    /// The number of prefixes to advertise to the peers as background load (BIRD only; see [`super::Router::flap`]).
+    /// The number of prefixes to advertise to the peers as background load (BIRD only).
+    /// See [`super::Router::withdraw_flood`].
     pub flood: u32,
     /// Keep the router's default delay after a session error (60 to 300 s in BIRD) instead of shortening it.
     pub default_error_wait: bool,

@@ -77,8 +77,8 @@ impl Contest {
     }
 
     pub(super) fn name(&self) -> String {
-        let Timing(duration, deadline, retry) = self.timing;
-        format!("{:?} client-go {duration}/{deadline}/{retry}", self.version)
+        let Timing { lease_duration_secs, renew_deadline_secs, retry_period_secs } = self.timing;
+        format!("{:?} client-go {lease_duration_secs}/{renew_deadline_secs}/{retry_period_secs}", self.version)
     }
 
     pub(super) fn print_timing(&self, label: &str, time: Duration) {
@@ -107,13 +107,12 @@ impl Contest {
     }
 
     pub(super) fn start_vipcast_with(&mut self, cluster: &mut Cluster, timing: Timing) -> Result<()> {
-        let Timing(duration, deadline, retry) = timing;
         let spec = cluster
             .spec(self.node, &[&self.gobgpd])?
             .flag("leaseName", &self.lease)
-            .flag("leaseDuration", duration)
-            .flag("leaseRenewDuration", deadline)
-            .flag("leaseRetry", retry)
+            .flag("leaseDuration", timing.lease_duration_secs)
+            .flag("leaseRenewDuration", timing.renew_deadline_secs)
+            .flag("leaseRetry", timing.retry_period_secs)
             .flag("logFormat", "json");
         self.collect_vipcast_changes()?;
         self.vipcast = Some(cluster.site.vipcast(self.node, &spec)?);

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use super::{CONVERGENCE, LONG_HOLD};
 use crate::cluster::Cluster;
 use crate::events::event;
-use crate::fabric::Fabric;
+use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, NODE_AS, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::api::Lease;
@@ -88,7 +88,7 @@ fn take_over(cluster: &Cluster, fabric: &Fabric, holder: u8, count: u8) -> Resul
         let first_reply = probe.wait_reply(successor, cut, TIMEOUT)?;
         print_timing("outage", probe.longest_gap(cut, first_reply)?);
         wait_lengths(fabric, successor, usize::from(prepend) + 1)?;
-        fabric.expect_leaf_route(holder, false)?;
+        fabric.expect_leaf_route(holder, PathRank::Backup)?;
         sleep(OBSERVATION);
         let responders: Vec<_> = probe.replies_by_node(first_reply)?.into_keys().collect();
         ensure!(responders == [Some(successor)], "after the move, replies came from {responders:?}");

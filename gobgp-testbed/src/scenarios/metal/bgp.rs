@@ -11,6 +11,7 @@ use crate::events::event;
 use crate::lab::{NODE_AS, Net, node_address};
 use crate::parts::metal::{Metal, TOKEN, neighbor, state};
 use crate::parts::router::{Neighbor, RouterConfig, RouterKind};
+use crate::parts::vipcast::PeerDistance;
 use crate::scenarios::TIMEOUT;
 use crate::scenarios::expect::{expect_not_logged, external, print_timing, wait_paths};
 use crate::site::{PREFIX, Site};
@@ -42,7 +43,8 @@ pub(super) fn discovered(site: &mut Site) -> Result<()> {
     print_timing("start to the report that BGP is disabled", clock::since(started));
 
     // Enable BGP for the device, with a multihop peer and a password.
-    metal.set_neighbors(1, &[neighbor(node_address(1), NODE_AS, &[peer], kind.asn(), Some(PASSWORD), true)])?;
+    let entry = neighbor(node_address(1), NODE_AS, &[peer], kind.asn(), Some(PASSWORD), PeerDistance::Multihop);
+    metal.set_neighbors(1, &[entry])?;
     let started = clock::now();
     router.wait_best(PREFIX, node_address(1), RETRY_BOUND + TIMEOUT)?;
     wait_paths(&router, PREFIX, &[external(node_address(1), None)])?;

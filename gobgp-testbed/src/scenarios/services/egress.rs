@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::cluster::Cluster;
 use crate::host::Host;
 use crate::lab::{node_address, node_address6};
-use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT, SourceServer};
 use crate::scenarios::TIMEOUT;
@@ -63,7 +63,7 @@ fn expect_internal_traffic_untranslated(cluster: &Cluster, pod: &Pod, remote: &P
         &[],
         &json!({"type": "ClusterIP", "allocateLoadBalancerNodePorts": null}),
     )?;
-    set_endpoints(&inner, PORT, &[remote], true)?;
+    set_ready_endpoints(&inner, PORT, &[remote])?;
     let cluster_ip =
         inner.object()?.pointer("/spec/clusterIP").and_then(Value::as_str).context("no ClusterIP")?.parse()?;
 

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::{HOLD, OBSERVATION, OUTAGE_BOUND, PING_INTERVAL, wait_other_holder};
 use crate::cluster::Cluster;
-use crate::fabric::Fabric;
+use crate::fabric::{Fabric, PathRank};
 use crate::lab::{Cut, Net, VIP, node_address};
 use crate::outcome::timing;
 use crate::parts::probe::Probe;
@@ -55,7 +55,8 @@ fn start_nodes(cluster: &mut Cluster, fabric: &Fabric) -> Result<()> {
         }
         let leaf = fabric.leaf_of(node);
         leaf.wait_bfd(node_address(node), "up", TIMEOUT, |session| session.is_up())?;
-        wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, node == 1))?;
+        let rank = if node == 1 { PathRank::Best } else { PathRank::Backup };
+        wait::until(&format!("n{node}'s path at its leaf"), TIMEOUT, || fabric.expect_leaf_route(node, rank))?;
     }
     Ok(())
 }

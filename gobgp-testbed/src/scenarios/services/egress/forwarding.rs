@@ -13,7 +13,7 @@ use crate::heartbeats::{Role, wait_ready};
 use crate::host::Host;
 use crate::outcome::timing;
 use crate::parts::egress::{ALL_NODES, AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
-use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::pods::{Pod, set_ready_endpoints};
 use crate::parts::prometheus::wait_alert;
 use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT};
@@ -41,7 +41,7 @@ pub(in crate::scenarios::services) fn from_all_nodes(cluster: &mut Cluster) -> R
         ("vipcast.io/fail-back", "true"),
     ];
     let web = fixture.service(cluster, &annotations)?;
-    set_endpoints(&web, PORT, &[&local_pod, &remote_pod], true)?;
+    set_ready_endpoints(&web, PORT, &[&local_pod, &remote_pod])?;
 
     // n2 owns the addresses, n1 can take them over, and n3 forwards.
     let owner = fixture.vipcast(cluster, 2)?;

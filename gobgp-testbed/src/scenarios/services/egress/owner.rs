@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{annotate, expect_internal_traffic_untranslated, node_addresses, wait_clean, wait_flow};
 use crate::cluster::Cluster;
 use crate::parts::egress::{AnnounceMode, EGRESS, EgressFixture, server, wait_sources};
-use crate::parts::pods::{Pod, set_endpoints};
+use crate::parts::pods::{Pod, set_not_ready_endpoints, set_ready_endpoints};
 use crate::parts::service::Service;
 use crate::parts::source_server::{self, Flow, PORT};
 use crate::scenarios::TIMEOUT;
@@ -38,7 +38,7 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
 
     // Without the annotation, the pods leave with their node's addresses.
     let web = fixture.service(cluster, &[("vipcast.io/preferred-nodes", "n1")])?;
-    set_endpoints(&web, PORT, &[&first_pod, &second_pod], true)?;
+    set_ready_endpoints(&web, PORT, &[&first_pod, &second_pod])?;
     let [vip4, vip6] = fixture.vips;
     web.wait_status(&[&vip4.to_string(), &vip6.to_string()], TIMEOUT)?;
     wait_sources(&first_pod, node_addresses(2))?;
@@ -46,7 +46,7 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     wait_flows(&flows, node_addresses(2))?;
 
     // The address moves to the pods although they are not ready, and their open flows change their source.
-    set_endpoints(&web, PORT, &[&first_pod, &second_pod], false)?;
+    set_not_ready_endpoints(&web, PORT, &[&first_pod, &second_pod])?;
     annotate(&web, &json!({EGRESS: "true"}))?;
     wait_sources(&first_pod, fixture.vips)?;
     wait_sources(&second_pod, fixture.vips)?;
@@ -64,9 +64,9 @@ pub(in crate::scenarios::services) fn on_the_owner(cluster: &mut Cluster) -> Res
     wait_flows(&flows, fixture.vips)?;
 
     // A pod that leaves the Service loses its address, and the address follows the remaining pod to n3.
-    set_endpoints(&web, PORT, &[&second_pod], true)?;
+    set_ready_endpoints(&web, PORT, &[&second_pod])?;
     wait_flows(&flows, node_addresses(2))?;
-    set_endpoints(&web, PORT, &[&remote_pod], true)?;
+    set_ready_endpoints(&web, PORT, &[&remote_pod])?;
     wait_sources(&remote_pod, fixture.vips)?;
     wait_sources(&second_pod, node_addresses(2))?;
 
