@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::process::Process;
-use crate::wait;
+use crate::{clock, wait};
 
 pub use fields::field;
 
@@ -19,6 +19,14 @@ pub use fields::field;
 #[must_use]
 pub const fn event(name: &'static str) -> Pattern {
     Pattern { name, conditions: Vec::new() }
+}
+
+/// Parses the timestamp of a log line in text format.
+///
+/// # Errors
+/// If the line does not start with a timestamp.
+pub fn log_time(line: &str) -> Result<Duration> {
+    clock::from_text(line.split_whitespace().next().unwrap_or_default())
 }
 
 /// An event name and further conditions that a log line must meet.

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::median_and_worst;
 use crate::clock;
-use crate::events::event;
+use crate::events::{event, log_time};
 use crate::lab::{Cut, Net};
 use crate::parts::bfd::Bfd;
 use crate::parts::router::RouterKind;
 use crate::process::Process;
-use crate::scenarios::bfd::{BfdPeering, FAST, NODE, log_time};
+use crate::scenarios::bfd::{BfdPeering, FAST, NODE};
 use crate::site::Site;
 
 pub use false_positives::soak;

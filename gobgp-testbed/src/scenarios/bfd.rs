@@ -21,7 +21,6 @@ use crate::process::Process;
 use crate::site::{PREFIX, Site};
 
 pub(super) use coupling::{admin_down, strict};
-pub(crate) use path::log_time;
 pub(super) use path::{bounces, cut, spoofed};
 pub(super) use timers::{multihop, negotiated};
 pub(super) use wire::{never_up, pace};

@@ -6,10 +6,10 @@ use anyhow::{Result, ensure};
 
 use super::TIMEOUT;
 use super::expect::{LO, VIP_ADDRESS};
-use super::offset::{Offset, Tolerance, log_time};
+use super::offset::{Offset, Tolerance};
 use super::pair::Pair;
 use crate::cluster::Cluster;
-use crate::events::{Pattern, event, field};
+use crate::events::{Pattern, event, field, log_time};
 use crate::lab::{Cut, Net};
 use crate::outcome::timing;
 use crate::parts::router::RouterKind;

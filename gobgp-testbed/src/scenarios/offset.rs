@@ -5,13 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::clock;
-
-/// Parses the timestamp of a vipcast log line.
-pub(super) fn log_time(line: &str) -> Result<Duration> {
-    clock::from_text(line.split_whitespace().next().unwrap_or_default())
-}
-
 /// How far an event may lie from the deadline.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tolerance {

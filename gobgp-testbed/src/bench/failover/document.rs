@@ -140,8 +140,8 @@ pub(super) fn write(description: &str, samples: &[Sample], predicted: &[Predicti
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::tests::sample;
     use super::*;
+    use crate::bench::failover::samples::tests::sample;
 
     #[test]
     fn table_shows_median_worst_and_prediction() {

@@ -135,8 +135,8 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::tests::sample;
     use super::*;
+    use crate::bench::failover::samples::tests::sample;
 
     #[test]
     fn sample_position_follows_duration() {

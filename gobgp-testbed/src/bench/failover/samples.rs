@@ -102,7 +102,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A sample for vipcast behind BIRD.
-    pub(in super::super) fn sample(case: Case, run: u32, outage: Option<u64>) -> Sample {
+    pub(in crate::bench::failover) fn sample(case: Case, run: u32, outage: Option<u64>) -> Sample {
         Sample {
             program: "vipcast".to_owned(),
             case,

@@ -194,16 +194,17 @@ fn unassign(state: &mut Value, id: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parts::metal;
 
     fn request(state: &mut Value, method: &str, path: &str, body: Value) -> Response {
-        let token = super::super::TOKEN.to_owned();
+        let token = metal::TOKEN.to_owned();
         handle(state, &Request { method: method.to_owned(), path: path.to_owned(), token, body }).unwrap()
     }
 
     #[test]
     fn an_address_is_assigned_once_and_each_assignment_has_its_own_id() {
-        let mut state = super::super::state(0, &[("147.75.1.1", 32)]);
-        let path = |node| format!("/devices/{}/ips", super::super::device(node));
+        let mut state = metal::state(0, &[("147.75.1.1", 32)]);
+        let path = |node| format!("/devices/{}/ips", metal::device(node));
         let body = json!({"address": "147.75.1.1"});
         let Response { status, body: first } = request(&mut state, "POST", &path(1), body.clone());
         assert_eq!(status, 201);
@@ -220,8 +221,8 @@ mod tests {
 
     #[test]
     fn lists_are_paginated() {
-        let mut state = super::super::state(60, &[]);
-        let path = format!("/projects/{}/devices?per_page=250&page=3", super::super::PROJECT);
+        let mut state = metal::state(60, &[]);
+        let path = format!("/projects/{}/devices?per_page=250&page=3", metal::PROJECT);
         let third = request(&mut state, "GET", &path, Value::Null).body;
         assert_eq!(third.get("devices").and_then(Value::as_array).unwrap().len(), 13);
         let meta = json!({"current_page": 3, "last_page": 3, "total": 63, "next": null});

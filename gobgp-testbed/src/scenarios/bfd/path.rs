@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::{BfdPeering, FAST, NODE, SINGLE_HOP_PORT, SINGLE_HOP_TTL, send_down};
-use crate::events::event;
+use crate::events::{event, log_time};
 use crate::lab::{Cut, Net};
 use crate::parts::capture::{Capture, EventKind};
 use crate::parts::router::RouterKind;
@@ -70,12 +70,6 @@ fn partition_and_heal(site: &mut Site, peerings: &[BfdPeering], cut: Cut, cause:
         print_timing(&format!("{}: link recovery to route", peering.router.kind()), clock::since(healed_at));
     }
     Ok(())
-}
-
-/// Parses the timestamp of a log line.
-pub(crate) fn log_time(line: &str) -> Result<Duration> {
-    let timestamp = line.split_whitespace().next().unwrap_or_default();
-    clock::from_text(timestamp)
 }
 
 /// The router is killed and restarted repeatedly. Each failure is detected once, and no resources leak.
