@@ -38,7 +38,7 @@ impl Reporting {
 
     /// Whether this node records the Events of Services that all nodes announce.
     pub(super) fn records_shared_events(&self) -> bool {
-        let is_early = self.placements.get().turn.is_none_or(|position| position < EVENT_RECORDERS);
+        let is_early = self.placements.get().write_position.is_none_or(|position| position < EVENT_RECORDERS);
         is_early || self.has_written.load(Ordering::Relaxed)
     }
 }
