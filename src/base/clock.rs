@@ -17,9 +17,9 @@ use crate::base::time::Instant;
 /// Returns the current time.
 #[must_use]
 pub fn now() -> Instant {
-    let t = clock_gettime(ClockId::Boottime);
-    let secs = u64::try_from(t.tv_sec).unwrap_or(0);
-    let nanos = u32::try_from(t.tv_nsec).unwrap_or(0);
+    let time = clock_gettime(ClockId::Boottime);
+    let secs = u64::try_from(time.tv_sec).unwrap_or(0);
+    let nanos = u32::try_from(time.tv_nsec).unwrap_or(0);
     Instant::from_boot(Duration::new(secs, nanos))
 }
 

@@ -19,31 +19,33 @@ pub(crate) enum Agreement {
 pub(crate) struct CombinedStatus {
     agreement: Agreement,
     /// The state of each backend at the last update.
-    parts: Vec<BackendStatus>,
+    backends: Vec<BackendStatus>,
+    /// The result of the last update.
     combined: BackendStatus,
 }
 
 impl CombinedStatus {
     pub(crate) fn new(agreement: Agreement) -> Self {
-        Self { agreement, parts: Vec::new(), combined: BackendStatus::default() }
+        Self { agreement, backends: Vec::new(), combined: BackendStatus::default() }
     }
 
     /// Combines the current states of the enabled backends. Returns `None` if there are none.
-    pub(crate) fn update(&mut self, parts: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
-        let mut parts: Vec<BackendStatus> = parts.into_iter().collect();
+    pub(crate) fn update(&mut self, backends: impl IntoIterator<Item = BackendStatus>) -> Option<BackendStatus> {
+        let mut backends: Vec<BackendStatus> = backends.into_iter().collect();
         // Earlier states are matched by position, which is lost when a backend is enabled or disabled.
-        if parts.len() != self.parts.len() {
-            self.parts = vec![BackendStatus::default(); parts.len()];
+        if backends.len() != self.backends.len() {
+            self.backends = vec![BackendStatus::default(); backends.len()];
             self.combined = BackendStatus::default();
         }
         // A single backend needs no combining.
-        if parts.len() < 2 {
-            return parts.pop();
+        if backends.len() < 2 {
+            return backends.pop();
         }
 
-        let pairs = parts.iter().zip(&self.parts);
-        let changed: BTreeSet<Vip> = pairs.flat_map(|(part, earlier)| part.changed_vips(earlier)).copied().collect();
-        self.parts = parts;
+        let pairs = backends.iter().zip(&self.backends);
+        let changed: BTreeSet<Vip> =
+            pairs.flat_map(|(backend, earlier)| backend.changed_vips(earlier)).copied().collect();
+        self.backends = backends;
         for vip in changed {
             self.combine(vip);
         }
@@ -52,36 +54,38 @@ impl CombinedStatus {
 
     /// Computes the combined state of one VIP.
     fn combine(&mut self, vip: Vip) {
-        let parts = &self.parts;
+        let backends = &self.backends;
         let combined = &mut self.combined;
 
         // Under `All`, a VIP is advertised only if every backend reports it in the same term.
-        let first_term = parts.iter().find_map(|part| part.advertised.get(&vip));
+        let first_term = backends.iter().find_map(|backend| backend.advertised.get(&vip));
         let term = match self.agreement {
-            Agreement::All if parts.iter().any(|part| part.advertised.get(&vip) != first_term) => None,
+            Agreement::All if backends.iter().any(|backend| backend.advertised.get(&vip) != first_term) => None,
             Agreement::All | Agreement::Any => first_term,
         };
         let is_contested = match self.agreement {
-            Agreement::All => parts.iter().all(|part| part.contested.contains(&vip)),
-            Agreement::Any => parts.iter().any(|part| part.contested.contains(&vip)),
+            Agreement::All => backends.iter().all(|backend| backend.contested.contains(&vip)),
+            Agreement::Any => backends.iter().any(|backend| backend.contested.contains(&vip)),
         };
         combined.advertised.put(vip, term.copied());
         combined.contested.put(vip, is_contested);
 
         // One backend that may still attract traffic is enough to keep the VIP bound.
-        let is_outstanding = parts.iter().any(|part| part.outstanding.contains(&vip));
+        let is_outstanding = backends.iter().any(|backend| backend.outstanding.contains(&vip));
         combined.outstanding.put(vip, is_outstanding);
 
-        let recipients = parts.iter().filter_map(|part| part.recipients.get(&vip));
+        let recipients = backends.iter().filter_map(|backend| backend.recipients.get(&vip));
         let recipients: Vec<_> = recipients.map(Vec::as_slice).collect();
-        combined.recipients.put(vip, (!recipients.is_empty()).then(|| recipients.concat()));
+        let all_recipients = if recipients.is_empty() { None } else { Some(recipients.concat()) };
+        combined.recipients.put(vip, all_recipients);
 
-        let last_error = parts.iter().rev().find_map(|part| part.lan_errors.get(&vip));
+        let last_error = backends.iter().rev().find_map(|backend| backend.lan_errors.get(&vip));
         combined.lan_errors.put(vip, last_error.cloned());
 
-        let warnings = parts.iter().filter_map(|part| part.warnings.get(&vip));
+        let warnings = backends.iter().filter_map(|backend| backend.warnings.get(&vip));
         let warnings: Vec<_> = warnings.map(String::as_str).collect();
-        combined.warnings.put(vip, (!warnings.is_empty()).then(|| warnings.join("; ")));
+        let all_warnings = if warnings.is_empty() { None } else { Some(warnings.join("; ")) };
+        combined.warnings.put(vip, all_warnings);
     }
 }
 
@@ -126,25 +130,25 @@ mod tests {
         fn updates_agree_with_a_fresh_combination(
             edits in prop::collection::vec((0..3_usize, 0..7, 0..3_u8, prop::option::of(0..2_u64)), 1..100),
         ) {
-            let mut parts = vec![BackendStatus::default(); 3];
+            let mut backends = vec![BackendStatus::default(); 3];
             let mut count = 2;
             let mut combined = [Agreement::All, Agreement::Any].map(CombinedStatus::new);
             for (position, field, last, value) in edits {
-                let part = &mut parts[position];
+                let backend = &mut backends[position];
                 let text = value.map(|value| value.to_string());
                 let since = Instant::from_boot(std::time::Duration::ZERO);
                 match field {
-                    0 => _ = part.outstanding.put(vip(last), value.is_some()),
-                    1 => _ = part.advertised.put(vip(last), value),
-                    2 => _ = part.contested.put(vip(last), value.is_some()),
-                    3 => _ = part.recipients.put(vip(last), text.map(|name| vec![Recipient { name, since }])),
-                    4 => _ = part.lan_errors.put(vip(last), text),
-                    5 => _ = part.warnings.put(vip(last), text),
+                    0 => _ = backend.outstanding.put(vip(last), value.is_some()),
+                    1 => _ = backend.advertised.put(vip(last), value),
+                    2 => _ = backend.contested.put(vip(last), value.is_some()),
+                    3 => _ = backend.recipients.put(vip(last), text.map(|name| vec![Recipient { name, since }])),
+                    4 => _ = backend.lan_errors.put(vip(last), text),
+                    5 => _ = backend.warnings.put(vip(last), text),
                     _ => count = position + 1,
                 }
                 for combined in &mut combined {
-                    let fresh = CombinedStatus::new(combined.agreement).update(parts[..count].to_vec());
-                    prop_assert_eq!(combined.update(parts[..count].to_vec()), fresh);
+                    let fresh = CombinedStatus::new(combined.agreement).update(backends[..count].to_vec());
+                    prop_assert_eq!(combined.update(backends[..count].to_vec()), fresh);
                 }
             }
         }

@@ -7,7 +7,7 @@ use super::Instant;
 /// The minimum interval between log messages about one failure.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The last logged reason and its time.
+/// Keeps a failure that repeats from flooding the log. It holds the time and the reason of the last message.
 #[derive(Clone, Debug, Default)]
 pub struct LogThrottle(Option<(Instant, String)>);
 

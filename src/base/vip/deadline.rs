@@ -38,7 +38,8 @@ impl Deadlines {
         self.0.put(key, until)
     }
 
-    /// The time of a deadline. One whose grant is gone has passed.
+    /// The time of a deadline. If its grant is gone, the result is the boot time, so that callers see it as expired
+    /// without a special case.
     pub(crate) fn resolve(&self, deadline: &Deadline) -> Until {
         const PASSED: Until = Until::At(Instant::from_boot(Duration::ZERO));
 

@@ -107,12 +107,13 @@ impl DesiredVip {
     }
 }
 
-/// The VIPs of the selected owners to bind and advertise at `now`, and when that next changes. Visits every claim.
+/// The VIPs to bind and advertise at `now`, and when that next changes. Only claims whose source passes `is_selected`
+/// count. Visits every claim.
 pub(crate) fn desired_of(facts: &Facts, is_selected: fn(&Owner) -> bool, now: Instant) -> (VipSet, Option<Instant>) {
     let mut vips = VipSet::new();
     for claim in facts.claims().filter(|claim| is_selected(&claim.owner)) {
         let competing = facts.claims_of(claim.vip).filter(|other| is_selected(&other.owner));
-        vips.put(claim.vip, strongest(facts, competing, now));
+        vips.put(claim.vip, apply_strongest_grant(facts, competing, now));
     }
     (vips, facts.next_end(now))
 }
@@ -120,7 +121,7 @@ pub(crate) fn desired_of(facts: &Facts, is_selected: fn(&Owner) -> bool, now: In
 impl Facts {
     /// What to do with one VIP at `now`, apart from the routes of [`Self::routed`].
     pub(crate) fn desired(&self, vip: Vip, now: Instant) -> Option<DesiredVip> {
-        strongest(self, self.claims_of(vip), now)
+        apply_strongest_grant(self, self.claims_of(vip), now)
     }
 
     /// The [`Via::Routes`] claims of one address that this node advertises. Their routes carry no deadline, so only a
@@ -131,18 +132,23 @@ impl Facts {
     }
 }
 
-/// Of several claims for one address, an advertisement beats a binding, and then the one that expires later wins.
-fn strongest<'a>(facts: &Facts, claims: impl Iterator<Item = &'a Claim>, now: Instant) -> Option<DesiredVip> {
-    let mut best: Option<(&Claim, Grant)> = None;
+/// What the strongest active grant among the claims for one address allows. An advertisement beats a binding, and then
+/// the grant that expires later wins.
+fn apply_strongest_grant<'a>(
+    facts: &Facts,
+    claims: impl Iterator<Item = &'a Claim>,
+    now: Instant,
+) -> Option<DesiredVip> {
+    let mut strongest: Option<(&Claim, Grant)> = None;
     for claim in claims.filter(|claim| !claim.via.is_routes()) {
         let grant = facts.grant(&claim.nodes);
-        let is_stronger = best.is_none_or(|(_, best_grant)| strength(best_grant) < strength(grant));
+        let is_stronger = strongest.is_none_or(|(_, strongest_grant)| strength(strongest_grant) < strength(grant));
         if grant.is_active(now) && is_stronger {
-            best = Some((claim, grant));
+            strongest = Some((claim, grant));
         }
     }
 
-    let (claim, grant) = best?;
+    let (claim, grant) = strongest?;
     apply_grant(claim, grant)
 }
 

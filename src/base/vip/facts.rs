@@ -56,11 +56,14 @@ pub(crate) fn by_address(claims: impl IntoIterator<Item = Claim>) -> Map<Vip, Ar
 /// The inputs that determine which VIPs are bound and advertised. A copy is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
+    /// The claims from the configuration.
     pub(crate) control_plane: ControlPlaneClaims,
+    /// The claims from the Service controller.
     pub(crate) services: ServiceClaims,
-    /// This node's grant in each election, and by its health. A missing entry is unknown. No key is [`Nodes::Placed`].
+    /// This node's grant from each election, and those that follow from its health. A missing entry means
+    /// [`Grant::UNKNOWN`]. No key is [`Nodes::Placed`], because those grants are in `roles`.
     pub(crate) grants: Map<Nodes, Grant>,
-    /// The grants for placed addresses. A missing entry is unknown.
+    /// The grants for the addresses that placement assigns. A missing entry means [`Grant::UNKNOWN`].
     pub(crate) roles: Map<Role, RoleGrant>,
     /// Whether claims are still loading. Until they are complete, addresses from a previous run stay bound.
     pub(crate) is_incomplete: bool,
@@ -100,12 +103,13 @@ impl Facts {
         }
     }
 
-    /// Every known grant, whether or not the process is shutting down. That of a role has the term 0.
+    /// Every known grant, whether or not the process is shutting down. A role covers addresses with different terms, so
+    /// its grant has the placeholder term 0 here.
     pub(crate) fn all_grants(&self) -> impl Iterator<Item = (GrantKey, Grant)> {
-        let elected = self.grants.iter().map(|(nodes, grant)| (nodes.grant_key(), *grant));
+        let unplaced = self.grants.iter().map(|(nodes, grant)| (nodes.grant_key(), *grant));
         let placed =
             self.roles.iter().map(|(role, grant)| (GrantKey::Role(*role), grant.of(&Assignment::passive(*role))));
-        elected.chain(placed)
+        unplaced.chain(placed)
     }
 
     /// The expiry of each grant that allows advertising.

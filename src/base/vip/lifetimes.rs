@@ -41,22 +41,26 @@ impl Lifetimes {
 
     /// The addresses whose lifetime can be extended. Those of a few other leases are renewed with them: the kernel
     /// checks lifetimes at most once a second, so an address that expires just after another is removed late.
-    /// `wanted` holds the deadline of each address.
-    pub(crate) fn due(&self, wanted: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
-        let due = self.extendable(wanted, now, MIN_EXTENSION);
-        if due.is_empty() {
-            return due;
+    /// `deadlines` holds the deadline of each address.
+    pub(crate) fn due(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Vec<Vip> {
+        let worth_extending = self.extendable(deadlines, now, MIN_EXTENSION);
+        if worth_extending.is_empty() {
+            return worth_extending;
         }
 
-        // Each lease has its own expiry time.
-        let leases: BTreeSet<Until> = wanted.values().copied().collect();
-        if leases.len() > MAX_ALIGNED_LEASES { due } else { self.extendable(wanted, now, EXPIRY_TOLERANCE) }
+        // Addresses under one lease share a deadline, so the distinct deadlines count the leases.
+        let leases: BTreeSet<Until> = deadlines.values().copied().collect();
+        if leases.len() > MAX_ALIGNED_LEASES {
+            worth_extending
+        } else {
+            self.extendable(deadlines, now, EXPIRY_TOLERANCE)
+        }
     }
 
     /// The addresses whose lifetime would grow by more than `min_gain` if it were set now.
-    fn extendable(&self, wanted: &BTreeMap<Vip, Until>, now: Instant, min_gain: Duration) -> Vec<Vip> {
+    fn extendable(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant, min_gain: Duration) -> Vec<Vip> {
         let mut vips = Vec::new();
-        for (vip, until) in wanted {
+        for (vip, until) in deadlines {
             let Some(expiry) = self.0.get(vip) else { continue };
             let Some(seconds) = lifetime(*until, now) else { continue };
             if now + SECOND * seconds > *expiry + min_gain {
@@ -68,8 +72,8 @@ impl Lifetimes {
 
     /// When a final extension is due if the lease is not renewed. Lifetimes are whole seconds and may end up to one
     /// early.
-    pub(crate) fn next(&self, wanted: &BTreeMap<Vip, Until>, now: Instant) -> Option<Instant> {
-        let extensions = wanted.iter().filter_map(|(vip, until)| self.final_extension(vip, *until));
+    pub(crate) fn next(&self, deadlines: &BTreeMap<Vip, Until>, now: Instant) -> Option<Instant> {
+        let extensions = deadlines.iter().filter_map(|(vip, until)| self.final_extension(vip, *until));
         extensions.filter(|at| *at > now).min()
     }
 

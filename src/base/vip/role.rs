@@ -34,7 +34,7 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Assignment {
     pub(crate) role: Role,
-    /// The term in which this node serves the address, or 0.
+    /// The term in which this node serves the address. It is 0 in a [passive](Self::passive) assignment.
     pub(crate) term: u64,
     /// The number of AS path prepends that makes this term's route beat earlier ones, where MED is not compared.
     pub(crate) prepend: u8,
@@ -52,7 +52,7 @@ impl Assignment {
 /// What this node may do with all addresses of one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RoleGrant {
-    /// Advertise each address in the term of its assignment.
+    /// Advertise each address as its owner, in the term of its assignment, until the grant expires.
     Own { until: Instant, tenure: Tenure, rank: Rank },
     /// The same grant for every address.
     Uniform(Grant),
@@ -61,12 +61,13 @@ pub(crate) enum RoleGrant {
 /// How an owner's routes compare with those of other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rank {
-    /// They beat the routes of earlier terms.
+    /// The routes beat those of earlier terms.
     Term,
-    /// No Lease protects them, so they lose to any successor's.
+    /// No Lease protects the routes, so they must lose to any successor's. They have this number of AS path prepends.
     Worst { prepend: u8 },
-    /// As `Worst`, but not for an address whose failed predecessor may still have a route at `at`. That route would
-    /// beat the worst preference. The term's own preference beats it, and still loses to that of any later term.
+    /// Like `Worst`, except for an address whose failed predecessor may still have a route at the time `at`. That stale
+    /// route would beat the worst preference. Such an address gets the preference of its term, which beats the stale
+    /// route and still loses to any later term.
     WorstUnlessStale { prepend: u8, at: Instant },
 }
 
@@ -88,10 +89,12 @@ impl RoleGrant {
 impl Rank {
     /// The path attributes for one address.
     fn preference(self, assignment: &Assignment) -> Preference {
-        let own = Preference::of_term(assignment.term, assignment.prepend);
+        let term_preference = Preference::of_term(assignment.term, assignment.prepend);
         match self {
-            Self::Term => own,
-            Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => own,
+            Self::Term => term_preference,
+            Self::WorstUnlessStale { at, .. } if assignment.stale_until.is_some_and(|until| at < until) => {
+                term_preference
+            }
             Self::Worst { prepend } | Self::WorstUnlessStale { prepend, .. } => Preference::worst(prepend),
         }
     }

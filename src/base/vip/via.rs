@@ -71,6 +71,7 @@ impl Route {
             let attributes = merged.get_or_insert_default();
             attributes.communities = attributes.communities.union(&route.communities);
             attributes.local_pref = attributes.local_pref.max(route.local_pref);
+            // `Option::min` would prefer `None` to any number.
             attributes.prepend = attributes.prepend.into_iter().chain(route.prepend).min();
         }
         merged
