@@ -49,7 +49,9 @@ pub(crate) enum Next<S> {
 /// Why one copy of a request did not succeed.
 #[derive(Debug)]
 pub(crate) struct AttemptError {
+    /// The failure of this copy.
     pub(crate) error: CallError,
+    /// How long the server has asked the client to wait before its next request.
     pub(crate) retry_after: Option<Duration>,
 }
 
@@ -82,12 +84,12 @@ where
 {
     let mut deadline = pin!(tokio::time::sleep(timeout));
     let mut in_flight = FuturesUnordered::new();
-    let mut due = Some(first);
-    let mut copies = 0_usize;
+    let mut next_server = Some(first);
+    let mut copies_sent = 0_usize;
     loop {
-        if let Some(server) = due.take() {
+        if let Some(server) = next_server.take() {
             in_flight.push(spawn_attempt(server.clone(), request(server)));
-            copies += 1;
+            copies_sent += 1;
         }
 
         let (server, result) = tokio::select! {
@@ -95,7 +97,7 @@ where
             Some(attempt) = in_flight.next() => attempt,
             () = &mut deadline => return None,
             server = poll_fn(|cx| policy.poll_next_server(cx)) => {
-                due = Some(server);
+                next_server = Some(server);
                 continue;
             }
         };
@@ -109,7 +111,7 @@ where
 
         let error = match error {
             // The write may have conflicted with its own copy, so its outcome is unknown.
-            CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists) if copies > 1 => {
+            CallError::Answer(Rejection::Conflict | Rejection::AlreadyExists) if copies_sent > 1 => {
                 CallError::Answer(Rejection::Doubled)
             }
             // Any other server would reject the request too.
@@ -117,7 +119,7 @@ where
             CallError::Failed(_) | CallError::Denied(_) => {
                 match policy.on_failure(&server, &error, !in_flight.is_empty()) {
                     Next::Send(next) => {
-                        due = Some(next);
+                        next_server = Some(next);
                         continue;
                     }
                     Next::Wait => continue,

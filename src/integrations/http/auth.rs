@@ -16,6 +16,7 @@ use super::tls::Identity;
 pub(crate) struct Secrets {
     /// `Authorization` and `Impersonate-*`.
     pub(crate) headers: HeaderMap,
+    /// The client certificate, which is presented in the TLS handshake.
     pub(crate) identity: Option<Identity>,
 }
 

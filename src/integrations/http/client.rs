@@ -37,6 +37,7 @@ pub(crate) struct ClientOptions {
     /// Other names for which the server's certificate may be issued.
     pub(crate) aliases: Vec<ServerName<'static>>,
     pub(crate) proxy: Option<BaseUrl>,
+    /// Supplies the credentials of each request. `None` sends anonymous requests.
     pub(crate) auth: Option<Arc<dyn Authenticator>>,
     /// Whether connections use TCP [keepalive](super::keepalive).
     pub(crate) has_keepalive: bool,
@@ -114,21 +115,26 @@ impl Client {
     }
 }
 
+/// The state that all clones of a [`Client`] share.
 struct Transport {
+    /// The server's URL without a trailing slash. The path of each request is appended to it.
     base: String,
     connector: Connector,
+    /// The TLS settings without a client certificate, which each [`Pool`] adds.
     tls: ClientConfig,
     server_name: Option<ServerName<'static>>,
     auth: Option<Arc<dyn Authenticator>>,
+    /// `None` until the first request.
     pool: Mutex<Option<Pool>>,
 }
 
-type Connections = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
+/// hyper's client, which keeps idle connections for reuse.
+type HyperClient = legacy::Client<HttpsConnector<Connector>, Full<Bytes>>;
 
 /// The open connections, and the client certificate that they presented.
 struct Pool {
     identity: Option<Identity>,
-    connections: Connections,
+    connections: HyperClient,
 }
 
 impl Transport {
@@ -139,11 +145,12 @@ impl Transport {
         secrets: &Secrets,
     ) -> Result<http::Response<Incoming>, BoxError> {
         head.headers.extend(secrets.headers.clone());
-        let connections = self.connections(secrets.identity.as_ref()).await;
+        let connections = self.connections_for(secrets.identity.as_ref()).await;
         Ok(connections.request(Request::from_parts(head, Full::new(body))).await?)
     }
 
-    async fn connections(&self, identity: Option<&Identity>) -> Connections {
+    /// Returns the client whose connections present `identity`.
+    async fn connections_for(&self, identity: Option<&Identity>) -> HyperClient {
         let mut pool = self.pool.lock().await;
         // A certificate is presented only in the handshake, so a renewed one needs new connections.
         pool.take_if(|pool| pool.identity.as_ref() != identity);

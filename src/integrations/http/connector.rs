@@ -41,6 +41,7 @@ pub(super) struct ResolvesToVip {
     vip: IpAddr,
 }
 
+/// The service through which hyper opens a connection to a server. The caller adds TLS for that server.
 #[derive(Clone)]
 pub(super) struct Connector {
     vips: Vips,
@@ -48,9 +49,11 @@ pub(super) struct Connector {
     has_keepalive: bool,
 }
 
+/// An HTTP, HTTPS or SOCKS5 proxy.
 #[derive(Clone)]
 struct Proxy {
     url: BaseUrl,
+    /// The TLS settings for the connection to the proxy itself.
     tls: Arc<ClientConfig>,
 }
 
@@ -110,12 +113,13 @@ impl Service<Uri> for Connector {
 }
 
 async fn resolve(name: Name, vips: Vips) -> io::Result<std::vec::IntoIter<SocketAddr>> {
-    let found = dns::socket_addrs(name.as_str(), 0).await?;
-    without_vips(&vips.get(), name.as_str(), found).map(Vec::into_iter)
+    let addresses = dns::socket_addrs(name.as_str(), 0).await?;
+    without_vips(&vips.get(), name.as_str(), addresses).map(Vec::into_iter)
 }
 
-fn without_vips(vips: &[IpAddr], name: &str, found: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
-    let (excluded, usable): (Vec<_>, Vec<_>) = found.into_iter().partition(|address| vips.contains(&address.ip()));
+/// Removes the VIPs from the addresses of `name`. Fails if that leaves none.
+fn without_vips(vips: &[IpAddr], name: &str, addresses: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
+    let (excluded, usable): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| vips.contains(&address.ip()));
     if usable.is_empty()
         && let Some(vip) = excluded.first()
     {

@@ -67,6 +67,7 @@ pub struct JsonResponse {
 #[derive(Clone)]
 pub struct JsonClient {
     client: Client,
+    /// The name of the header that carries `token`.
     header: HeaderName,
     token: HeaderValue,
 }
@@ -91,8 +92,8 @@ impl JsonClient {
     ) -> Result<Self, JsonError> {
         let url = BaseUrl::server(base, "https").map_err(JsonError::failed)?;
         let token = auth::sensitive_header("the token", token.expose_secret()).map_err(JsonError::failed)?;
-        let building = tokio::task::spawn_blocking(move || build_client(url, ca));
-        let client = building.await.map_err(JsonError::failed)??;
+        let task = tokio::task::spawn_blocking(move || build_client(url, ca));
+        let client = task.await.map_err(JsonError::failed)??;
         Ok(Self { client, header: HeaderName::from_static(header), token })
     }
 
@@ -126,7 +127,7 @@ impl JsonClient {
     }
 }
 
-/// Blocks if it reads the file `ca`.
+/// Builds a client that trusts the Mozilla CAs and those in the file `ca`. Blocks if it reads that file.
 fn build_client(url: BaseUrl, ca: Option<PathBuf>) -> Result<Client, JsonError> {
     let mut cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.to_vec();
     if let Some(path) = ca {

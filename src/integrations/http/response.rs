@@ -1,4 +1,4 @@
-//! Reads responses.
+//! Reads the body of a response up to a size limit, and parses its `Retry-After` header.
 
 use std::time::Duration;
 
@@ -56,13 +56,13 @@ pub(crate) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     }
 
     // A date counts from the server's `Date`, so that clock skew does not matter.
-    let retry_at = date(headers, &RETRY_AFTER)?;
-    let now = date(headers, &DATE).unwrap_or_else(clock::wall);
+    let retry_at = parse_date(headers, &RETRY_AFTER)?;
+    let now = parse_date(headers, &DATE).unwrap_or_else(clock::wall);
     Some(retry_at.saturating_sub(now))
 }
 
 /// The date in a header, as the time since the Unix epoch.
-fn date(headers: &HeaderMap, name: &HeaderName) -> Option<Duration> {
+fn parse_date(headers: &HeaderMap, name: &HeaderName) -> Option<Duration> {
     let timestamp = DateTimeParser::new().parse_timestamp(headers.get(name)?.as_bytes()).ok()?;
     timestamp.as_second().try_into().ok().map(Duration::from_secs)
 }

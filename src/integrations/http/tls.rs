@@ -82,11 +82,12 @@ pub(super) fn read_cas(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsE
 /// Parses a CA bundle and skips unusable entries.
 pub(crate) fn parse_cas(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let is_usable = |ca: &CertificateDer<'_>| RootCertStore::empty().add(ca.clone()).is_ok();
-    let cas: Vec<_> = certificates(pem).into_iter().filter(is_usable).collect();
+    let cas: Vec<_> = parse_certificates(pem).into_iter().filter(is_usable).collect();
     if cas.is_empty() { Err(PemError::NoCa) } else { Ok(cas) }
 }
 
-fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+/// Returns the certificates in PEM text, and skips all other blocks.
+fn parse_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     // Each block is parsed separately, so that a damaged one does not hide the rest.
     let text = String::from_utf8_lossy(pem);
     let blocks = text.split("-----BEGIN ").skip(1).map(|block| format!("-----BEGIN {block}"));
@@ -116,16 +117,17 @@ impl Identity {
         })
     }
 
+    /// Parses a certificate chain and a private key, and checks that they belong together.
     pub(crate) fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, PemError> {
-        let chain = certificates(certificate);
+        let chain = parse_certificates(certificate);
         let leaf = chain.first().ok_or(PemError::InvalidCertificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| PemError::InvalidKey)?;
         let key = PROVIDER.key_provider.load_private_key(key).map_err(|_| PemError::UnsupportedKey)?;
 
         // The equivalent check in rustls rejects X.509 v1 certificates.
         if let Ok(leaf) = Certificate::from_der(leaf)
-            && let Ok(certified) = leaf.tbs_certificate().subject_public_key_info().to_der()
-            && key.public_key().is_some_and(|own| certified != own.as_ref())
+            && let Ok(certificate_key) = leaf.tbs_certificate().subject_public_key_info().to_der()
+            && key.public_key().is_some_and(|public_key| certificate_key != public_key.as_ref())
         {
             return Err(PemError::KeyMismatch);
         }
@@ -163,6 +165,7 @@ pub(super) fn anonymous_config(trust: &Trust, aliases: Vec<ServerName<'static>>)
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
+/// Makes `config` present the client certificate, if there is one.
 pub(super) fn with_identity(mut config: ClientConfig, identity: Option<&Identity>) -> ClientConfig {
     if let Some(Identity(key)) = identity {
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::clone(key)));

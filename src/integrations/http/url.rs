@@ -34,16 +34,17 @@ impl BaseUrl {
     pub(crate) fn server(text: &str, default_scheme: &str) -> Result<Self, UrlError> {
         Self::parse(text, default_scheme)
             .filter(|url| matches!(url.scheme(), "http" | "https"))
-            .ok_or_else(|| UrlError::Server(redacted(text)))
+            .ok_or_else(|| UrlError::Server(redact_login(text)))
     }
 
     /// Parses a proxy URL.
     pub(crate) fn proxy(text: &str) -> Result<Self, UrlError> {
         Self::parse(text, "http")
             .filter(|url| matches!(url.scheme(), "http" | "https" | "socks5"))
-            .ok_or_else(|| UrlError::Proxy(redacted(text)))
+            .ok_or_else(|| UrlError::Proxy(redact_login(text)))
     }
 
+    /// Validates the host and port, and moves the credentials out of the URL. Accepts any scheme.
     fn parse(text: &str, default_scheme: &str) -> Option<Self> {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or((default_scheme, text.trim()));
         let scheme = scheme.to_ascii_lowercase();
@@ -64,7 +65,7 @@ impl BaseUrl {
         };
 
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
-        let login = (!login.is_empty()).then(|| (decode(user), decode(password).into()));
+        let login = if login.is_empty() { None } else { Some((percent_decode(user), percent_decode(password).into())) };
         let uri = format!("{scheme}://{host}{port}{}", uri.path()).parse().ok()?;
         Some(Self { uri, login })
     }
@@ -112,11 +113,11 @@ fn starts_with_ipv6(literal: &str) -> bool {
     address.parse::<Ipv6Addr>().is_ok()
 }
 
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-fn redacted(text: &str) -> String {
+fn redact_login(text: &str) -> String {
     match text.rsplit_once('@') {
         Some((_, rest)) => format!("***@{rest}"),
         None => text.to_owned(),

@@ -53,17 +53,17 @@ pub(super) enum AuthError {
 /// Reads the secrets and their lifetime, from a plugin if necessary. Blocks.
 pub(super) fn read(context: &CurrentContext) -> Result<(Secrets, Option<Duration>), AuthError> {
     let mut secrets = from_files(context)?;
-    let Some(issued) = from_plugin(context, &secrets)? else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
+    let Some(plugin_credentials) = run_plugin(context, &secrets)? else { return Ok((secrets, Some(RELOAD_INTERVAL))) };
 
-    if let Some(token) = issued.token {
+    if let Some(token) = plugin_credentials.token {
         secrets.headers.insert(AUTHORIZATION, bearer(&token)?);
     }
-    secrets.identity = issued.identity.or(secrets.identity);
-    Ok((secrets, issued.lifetime))
+    secrets.identity = plugin_credentials.identity.or(secrets.identity);
+    Ok((secrets, plugin_credentials.lifetime))
 }
 
 /// Runs the user's plugin, if there is one. As in client-go, static credentials take precedence over it. Blocks.
-fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Option<PluginCredentials>, PluginError> {
+fn run_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Option<PluginCredentials>, PluginError> {
     if static_secrets.headers.contains_key(AUTHORIZATION) {
         return Ok(None);
     }
@@ -82,8 +82,8 @@ fn from_plugin(context: &CurrentContext, static_secrets: &Secrets) -> Result<Opt
 pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError> {
     let CurrentContext { user, cluster, .. } = context;
     let login_in_url = BaseUrl::server(&cluster.server.0, "https").ok().and_then(|url| url.login);
-    let mut headers = impersonation(user)?;
-    if let Some(token) = token(user)? {
+    let mut headers = impersonation_headers(user)?;
+    if let Some(token) = read_token(user)? {
         headers.insert(AUTHORIZATION, bearer(&token)?);
     } else if let Some(name) = user.username.get() {
         headers.insert(AUTHORIZATION, basic(name, &user.password.0)?);
@@ -100,7 +100,7 @@ pub(super) fn from_files(context: &CurrentContext) -> Result<Secrets, AuthError>
 }
 
 /// As in client-go, a readable `tokenFile` takes precedence over `token`.
-fn token(user: &User) -> Result<Option<String>, AuthError> {
+fn read_token(user: &User) -> Result<Option<String>, AuthError> {
     let inline = user.token.get().map(str::to_owned);
     let Some(path) = user.token_file.get() else { return Ok(inline) };
     match files::read_to_string(Path::new(path), MAX_TOKEN_BYTES) {
@@ -112,28 +112,33 @@ fn token(user: &User) -> Result<Option<String>, AuthError> {
 }
 
 /// The `Impersonate-*` headers.
-fn impersonation(user: &User) -> Result<HeaderMap, AuthError> {
+fn impersonation_headers(user: &User) -> Result<HeaderMap, AuthError> {
     let mut headers = HeaderMap::new();
     if let Some(name) = user.as_user.get() {
-        impersonate(&mut headers, "as", "user", name)?;
+        add_impersonation_header(&mut headers, "as", "user", name)?;
     }
     if let Some(uid) = user.as_uid.get() {
-        impersonate(&mut headers, "as-uid", "uid", uid)?;
+        add_impersonation_header(&mut headers, "as-uid", "uid", uid)?;
     }
     for group in user.as_groups.iter().flatten() {
-        impersonate(&mut headers, "as-groups", "group", group)?;
+        add_impersonation_header(&mut headers, "as-groups", "group", group)?;
     }
     for (key, values) in user.as_user_extra.iter().flatten() {
         let suffix = format!("extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
         for value in values.iter().flatten() {
-            impersonate(&mut headers, "as-user-extra", &suffix, value)?;
+            add_impersonation_header(&mut headers, "as-user-extra", &suffix, value)?;
         }
     }
     Ok(headers)
 }
 
 /// Adds the header `Impersonate-SUFFIX`, whose value comes from the kubeconfig's `field`.
-fn impersonate(headers: &mut HeaderMap, field: &'static str, suffix: &str, value: &str) -> Result<(), AuthError> {
+fn add_impersonation_header(
+    headers: &mut HeaderMap,
+    field: &'static str,
+    suffix: &str,
+    value: &str,
+) -> Result<(), AuthError> {
     let invalid = |reason| AuthError::Impersonation { field, reason };
     let name = HeaderName::try_from(format!("impersonate-{suffix}")).map_err(|error| invalid(error.into()))?;
     let value = sensitive_header(field, value)?;

@@ -25,7 +25,10 @@ pub(super) fn api_client(options: ClientOptions, namespace: &str, vips: Vips) ->
     });
     let service = tower::service_fn(move |request| {
         let transport = transport.clone();
-        async move { throttle::check(transport.call(request).await?).await }
+        async move {
+            let response = transport.call(request).await?;
+            throttle::fail_if_throttled(response).await
+        }
     });
     Ok(kube::Client::new(service, namespace))
 }
@@ -35,10 +38,12 @@ struct ApiTransport {
     authenticated: Client,
     /// Requests `/readyz` if the server rejects the credentials.
     anonymous: Client,
+    /// Decides whether a rejection can be trusted if `/readyz` is rejected too.
     rejections: Mutex<Rejections>,
 }
 
 impl ApiTransport {
+    /// Sends a request. After a 401 or 403 it probes the server, and repeats the request if the server has started.
     async fn call(&self, request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect_bytes().await?);
@@ -63,7 +68,7 @@ impl ApiTransport {
         };
         // Dropping an unread body would close the connection.
         read_text(response.into_body()).await;
-        let phase = startup_phase(prober).await?;
+        let phase = probe_startup_phase(prober).await?;
         let is_trusted = self.rejections.lock().await.record(clock::now(), phase);
         if !is_trusted {
             return Err(startup::not_ready(&format!("it returned {status}")).into());
@@ -74,7 +79,7 @@ impl ApiTransport {
     }
 }
 
-async fn startup_phase(client: &Client) -> Result<Phase, BoxError> {
+async fn probe_startup_phase(client: &Client) -> Result<Phase, BoxError> {
     let request = Request::get(READYZ).body(Bytes::new())?;
     let response = client.stream(request).await?;
     let status = response.status();

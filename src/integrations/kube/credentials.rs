@@ -58,6 +58,7 @@ impl CredentialsError {
 /// How to reach and authenticate to the cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Credentials {
+    /// The kubeconfig's server, with its TLS settings, proxy and authentication.
     pub options: ClientOptions,
     /// The default namespace of API clients.
     pub namespace: String,
@@ -70,6 +71,7 @@ const SUPER_ADMIN: &str = "super-admin.conf";
 
 /// A kubeconfig or service account that has been read but not validated.
 pub(super) struct Source {
+    /// Where the credentials were found, which may differ from the configured path.
     pub path: PathBuf,
     pub context: CurrentContext,
     /// The bytes of the kubeconfig, for the fingerprint. Empty for a service account.
@@ -110,7 +112,7 @@ impl Source {
     pub fn credentials(&self) -> Result<Credentials, KubeconfigError> {
         let CurrentContext { cluster, user, namespace, .. } = &self.context;
         let invalid = |field, reason| KubeconfigError::Url { field, reason };
-        let trust = trust(cluster)?;
+        let trust = load_trust(cluster)?;
         let fingerprint = hash((&self.content, &trust));
 
         // client-go assumes HTTP for `host:port`, but credentials must not be sent in the clear on a guess.
@@ -134,7 +136,7 @@ impl Source {
 }
 
 /// Which server certificates the cluster's clients accept. Blocks.
-fn trust(cluster: &Cluster) -> Result<Trust, KubeconfigError> {
+fn load_trust(cluster: &Cluster) -> Result<Trust, KubeconfigError> {
     let ca = cluster.ca()?.unwrap_or_default();
     if cluster.insecure_skip_tls_verify == Some(true) {
         return Ok(Trust::Insecure);

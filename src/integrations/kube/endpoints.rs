@@ -57,7 +57,7 @@ impl EndpointSettings {
 /// One API server.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// Its address, for log lines.
+    /// Its URL, followed by that of its proxy if it has one. It identifies the endpoint in the list and in the log.
     pub name: String,
     /// The client for this server. It does not fail over.
     pub client: Client,
@@ -75,11 +75,14 @@ impl std::fmt::Debug for Endpoint {
 /// A handle on the endpoint list, which creates a [`Route`] for each caller.
 #[derive(Clone, Debug)]
 pub struct Endpoints {
+    /// The API servers in order of preference.
     list: publish::Receiver<Vec<Endpoint>>,
     /// The address of this node's API server.
     local: publish::Receiver<Option<SocketAddr>>,
     kubernetes_addr: Option<BaseUrl>,
+    /// Lets a route request a new list after a failed call.
     trigger: RefreshTrigger,
+    /// Lets a route warn the watches of all other routes about a failed server.
     staleness: Staleness,
 }
 
@@ -128,13 +131,14 @@ impl Endpoints {
         self.list.get().to_vec()
     }
 
-    /// The load balancer's backends: this node's API server and those of the other nodes.
+    /// The load balancer's backends as `HOST:PORT`: this node's API server and those of the other nodes.
     #[must_use]
     pub fn servers(&self) -> Vec<String> {
         let list = self.list.get();
-        let own = list.iter().filter(|endpoint| !endpoint.another && self.is_local(endpoint));
-        let others = list.iter().filter(|endpoint| endpoint.another);
-        own.chain(others).filter_map(|endpoint| endpoint.name.strip_prefix("https://")).map(str::to_owned).collect()
+        let on_this_node = list.iter().filter(|endpoint| !endpoint.another && self.is_local(endpoint));
+        let on_other_nodes = list.iter().filter(|endpoint| endpoint.another);
+        let urls = on_this_node.chain(on_other_nodes).map(|endpoint| &endpoint.name);
+        urls.filter_map(|url| url.strip_prefix("https://")).map(str::to_owned).collect()
     }
 
     /// Whether `endpoint` is this node's API server.

@@ -1,6 +1,11 @@
 //! Classifies API errors into rejected requests and server failures, which cause a failover.
 //!
-//! The variants of both enums are part of the released Rust API, so they cannot be renamed or given other fields.
+//! The variants of both enums are part of the released Rust API, so they cannot be renamed or given other fields. In
+//! the usual terms, [`CallError::Answer`] is a rejected request, [`CallError::Failed`] is an unavailable server,
+//! [`CallError::Denied`] is 403 Forbidden, and [`Rejection::Doubled`] is a write whose outcome is unknown.
+//!
+//! For the same reason `Failed` cannot carry an error kind, only a message. Two predicates therefore recognize a kind
+//! by a marker in that message. They affect only the delay of retries and the rate of log lines, never a failover.
 
 use std::time::Duration;
 
@@ -10,9 +15,9 @@ use super::rbac;
 use super::startup::{NOT_READY, NOT_READY_REASON};
 use crate::integrations::http::{error_chain, is_certificate_error};
 
-/// How hyper reports that it could not open a connection.
+/// Marks the message of a failure to open a connection. hyper chooses this text.
 const CONNECT_FAILED: &str = "client error (Connect)";
-/// The start of the error for a 401.
+/// Marks the message for a 401, which [`status_error`] starts with this text.
 const AUTHENTICATION_FAILED: &str =
     "authentication failed; renew the token or client certificate (kubeadm certs renew)";
 
@@ -40,7 +45,8 @@ pub enum Rejection {
     /// The object already exists (409 AlreadyExists).
     #[error("the object already exists")]
     AlreadyExists,
-    /// A 409 for a hedged request, whose other copy may have succeeded.
+    /// The outcome of a write is unknown. It was sent to several servers and one copy got a 409, possibly because
+    /// another copy had succeeded.
     #[error("the object has been modified, possibly by a duplicate of this request")]
     Doubled,
     /// There is no such object (404); for a creation: no such namespace.
@@ -61,7 +67,6 @@ pub enum Rejection {
     },
 }
 
-// `Failed` holds only text, so its kinds are recognized by the constants in that text.
 impl CallError {
     /// The call took longer than `limit`.
     pub(crate) fn timeout(limit: Duration) -> Self {
@@ -70,7 +75,10 @@ impl CallError {
 
     /// Whether the server is down or starting, so that a retry causes it no work.
     pub(super) fn is_server_down(&self) -> bool {
-        matches!(self, Self::Failed(message) if message.contains(CONNECT_FAILED) || message.starts_with(NOT_READY))
+        let Self::Failed(message) = self else { return false };
+        let is_unreachable = message.contains(CONNECT_FAILED);
+        let is_starting = message.starts_with(NOT_READY);
+        is_unreachable || is_starting
     }
 
     /// Whether the server rejected the account (401 or 403), which only an administrator can fix.
@@ -87,7 +95,7 @@ impl From<kube::Error> for CallError {
     fn from(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) => status_error(&status),
-            other => Self::Failed(connection_error(&error_chain(&other))),
+            other => Self::Failed(add_certificate_remedy(&error_chain(&other))),
         }
     }
 }
@@ -99,31 +107,32 @@ pub(super) fn status_error(status: &Status) -> CallError {
         (409, _) => Rejection::Conflict,
         (404, "NotFound") => Rejection::NotFound(status.message.clone()),
         (410, _) => Rejection::Expired,
+        // The client itself creates this status in place of a 401 or 403 from a server that is starting.
         (503, NOT_READY_REASON) => return CallError::Failed(status.message.clone()),
-        (401, _) => return failed(status, AUTHENTICATION_FAILED),
+        (401, _) => return server_failure(status, AUTHENTICATION_FAILED),
         (403, _) => {
             let remedy = rbac::remedy(&status.message).map(|rule| format!("; {rule}")).unwrap_or_default();
-            return CallError::Denied(describe(status, "not permitted") + &remedy);
+            return CallError::Denied(describe_status(status, "not permitted") + &remedy);
         }
-        (404 | 408 | 429, _) => return failed(status, "the API server is unavailable or overloaded"),
+        (404 | 408 | 429, _) => return server_failure(status, "the API server is unavailable or overloaded"),
         (code, reason) if (400..500).contains(&code) => {
             Rejection::Other { code, reason: reason.to_owned(), message: status.message.clone() }
         }
-        (_, _) => return failed(status, "API server error"),
+        (_, _) => return server_failure(status, "API server error"),
     };
     CallError::Answer(rejection)
 }
 
-fn failed(status: &Status, meaning: &str) -> CallError {
-    CallError::Failed(describe(status, meaning))
+fn server_failure(status: &Status, summary: &str) -> CallError {
+    CallError::Failed(describe_status(status, summary))
 }
 
-fn describe(status: &Status, meaning: &str) -> String {
-    format!("{meaning} ({} {}: {})", status.code, status.reason, status.message)
+fn describe_status(status: &Status, summary: &str) -> String {
+    format!("{summary} ({} {}: {})", status.code, status.reason, status.message)
 }
 
-/// Adds the remedy to a certificate error.
-fn connection_error(message: &str) -> String {
+/// Appends the remedy to the message of a certificate error, and leaves any other message as it is.
+fn add_certificate_remedy(message: &str) -> String {
     if is_certificate_error(message) {
         return format!(
             "{message} (configuration error: the API server's certificate must be signed by the kubeconfig's CA and be \

@@ -52,8 +52,10 @@ pub struct Watcher<K> {
     plural: String,
     /// Returns the API of the resource for a server's client and a namespace.
     api: fn(Client, &str) -> Api<K>,
+    /// The timeout of each request, and whether a slow list may exceed it.
     policy: RequestPolicy,
     stage: Stage<K>,
+    /// Delays the next list after a failure.
     retries: Retries,
     /// What stops working if the list is denied, for the log. `None` if the caller reports denials.
     impact: Option<&'static str>,
@@ -61,16 +63,17 @@ pub struct Watcher<K> {
     revision: Option<u64>,
     /// Changes when any request reveals that etcd has been restored from a snapshot.
     restores: publish::Receiver<()>,
+    /// Whether the server's watch cache is consistent with etcd. A watch is opened only if it is.
     cache: Cache,
 }
 
 /// The next step of a [`Watcher`].
 enum Stage<K> {
+    /// List all objects.
     List,
     /// Open a watch that starts at this `resourceVersion`.
-    Open {
-        from: String,
-    },
+    Open { from: String },
+    /// Receive the next event of an open watch.
     Watching(Watch<K>),
 }
 

@@ -101,20 +101,22 @@ impl HttpProber {
         result
     }
 
+    /// Reloads the files if that is due, and sends the request. After a configuration error it reloads them and tries
+    /// once more.
     async fn try_check(&mut self) -> Result<(), ProbeError> {
         let is_reload_due = self.session.is_none() || clock::now() >= self.reload_at;
         if is_reload_due {
-            let reloaded = self.refresh().await;
+            let reload_result = self.reload_files().await;
             // If the reload fails, keep the existing client.
             if self.session.is_none() {
-                reloaded?;
+                reload_result?;
             }
         }
 
         let result = self.request().await;
         // The server's CA may have been rotated since the last reload.
         if !is_reload_due && matches!(result, Err(ProbeError::Fault(_))) {
-            let has_changed = self.refresh().await.unwrap_or(false);
+            let has_changed = self.reload_files().await.unwrap_or(false);
             if has_changed {
                 return self.request().await;
             }
@@ -150,7 +152,7 @@ impl HttpProber {
     }
 
     /// Reloads the files. Returns whether they changed, in which case the client is rebuilt.
-    async fn refresh(&mut self) -> Result<bool, ProbeError> {
+    async fn reload_files(&mut self) -> Result<bool, ProbeError> {
         let target = self.target.clone();
         // The task outlives a check that times out, so a slow disk delays one load and starts no further ones.
         let loading = self.loading.get_or_insert_with(|| tokio::spawn(load(target)));
@@ -172,8 +174,8 @@ impl HttpProber {
 
 /// Builds the client on a blocking thread.
 async fn build_client(options: ClientOptions, vips: Vips) -> Result<Client, ProbeError> {
-    let building = tokio::task::spawn_blocking(move || Client::avoiding(options, vips));
-    let client = building.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
+    let task = tokio::task::spawn_blocking(move || Client::avoiding(options, vips));
+    let client = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
     client.map_err(|error| ProbeError::Fault(format!("failed to create the HTTP client: {error}")))
 }
 

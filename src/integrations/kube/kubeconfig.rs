@@ -62,10 +62,12 @@ impl From<Option<String>> for Text {
 }
 
 impl Text {
+    /// The value, or `None` if the field is unset.
     pub fn get(&self) -> Option<&str> {
-        Some(self.0.as_str()).filter(|text| !text.is_empty())
+        if self.0.is_empty() { None } else { Some(&self.0) }
     }
 
+    /// Treats the value as a path, and makes a relative one start at `directory`.
     fn resolve_against(&mut self, directory: &Path) {
         if let Some(path) = self.get() {
             self.0 = directory.join(path).to_string_lossy().into_owned();
@@ -102,6 +104,7 @@ struct Entry {
     user: Option<Box<User>>,
 }
 
+/// Names the cluster and the user that belong together.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Context {
@@ -110,6 +113,7 @@ struct Context {
     namespace: Text,
 }
 
+/// How to reach and verify an API server.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct Cluster {
@@ -129,6 +133,7 @@ impl Cluster {
     }
 }
 
+/// The credentials of a user. A `-data` field holds in base64 what its counterpart names as a file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct User {
@@ -150,6 +155,7 @@ pub(super) struct User {
     pub exec: Option<Exec>,
 }
 
+/// A legacy authentication provider, such as `oidc` or `gcp`.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
 pub(super) struct AuthProvider {
@@ -157,6 +163,7 @@ pub(super) struct AuthProvider {
     pub config: Option<BTreeMap<String, Text>>,
 }
 
+/// A credential plugin, which is a program that prints a token or a certificate.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Exec {
@@ -192,6 +199,7 @@ pub(super) enum Console {
     None,
     /// The process is a command whose standard input is not a terminal.
     Redirected,
+    /// The process is a command whose standard input is a terminal.
     Terminal,
 }
 
@@ -213,22 +221,22 @@ pub(super) fn parse(bytes: &[u8], path: &Path) -> Result<Option<CurrentContext>,
     select(&[File::parse(bytes, path)?], None)
 }
 
-/// Selects the `wanted` or else the current context. As in kubectl, the first file that defines a name wins.
-pub(super) fn select(files: &[File<'_>], wanted: Option<&str>) -> Result<Option<CurrentContext>, KubeconfigError> {
+/// Selects the `requested` or else the current context. As in kubectl, the first file that defines a name wins.
+pub(super) fn select(files: &[File<'_>], requested: Option<&str>) -> Result<Option<CurrentContext>, KubeconfigError> {
     let mut documents = files.iter().flat_map(|file| &file.documents);
-    let current = documents.find_map(|document| document.current_context.get());
-    let name = wanted.or(current).unwrap_or_default();
-    let context = match find(files, |document| &document.contexts, name) {
+    let current_context_name = documents.find_map(|document| document.current_context.get());
+    let name = requested.or(current_context_name).unwrap_or_default();
+    let context = match find_entry(files, |document| &document.contexts, name) {
         Some(located) => located.entry.context.clone().unwrap_or_default(),
         // As in client-go, an empty name selects the cluster and user that have no name either.
         None if name.is_empty() => Context::default(),
-        None if wanted.is_some() => return Err(KubeconfigError::UnknownContext(name.to_owned())),
+        None if requested.is_some() => return Err(KubeconfigError::UnknownContext(name.to_owned())),
         None => return Err(KubeconfigError::UnknownCurrentContext(name.to_owned())),
     };
 
-    let cluster = find(files, |document| &document.clusters, &context.cluster.0);
+    let cluster = find_entry(files, |document| &document.clusters, &context.cluster.0);
     let Some(cluster) = cluster.and_then(LocatedEntry::into_cluster) else { return Ok(None) };
-    let user = find(files, |document| &document.users, &context.user.0);
+    let user = find_entry(files, |document| &document.users, &context.user.0);
     let user = user.map(LocatedEntry::into_user).unwrap_or_default();
     Ok(Some(CurrentContext { cluster, user, namespace: context.namespace, console: Console::None }))
 }
@@ -266,7 +274,7 @@ impl LocatedEntry<'_> {
 }
 
 /// The first entry with this name in one of a document's lists.
-fn find<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<LocatedEntry<'a>> {
+fn find_entry<'a>(files: &'a [File<'_>], list: fn(&Document) -> &Entries, name: &str) -> Option<LocatedEntry<'a>> {
     files.iter().find_map(|file| {
         let mut entries = file.documents.iter().flat_map(list).flatten().flatten();
         let entry = entries.find(|entry| entry.name.0 == name)?;
@@ -287,7 +295,7 @@ fn parse_documents(text: &str) -> Result<Vec<Document>, KubeconfigError> {
 
     // The parser's message is not passed on, because it may quote a token.
     serde_saphyr::from_multiple_with_options(text, options).map_err(|error| {
-        // This is the name of the budget for the expanded size.
+        // The parser's message names the budget that was exceeded. `ScalarBytes` is the one for the expanded size.
         if error.to_string().contains("ScalarBytes") {
             return KubeconfigError::AliasExpansion;
         }

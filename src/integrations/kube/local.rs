@@ -45,6 +45,7 @@ pub(super) struct Resolved {
 }
 
 impl Resolved {
+    /// Resolves the host of `url`. A failure or a timeout yields no addresses.
     pub async fn lookup(url: &BaseUrl) -> Self {
         // In its own task, a slow lookup still fills the resolver's cache for the next attempt.
         let host = url.host().to_owned();
@@ -65,14 +66,16 @@ pub(super) async fn resolve(url: Option<&BaseUrl>) -> Option<Resolved> {
 /// The address of this node's API server. `kubernetes_addr` counts only if it names this node at `port`: another node
 /// or a local load balancer would hide the failure of this node's server from the health check.
 pub(super) fn address(port: u16, kubernetes_addr: Option<&Resolved>, vips: &Vips) -> SocketAddr {
-    let mut own = None;
+    let mut node_address = None;
     if let Some(server) = kubernetes_addr
         && server.url.port() == port
     {
         let vips = vips.get();
-        own = server.addresses.iter().copied().filter(|ip| !vips.contains(ip) && is_own(*ip)).min();
+        let node_addresses = server.addresses.iter().copied().filter(|ip| !vips.contains(ip) && is_own(*ip));
+        // The lowest is chosen, so that the order of DNS records does not matter.
+        node_address = node_addresses.min();
     }
-    SocketAddr::new(own.unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
+    SocketAddr::new(node_address.unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
 }
 
 /// Like [`address`], but looks up `kubernetes_addr` first.
@@ -85,6 +88,7 @@ pub(super) fn is_own(address: IpAddr) -> bool {
     source_towards(SocketAddr::new(address, DISCARD_PORT)).is_some_and(|source| source.ip() == address)
 }
 
+/// Whether `address` accepts a TCP connection.
 pub(super) async fn is_listening(address: SocketAddr) -> bool {
     matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }

@@ -55,9 +55,9 @@ struct Subscribers {
     /// `None` until the first subscriber starts the watch.
     api: Option<Endpoints>,
     /// Whether a subscriber needs the local Node.
-    need_local: bool,
+    need_local_node: bool,
     /// Whether a subscriber needs the addresses or the inventory of all Nodes.
-    need_all: bool,
+    need_all_nodes: bool,
 }
 
 /// What one subscriber needs.
@@ -70,6 +70,7 @@ enum Interest {
 /// A handle for subscribing to the watch.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeWatch {
+    /// Tells the task which Nodes to watch. The other fields receive its results.
     subscribers: publish::Sender<Subscribers>,
     local: publish::Receiver<Lookup>,
     addresses: publish::Receiver<NodeAddresses>,
@@ -92,32 +93,33 @@ impl NodeWatch {
 
     /// Subscribes to the local Node.
     pub(crate) fn local(&self, api: &Endpoints) -> publish::Receiver<Lookup> {
-        self.require(api, Interest::LocalNode);
+        self.add_subscriber(api, Interest::LocalNode);
         self.local.clone()
     }
 
     /// Subscribes to the addresses of all nodes.
     pub(crate) fn addresses(&self, api: &Endpoints) -> publish::Receiver<NodeAddresses> {
-        self.require(api, Interest::AllNodes);
+        self.add_subscriber(api, Interest::AllNodes);
         self.addresses.clone()
     }
 
     /// Subscribes to the labels and conditions of all nodes. They are `None` until the first list.
     pub(crate) fn inventory(&self, api: &Endpoints) -> publish::Receiver<Option<Arc<Inventory>>> {
-        self.require(api, Interest::AllNodes);
+        self.add_subscriber(api, Interest::AllNodes);
         self.inventory.clone()
     }
 
     /// Registers a subscriber. The watch restarts only if no earlier one had the same interest.
-    fn require(&self, api: &Endpoints, interest: Interest) {
+    fn add_subscriber(&self, api: &Endpoints, interest: Interest) {
         self.subscribers.update_if(|subscribers| {
             subscribers.api = Some(api.clone());
             let flag = match interest {
-                Interest::LocalNode => &mut subscribers.need_local,
-                Interest::AllNodes => &mut subscribers.need_all,
+                Interest::LocalNode => &mut subscribers.need_local_node,
+                Interest::AllNodes => &mut subscribers.need_all_nodes,
             };
-            let was_required = std::mem::replace(flag, true);
-            !was_required
+            let is_new_interest = !*flag;
+            *flag = true;
+            is_new_interest
         });
     }
 }
@@ -137,6 +139,8 @@ impl WatchTask {
 
     /// Restarts the watch whenever it has to cover other Nodes.
     async fn run(mut self, mut subscribers: publish::Receiver<Subscribers>) {
+        // Whether all Nodes are watched because the local one was not found by name. Each return of `watch` reverses
+        // it.
         let mut is_searching = false;
         loop {
             let current = subscribers.get_and_update();
@@ -150,24 +154,26 @@ impl WatchTask {
     /// Runs the watch, and returns when the search for the local Node among all Nodes has to start or stop.
     async fn watch(&mut self, subscribers: &Subscribers, is_searching: bool) {
         let Some(api) = &subscribers.api else { return std::future::pending().await };
-        let open = |select, impact| {
+        let open_watch = |select, impact| {
             Watcher::<Node>::of_cluster(api.route("nodes"), select, REQUEST_TIMEOUT).into_updates(impact)
         };
-        let named = Selector::Named(self.finder.node_name().to_owned());
-        let covers_all = subscribers.need_all || is_searching;
-        let select = if covers_all { Selector::All } else { named.clone() };
-        let preferred = open(select, subscribers.need_all.then_some(WITHOUT_ADDRESSES));
+        let by_name = Selector::Named(self.finder.node_name().to_owned());
+        let covers_all = subscribers.need_all_nodes || is_searching;
+        let select = if covers_all { Selector::All } else { by_name.clone() };
+        let denial_impact = if subscribers.need_all_nodes { Some(WITHOUT_ADDRESSES) } else { None };
+        let preferred = open_watch(select, denial_impact);
 
         // An account may be restricted to its own Node, as a kubelet is.
-        let has_fallback = covers_all && subscribers.need_local;
-        let mut updates = Fallback::new(preferred, || has_fallback.then(|| open(named.clone(), None)));
+        let has_fallback = covers_all && subscribers.need_local_node;
+        let mut updates =
+            Fallback::new(preferred, || if has_fallback { Some(open_watch(by_name.clone(), None)) } else { None });
 
         loop {
             let (source, update) = updates.next().await;
             let is_from_all_nodes = covers_all && source == Source::Preferred;
             match update {
                 Ok(change) => {
-                    if is_from_all_nodes && subscribers.need_all {
+                    if is_from_all_nodes && subscribers.need_all_nodes {
                         self.all_nodes.update(&change);
                     }
                     let lookup = self.finder.identify(change);
@@ -179,7 +185,7 @@ impl WatchTask {
 
                     // A search is needed while the Node is missing, unless the watch covers all Nodes anyway.
                     let needs_search = !is_found;
-                    if !subscribers.need_all && needs_search != is_searching {
+                    if !subscribers.need_all_nodes && needs_search != is_searching {
                         return;
                     }
                 }

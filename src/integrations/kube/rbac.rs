@@ -115,25 +115,31 @@ impl fmt::Display for Rule<'_> {
 /// The rule that permits a request, from the message of its 403 response: the Status has no field for the verb or the
 /// namespace. Returns `None` if the denial did not come from the authorizer, for example from an admission webhook.
 pub(crate) fn remedy(message: &str) -> Option<String> {
-    let quoted = |prefix| between(message, prefix, '"');
-    let verb = between(message, "\" cannot ", ' ')?;
+    // The message has the form: `configmaps "NAME" is forbidden: User "USER" cannot VERB resource "RESOURCE" in API
+    // group "GROUP" in the namespace "NAMESPACE"`.
+    let verb = text_between(message, "\" cannot ", ' ')?;
     let rule = Rule {
-        group: quoted(" in API group \"")?,
-        resource: quoted(" resource \"")?,
+        group: quoted_after(message, " in API group \"")?,
+        resource: quoted_after(message, " resource \"")?,
         // A watch follows the list, and would be denied next.
         verbs: if verb == "list" { &["list", "watch"] } else { std::slice::from_ref(&verb) },
-        namespace: quoted(" in the namespace \""),
+        namespace: quoted_after(message, " in the namespace \""),
         // The address pool is the only ConfigMap that vipcast needs.
-        name: quoted("configmaps \""),
+        name: quoted_after(message, "configmaps \""),
     };
     Some(rule.to_string())
 }
 
+/// The text after the first `prefix`, which ends with an opening quote, up to the closing quote.
+fn quoted_after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+    text_between(text, prefix, '"')
+}
+
 /// The text after the first `prefix`, up to `end`.
-fn between<'a>(text: &'a str, prefix: &str, end: char) -> Option<&'a str> {
+fn text_between<'a>(text: &'a str, prefix: &str, end: char) -> Option<&'a str> {
     let (_, rest) = text.split_once(prefix)?;
-    let (found, _) = rest.split_once(end)?;
-    Some(found)
+    let (value, _) = rest.split_once(end)?;
+    Some(value)
 }
 
 #[cfg(test)]

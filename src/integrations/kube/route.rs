@@ -34,6 +34,7 @@ const MAX_LEASE_DELAY: Duration = Duration::from_secs(10);
 pub struct Route {
     /// What the calls are for, in log lines.
     purpose: &'static str,
+    /// The endpoints in order of preference.
     list: publish::Receiver<Vec<Endpoint>>,
     /// Requests a new endpoint list after a failure.
     trigger: RefreshTrigger,
@@ -43,13 +44,15 @@ pub struct Route {
     current: Option<String>,
     /// The last logged errors of each failing endpoint.
     errors: BTreeMap<String, ErrorLog>,
+    /// Finds out when the first endpoint is ready again.
     failback: FailbackProbe,
-    /// Kept per route, so that a throttled list never delays a lease renewal.
+    /// The `Retry-After` of each server. It is kept per route, so that a throttled list never delays a lease renewal.
     throttle: Throttle,
     /// The longest `Retry-After` that this route honours.
     max_delay: Option<Duration>,
     /// See [`Self::for_lease_renewal`].
     renews_lease: bool,
+    /// When a call last succeeded. For a lease renewal, the renew deadline counts from then.
     last_success: Option<Instant>,
 }
 
@@ -161,6 +164,7 @@ impl Route {
         list.get(self.current_index(&list)).map(|endpoint| endpoint.name.clone())
     }
 
+    /// The position of the endpoint in use. If it has left the list, the route returns to the first.
     fn current_index(&self, list: &[Endpoint]) -> usize {
         let current = self.current.as_ref();
         list.iter().position(|endpoint| Some(&endpoint.name) == current).unwrap_or(0)
@@ -171,15 +175,15 @@ impl Route {
         // After a timeout the list is still empty, which the caller reports.
         let _ = tokio::time::timeout(limit, self.list.wait_for(|list| !list.is_empty())).await;
         let list = self.list.get();
-        self.prefer_first(&list, limit).await;
+        self.try_failback(&list, limit).await;
     }
 
     /// Waits until some server's `Retry-After` has passed, and returns the time spent. Fails if that would leave the
     /// request less than half of `limit`.
     async fn await_retry_after(&self, limit: Duration) -> Result<Duration, CallError> {
         let now = clock::now();
-        let wait = self.list.get().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
-        let wait = wait.unwrap_or_default();
+        let shortest = self.list.get().iter().map(|server| self.throttle.remaining(now, &server.name)).min();
+        let wait = shortest.unwrap_or_default();
         if wait.is_zero() {
             return Ok(Duration::ZERO);
         }

@@ -24,15 +24,19 @@ const QUEUE_DEPTH: usize = 8;
 pub(super) struct Failover {
     /// The name of the failed endpoint.
     pub(super) from: String,
+    /// The server that has passed `/readyz`.
     pub(super) to: Endpoint,
 }
 
-/// Shared by all routes of one endpoint list.
+/// The channels on which requests warn watches of a failed server or an etcd restore. All routes of one endpoint list
+/// share them.
 #[derive(Clone, Debug)]
 pub(super) struct Staleness {
     /// The names of the endpoints that are being probed.
     suspects: publish::Sender<BTreeSet<String>>,
+    /// Tells the watches on a failed server where to move.
     failovers: broadcast::Sender<Failover>,
+    /// Changes each time an etcd restore is detected.
     restores: publish::Sender<()>,
 }
 
@@ -60,6 +64,7 @@ impl Staleness {
         }
     }
 
+    /// Announces a failover if `suspect` is not ready and another server is.
     async fn probe(self, suspect: Endpoint, servers: Arc<Vec<Endpoint>>) {
         // Limits the rate of probes if the server responds or refuses at once.
         let cooldown = tokio::time::sleep(PROBE_TIMEOUT);

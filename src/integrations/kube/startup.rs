@@ -21,7 +21,7 @@ pub(super) const NOT_READY: &str = "the API server is not ready";
 const GRACE: Duration = Duration::from_secs(15);
 /// The same for a server that was down and has accepted no request since. An overloaded host starts slowly.
 pub(super) const RESTART_GRACE: Duration = Duration::from_secs(120);
-/// A longer pause ends a run of rejections. It exceeds the retry interval of a denied watch.
+/// A longer pause ends a streak of rejections. It exceeds the retry interval of a denied watch.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The prefixes of the `/readyz` checks that fail until the server has loaded its caches.
 const STARTUP_CHECKS: [&str; 2] = ["informer-sync", "poststarthook/"];
@@ -29,6 +29,7 @@ const STARTUP_CHECKS: [&str; 2] = ["informer-sync", "poststarthook/"];
 /// What a response to `/readyz` shows about a server's startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
+    /// One of the [`STARTUP_CHECKS`] fails.
     Starting,
     /// The server may still be unready for another reason, such as etcd.
     Started,
@@ -41,6 +42,7 @@ impl Phase {
         if status.is_success() {
             return Self::Started;
         }
+        // kube-apiserver prints one line for each check, and starts those that have failed with `[-]`.
         let failed: Vec<&str> = body.lines().filter_map(|line| line.strip_prefix("[-]")).collect();
         if failed.is_empty() {
             return Self::Unknown;
@@ -50,39 +52,42 @@ impl Phase {
     }
 }
 
-/// One server's current run of rejections in [`Phase::Unknown`].
+/// Decides whether one server's rejections are real. While its phase is [`Phase::Unknown`], they count only once they
+/// have persisted for a grace period.
 #[derive(Debug, Default)]
 pub(super) struct Rejections {
-    run: Option<Run>,
+    /// `None` unless the last rejection was in [`Phase::Unknown`].
+    streak: Option<RejectionStreak>,
     /// Whether a connection has failed since the last accepted request.
     was_down: bool,
 }
 
+/// The times of the first and the last of consecutive rejections.
 #[derive(Clone, Copy, Debug)]
-struct Run {
-    first: Instant,
-    last: Instant,
+struct RejectionStreak {
+    first_at: Instant,
+    last_at: Instant,
 }
 
 impl Rejections {
     /// Records a rejection by a server in this phase, and returns whether the server's decisions can be trusted.
     pub(super) fn record(&mut self, now: Instant, phase: Phase) -> bool {
-        let previous = self.run.take().filter(|run| now <= run.last + MAX_PAUSE);
+        let previous = self.streak.take().filter(|streak| now <= streak.last_at + MAX_PAUSE);
         match phase {
             Phase::Started => true,
             Phase::Starting => false,
             Phase::Unknown => {
-                let first = previous.map_or(now, |run| run.first);
-                self.run = Some(Run { first, last: now });
+                let first_at = previous.map_or(now, |streak| streak.first_at);
+                self.streak = Some(RejectionStreak { first_at, last_at: now });
                 let grace = if self.was_down { RESTART_GRACE } else { GRACE };
-                now >= first + grace
+                now >= first_at + grace
             }
         }
     }
 
-    /// Ends the run, because the server may be restarting.
+    /// Ends the streak, because the server may be restarting.
     pub(super) const fn record_connection_failure(&mut self) {
-        self.run = None;
+        self.streak = None;
         self.was_down = true;
     }
 

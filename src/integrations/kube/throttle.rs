@@ -16,7 +16,7 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 
 /// Turns a 429 or 5xx response with `Retry-After` into an API error that carries the delay. The `kube` crate drops
 /// response headers, and API Priority and Fairness sends the delay only in the header.
-pub(super) async fn check(response: Response<Incoming>) -> Result<Response<Incoming>, BoxError> {
+pub(super) async fn fail_if_throttled(response: Response<Incoming>) -> Result<Response<Incoming>, BoxError> {
     let code = response.status();
     let is_retryable = code == StatusCode::TOO_MANY_REQUESTS || code.is_server_error();
     if !is_retryable {
@@ -27,7 +27,8 @@ pub(super) async fn check(response: Response<Incoming>) -> Result<Response<Incom
     let body = read_text(response.into_body()).await;
     let mut status = serde_json::from_str(&body)
         .unwrap_or_else(|_| Status::failure(body.trim(), code.canonical_reason().unwrap_or_default()));
-    status.details = serde_json::from_value(serde_json::json!({"retryAfterSeconds": delay.min(MAX_DELAY).as_secs()}))?;
+    let seconds = delay.min(MAX_DELAY).as_secs();
+    status.details = serde_json::from_value(serde_json::json!({"retryAfterSeconds": seconds}))?;
     Err(kube::Error::Api(status.with_code(code.as_u16()).boxed()).into())
 }
 
@@ -35,7 +36,10 @@ pub(super) async fn check(response: Response<Incoming>) -> Result<Response<Incom
 pub(super) fn requested_delay(error: &kube::Error) -> Option<Duration> {
     let kube::Error::Api(status) = error else { return None };
     let seconds = status.details.as_ref()?.retry_after_seconds;
-    (seconds > 0).then(|| Duration::from_secs(seconds.into()).min(MAX_DELAY))
+    if seconds == 0 {
+        return None;
+    }
+    Some(Duration::from_secs(seconds.into()).min(MAX_DELAY))
 }
 
 /// When each server's `Retry-After` ends for one caller, by endpoint name.

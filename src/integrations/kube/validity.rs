@@ -40,7 +40,8 @@ pub fn validity(path: &Path) -> Result<Option<Validity>, CredentialsError> {
     // This runs a credential plugin to report its failure. A certificate that it issues is renewed automatically.
     auth::read(&source.context).map_err(invalid)?;
 
-    let Some(identity) = auth::from_files(&source.context).map_err(invalid)?.identity else { return Ok(None) };
+    let secrets = auth::from_files(&source.context).map_err(invalid)?;
+    let Some(identity) = secrets.identity else { return Ok(None) };
     let Some((not_before, not_after)) = identity.chain().first().and_then(tls::validity_period) else {
         return Err(CredentialsError::invalid(&source.path, "the client certificate is not a valid X.509 certificate"));
     };

@@ -39,6 +39,7 @@ pub(crate) enum ConnectError {
 pub(crate) struct Selection {
     /// The kubeconfigs to merge. If there is none, `~/.kube/config` is used, or else the daemon's default credentials.
     pub(crate) files: Vec<PathBuf>,
+    /// Replaces the `current-context` of the kubeconfigs.
     pub(crate) context: Option<String>,
     /// Replaces the cluster's server.
     pub(crate) server: Option<String>,
@@ -48,7 +49,7 @@ impl Selection {
     /// A client and its server's URL. Runs a credential plugin, so that it can prompt before any timeout starts.
     /// Blocks.
     pub(crate) async fn connect(&self) -> Result<(Client, String), ConnectError> {
-        let mut context = self.context()?;
+        let mut context = self.load_context()?;
         context.console = if io::stdin().is_terminal() { Console::Terminal } else { Console::Redirected };
         if let Some(server) = &self.server {
             context.cluster.server = Text(server.clone());
@@ -67,7 +68,8 @@ impl Selection {
         Ok((Client::new(options)?, server))
     }
 
-    fn context(&self) -> Result<CurrentContext, ConnectError> {
+    /// Reads the kubeconfigs, and returns the selected cluster and user. Blocks.
+    fn load_context(&self) -> Result<CurrentContext, ConnectError> {
         let default = [files::home_dir().unwrap_or_default().join(".kube/config")];
         let paths = if self.files.is_empty() { &default[..] } else { &self.files };
         let files = read_existing(paths)?;
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_missing_file_is_not_replaced_by_other_credentials() {
-        let error = Selection { files: vec!["/no/config".into()], ..Selection::default() }.context().unwrap_err();
+        let error = Selection { files: vec!["/no/config".into()], ..Selection::default() }.load_context().unwrap_err();
         assert_eq!(error.to_string(), "kubeconfig /no/config does not exist; set --kubeconfig or KUBECONFIG");
     }
 }

@@ -43,17 +43,17 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
     if count > MAX_PEERS {
         return Err(vec![format!("{prefix}/… lists {count} peers; the maximum is {MAX_PEERS}")]);
     }
-    let mut reader = Reader { prefix, fields, errors: Vec::new() };
-    let local_as = reader.local_as();
-    let source = reader.source(BASE_INDEX);
+    let mut parser = FieldParser { prefix, fields, errors: Vec::new() };
+    let local_as = parser.local_as();
+    let source = parser.source(BASE_INDEX);
     // An invalid source address has been reported already.
-    if source.is_none() && reader.scalar(BASE_INDEX, SRC_IP).is_none() {
-        reader.report_missing(SRC_IP, "0");
+    if source.is_none() && parser.single_annotation(BASE_INDEX, SRC_IP).is_none() {
+        parser.report_missing(SRC_IP, "0");
     }
 
-    let peers = reader.peers(source);
+    let peers = parser.peers(source);
     match (local_as, source) {
-        (Some(local_as), Some(source)) if reader.errors.is_empty() => Ok(Provided {
+        (Some(local_as), Some(source)) if parser.errors.is_empty() => Ok(Provided {
             source: format!("the annotations {prefix}/… of node {node}"),
             local_as: Some(local_as),
             // As in kube-vip. An IPv6 source address provides no router ID.
@@ -61,10 +61,11 @@ pub fn read(prefix: &str, node: &str, annotations: &BTreeMap<String, String>) ->
             source_ip: Some(source),
             peers,
         }),
-        _ => Err(reader.errors),
+        _ => Err(parser.errors),
     }
 }
 
+/// One Node annotation. Error messages quote its key.
 #[derive(Clone, Copy)]
 struct Annotation<'a> {
     key: &'a str,
@@ -98,8 +99,7 @@ fn count_peers(fields: &Fields<'_>) -> usize {
 
 /// Index and field of a key without its prefix.
 fn parse_key(name: &str) -> Option<(u32, &'static str)> {
-    let known = |name: &str| FIELDS.into_iter().find(|field| *field == name);
-    if let Some(field) = known(name) {
+    if let Some(field) = known_field(name) {
         return Some((BASE_INDEX, field));
     }
     let (index, field) = name.strip_prefix("bgp-peers-")?.split_once('-')?;
@@ -107,7 +107,12 @@ fn parse_key(name: &str) -> Option<(u32, &'static str)> {
     if !index.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    Some((index.parse().ok()?, known(field)?))
+    Some((index.parse().ok()?, known_field(field)?))
+}
+
+/// The entry of [`FIELDS`] that has this name.
+fn known_field(name: &str) -> Option<&'static str> {
+    FIELDS.into_iter().find(|field| *field == name)
 }
 
 /// Compares peers without their labels, which name the annotation that lists them.
@@ -117,15 +122,15 @@ fn is_same_peer(peer: &ProvidedPeer, other: &ProvidedPeer) -> bool {
 }
 
 /// Parses the fields, and collects all errors instead of stopping at the first.
-struct Reader<'a> {
+struct FieldParser<'a> {
     prefix: &'a str,
     fields: Fields<'a>,
     errors: Vec<String>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> FieldParser<'a> {
     /// Records an error once.
-    fn error(&mut self, text: String) {
+    fn report(&mut self, text: String) {
         if !self.errors.contains(&text) {
             self.errors.push(text);
         }
@@ -134,44 +139,44 @@ impl<'a> Reader<'a> {
     /// `index` is how the message spells the index of the key: `0`, or `N` for any.
     fn report_missing(&mut self, field: &str, index: &str) {
         let prefix = self.prefix;
-        self.error(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
+        self.report(format!("Node annotation {prefix}/{field} (or {prefix}/bgp-peers-{index}-{field}) is required"));
     }
 
     /// The annotation of a field that has one value.
-    fn scalar(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
-        let all = self.fields.get(&(index, field))?;
-        let first = *all.first()?;
-        if let Some(other) = all.iter().copied().find(|other| other.value != first.value) {
+    fn single_annotation(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
+        let aliases = self.fields.get(&(index, field))?;
+        let first = *aliases.first()?;
+        if let Some(other) = aliases.iter().copied().find(|other| other.value != first.value) {
             // Messages must not quote a password.
-            let differ = if field == BGP_PASS {
+            let conflict = if field == BGP_PASS {
                 format!("{} and {} differ", first.key, other.key)
             } else {
                 let first_value = before_colon(first.value);
                 let other_value = before_colon(other.value);
                 format!("{} is {first_value} and {} is {other_value}", first.key, other.key)
             };
-            self.error(format!("{differ}; these annotations are aliases, so set only one"));
+            self.report(format!("{conflict}; these annotations are aliases, so set only one"));
         }
         Some(first)
     }
 
     /// The indexes at which a field is set.
-    fn indexes_with(&self, wanted: &str) -> Vec<u32> {
-        let matching = self.fields.keys().filter(|(_, field)| *field == wanted);
+    fn indexes_with_field(&self, wanted_field: &str) -> Vec<u32> {
+        let matching = self.fields.keys().filter(|(_, field)| *field == wanted_field);
         matching.map(|(index, _)| *index).collect()
     }
 
     /// The annotation at this index, or else the one at index 0.
     fn inherited(&mut self, index: u32, field: &'static str) -> Option<Annotation<'a>> {
-        self.scalar(index, field).or_else(|| self.scalar(BASE_INDEX, field))
+        self.single_annotation(index, field).or_else(|| self.single_annotation(BASE_INDEX, field))
     }
 
-    fn asn(&mut self, annotation: Annotation<'_>) -> Option<u32> {
+    fn parse_asn(&mut self, annotation: Annotation<'_>) -> Option<u32> {
         let Annotation { key, value } = annotation;
         match asn(value) {
             Ok(asn) => Some(asn),
             Err(reason) => {
-                self.error(format!("{key}: AS number {} {reason}", before_colon(value)));
+                self.report(format!("{key}: AS number {} {reason}", before_colon(value)));
                 None
             }
         }
@@ -179,16 +184,16 @@ impl<'a> Reader<'a> {
 
     /// The local AS number, which must be the same at every index.
     fn local_as(&mut self) -> Option<u32> {
-        let Some(first) = self.scalar(BASE_INDEX, NODE_ASN) else {
+        let Some(first) = self.single_annotation(BASE_INDEX, NODE_ASN) else {
             self.report_missing(NODE_ASN, "0");
             return None;
         };
 
-        let local_as = self.asn(first)?;
-        for index in self.indexes_with(NODE_ASN).into_iter().filter(|index| *index > BASE_INDEX) {
-            let Some(other) = self.scalar(index, NODE_ASN) else { continue };
-            if self.asn(other).is_some_and(|asn| asn != local_as) {
-                self.error(format!(
+        let local_as = self.parse_asn(first)?;
+        for index in self.indexes_with_field(NODE_ASN).into_iter().filter(|index| *index > BASE_INDEX) {
+            let Some(other) = self.single_annotation(index, NODE_ASN) else { continue };
+            if self.parse_asn(other).is_some_and(|asn| asn != local_as) {
+                self.report(format!(
                     "{} is {} and {} is {}; the local AS number must be the same for all peers",
                     first.key, first.value, other.key, other.value
                 ));
@@ -199,11 +204,11 @@ impl<'a> Reader<'a> {
 
     /// The source address set at this index.
     fn source(&mut self, index: u32) -> Option<IpAddr> {
-        let Annotation { key, value } = self.scalar(index, SRC_IP)?;
+        let Annotation { key, value } = self.single_annotation(index, SRC_IP)?;
         let address = value.parse().ok();
         if address.is_none() {
             let shown = before_colon(value);
-            self.error(format!("{key}: {shown} is not an IP address; expected an address of this node"));
+            self.report(format!("{key}: {shown} is not an IP address; expected an address of this node"));
         }
         address
     }
@@ -213,14 +218,14 @@ impl<'a> Reader<'a> {
         let address = value.parse().ok();
         if address.is_none() {
             let text = format!("{key}: address {number} (not shown) is not an IP address; expected a peer address");
-            self.error(text);
+            self.report(text);
         }
         address
     }
 
     /// The peers ordered by index, then as listed. `source` is the default source address.
     fn peers(&mut self, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
-        let mut indexes = self.indexes_with(PEER_IP);
+        let mut indexes = self.indexes_with_field(PEER_IP);
         if indexes.is_empty() {
             self.report_missing(PEER_IP, "N");
             // Continue, to report the other missing annotations too.
@@ -245,7 +250,7 @@ impl<'a> Reader<'a> {
     /// The peers that the `peer-ip` annotations of one index list.
     fn peers_at(&mut self, index: u32, source: Option<IpAddr>) -> Vec<ProvidedPeer> {
         let asn = match self.inherited(index, PEER_ASN) {
-            Some(annotation) => self.asn(annotation),
+            Some(annotation) => self.parse_asn(annotation),
             None => {
                 self.report_missing(PEER_ASN, "0");
                 None
@@ -254,7 +259,8 @@ impl<'a> Reader<'a> {
         let password = self.password(index);
         let multihop = self.multihop(index);
         // A peer has its own source address only if that differs from the default.
-        let source_ip = if index == BASE_INDEX { None } else { self.source(index).filter(|own| Some(*own) != source) };
+        let source_ip =
+            if index == BASE_INDEX { None } else { self.source(index).filter(|address| Some(*address) != source) };
 
         let mut peers = Vec::new();
         for Annotation { key, value: list } in self.fields.get(&(index, PEER_IP)).cloned().unwrap_or_default() {
@@ -275,7 +281,7 @@ impl<'a> Reader<'a> {
         let Annotation { key, value } = self.inherited(index, BGP_PASS)?;
         // Ignore line breaks, as Go does.
         let Ok(bytes) = BASE64.decode(value.replace(['\r', '\n'], "")) else {
-            self.error(format!(
+            self.report(format!(
                 "{key}: the value (not shown) is not base64; encode it with printf %s PASSWORD | base64"
             ));
             return None;
@@ -283,7 +289,7 @@ impl<'a> Reader<'a> {
         match FilePassword::parse(&bytes) {
             Ok(password) => Some(password.secret),
             Err(reason) => {
-                self.error(format!("{key}: {reason}"));
+                self.report(format!("{key}: {reason}"));
                 None
             }
         }
@@ -293,7 +299,7 @@ impl<'a> Reader<'a> {
     fn multihop(&mut self, index: u32) -> bool {
         let Some(Annotation { key, value }) = self.inherited(index, MULTI_HOP) else { return false };
         if !matches!(value, "true" | "false") {
-            self.error(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(value)));
+            self.report(format!("{key}: {} is neither \"true\" nor \"false\"", before_colon(value)));
         }
         value == "true"
     }

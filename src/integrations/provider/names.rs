@@ -18,20 +18,21 @@ const SOURCE: &str = "names";
 
 /// Publishes the addresses of the names. The last known addresses stay in use while a name does not resolve.
 pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
-    let mut known: BTreeMap<String, Resolved> = BTreeMap::new();
+    let mut by_name: BTreeMap<String, NameAddresses> = BTreeMap::new();
     dns::watch(&config.names, |results| {
         let mut errors = Vec::new();
         for (name, result) in config.names.iter().zip(results) {
             match result {
-                Ok(found) => {
-                    let resolved = known.entry(name.clone()).or_default();
-                    errors.extend(apply_lookup(name, resolved, config.mode, &found));
+                Ok(records) => {
+                    let addresses = by_name.entry(name.clone()).or_default();
+                    errors.extend(apply_lookup(name, addresses, config.mode, &records));
                 }
                 Err(error) => errors.push(format!("failed to resolve VIP name {name}: {error}")),
             }
         }
 
-        let addresses = known.iter_mut().map(|(name, known)| (name.clone(), known.served(now()))).collect();
+        let addresses =
+            by_name.iter_mut().map(|(name, addresses)| (name.clone(), addresses.prune_and_list(now()))).collect();
         publisher.change(|reported| {
             reported.learned.names = addresses;
             reported.set_errors(SOURCE, errors);
@@ -40,17 +41,17 @@ pub(super) async fn run(config: NamesConfig, publisher: Publisher) {
     .await;
 }
 
-/// Updates the addresses of `name`. Returns an error message if none of those `found` can be used.
-fn apply_lookup(name: &str, resolved: &mut Resolved, mode: DnsMode, found: &[IpAddr]) -> Option<String> {
+/// Updates the addresses of `name`. Returns an error message if none of its `records` can be used.
+fn apply_lookup(name: &str, addresses: &mut NameAddresses, mode: DnsMode, records: &[IpAddr]) -> Option<String> {
     let (valid, invalid): (Vec<IpAddr>, Vec<IpAddr>) =
-        found.iter().copied().partition(|address| is_valid_vip(*address));
-    resolved.update(now(), mode, &valid);
+        records.iter().copied().partition(|address| is_valid_vip(*address));
+    addresses.update(now(), mode, &valid);
 
     match (valid.first(), invalid.first()) {
         (None, Some(invalid)) => Some(format!(
             "VIP name {name} resolves to {invalid}, which cannot be a VIP; correct it in DNS or /etc/hosts"
         )),
-        (Some(other), _) if resolved.current.is_empty() => Some(format!(
+        (Some(other), _) if addresses.current.is_empty() => Some(format!(
             "VIP name {name} resolves to {other}, but --dnsMode (dns_mode) selects the other address family"
         )),
         _ => None,
@@ -59,21 +60,22 @@ fn apply_lookup(name: &str, resolved: &mut Resolved, mode: DnsMode, found: &[IpA
 
 /// The addresses of one name.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Resolved {
+struct NameAddresses {
+    /// The usable addresses of the last successful lookup, sorted.
     current: Vec<IpAddr>,
     /// Replaced addresses, each with the end of its grace period.
     previous: Vec<(IpAddr, Instant)>,
 }
 
-impl Resolved {
+impl NameAddresses {
     /// Applies a lookup, and starts the grace period of each address that it replaces.
-    fn update(&mut self, now: Instant, mode: DnsMode, found: &[IpAddr]) {
+    fn update(&mut self, now: Instant, mode: DnsMode, records: &[IpAddr]) {
         // If only one of the A and AAAA queries fails, the lookup succeeds. Keep the addresses of the missing family.
-        let mut new = found.to_vec();
-        for known in &self.current {
-            let has_family = found.iter().any(|address| address.is_ipv6() == known.is_ipv6());
+        let mut new = records.to_vec();
+        for current in &self.current {
+            let has_family = records.iter().any(|address| address.is_ipv6() == current.is_ipv6());
             if !has_family {
-                new.push(*known);
+                new.push(*current);
             }
         }
 
@@ -95,7 +97,7 @@ impl Resolved {
     }
 
     /// Drops the replaced addresses whose grace period has ended, and returns all addresses that remain.
-    fn served(&mut self, now: Instant) -> Vec<IpAddr> {
+    fn prune_and_list(&mut self, now: Instant) -> Vec<IpAddr> {
         self.previous.retain(|(_, until)| now < *until);
         let previous = self.previous.iter().map(|(address, _)| address);
         self.current.iter().chain(previous).copied().collect()
@@ -113,17 +115,17 @@ mod tests {
         let a = ip("10.0.0.1");
         let b = ip("10.0.0.2");
         let six = ip("fd00::1");
-        let mut known = Resolved::default();
+        let mut known = NameAddresses::default();
         known.update(at(0), DnsMode::First, &[a, b]);
         known.update(at(3), DnsMode::First, &[b, a]);
-        assert_eq!(known.served(at(3)), [a]);
+        assert_eq!(known.prune_and_list(at(3)), [a]);
         known.update(at(6), DnsMode::First, &[b]);
-        assert_eq!([known.served(at(65)), known.served(at(66))], [vec![b, a], vec![b]]);
+        assert_eq!([known.prune_and_list(at(65)), known.prune_and_list(at(66))], [vec![b, a], vec![b]]);
         // No usable address for a moment.
         known.update(at(70), DnsMode::Ipv6, &[b]);
-        assert_eq!(known.served(at(70)), [b]);
+        assert_eq!(known.prune_and_list(at(70)), [b]);
         known.update(at(73), DnsMode::Dual, &[six, a]);
-        assert_eq!(known.served(at(200)), [a, six]);
+        assert_eq!(known.prune_and_list(at(200)), [a, six]);
     }
 
     #[test]
@@ -134,10 +136,10 @@ mod tests {
         let b = ip("10.0.0.2");
         let six = ip("fd00::1");
         for (mode, expected) in [(DnsMode::Dual, vec![b, six]), (DnsMode::First, vec![b])] {
-            let mut known = Resolved::default();
+            let mut known = NameAddresses::default();
             known.update(at(0), mode, &[six, a]);
             known.update(at(3), mode, &[b]);
-            assert_eq!(known.served(at(200)), expected, "{mode:?}");
+            assert_eq!(known.prune_and_list(at(200)), expected, "{mode:?}");
         }
     }
 }

@@ -17,13 +17,14 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const NODE: &str = "node";
 const ANNOTATIONS: &str = "annotations";
 
-/// The Node provider.
+/// Follows the local Node, with an API client of its own.
 #[derive(Debug)]
 pub(super) struct NodeProvider {
     endpoints: Endpoints,
+    /// Maintains `endpoints` while the provider runs.
     updater: EndpointUpdater,
     nodes: NodeWatch,
-    selection: Selection,
+    dependencies: NodeDependencies,
 }
 
 impl NodeProvider {
@@ -38,20 +39,20 @@ impl NodeProvider {
         }
         // The daemon's shared client is created later, from the configuration that this provider completes.
         let (endpoints, updater) = EndpointUpdater::new(EndpointSettings::new(config, vips, REQUEST_TIMEOUT));
-        let selection = Selection { prefix, wants_labels: config.depends_on_labels };
-        Some(Self { endpoints, updater, nodes: nodes.clone(), selection })
+        let dependencies = NodeDependencies { prefix, wants_labels: config.depends_on_labels };
+        Some(Self { endpoints, updater, nodes: nodes.clone(), dependencies })
     }
 
     /// Runs until the process exits. The last valid settings are kept during an API outage and if the Node is deleted.
     pub(super) async fn run(self, publisher: Publisher) {
-        let Self { endpoints, updater, nodes, selection } = self;
-        let mut local = nodes.local(&endpoints);
-        local.mark_changed();
+        let Self { endpoints, updater, nodes, dependencies } = self;
+        let mut local_node = nodes.local(&endpoints);
+        local_node.mark_changed();
 
         let publish = async {
-            while local.changed().await.is_ok() {
-                let lookup = Lookup::clone(&local.get_and_update());
-                publisher.change(|reported| selection.report(lookup, reported));
+            while local_node.changed().await.is_ok() {
+                let lookup = Lookup::clone(&local_node.get_and_update());
+                publisher.change(|reported| dependencies.report(lookup, reported));
             }
         };
         tokio::join!(updater.run(), publish);
@@ -60,13 +61,13 @@ impl NodeProvider {
 
 /// Which parts of the Node the configuration depends on.
 #[derive(Debug)]
-struct Selection {
+struct NodeDependencies {
     /// The prefix of the annotations to read, if any.
     prefix: Option<String>,
     wants_labels: bool,
 }
 
-impl Selection {
+impl NodeDependencies {
     /// Stores the selected parts of the Node, or else why it was not found.
     fn report(&self, lookup: Lookup, reported: &mut Reported) {
         let node = match lookup {

@@ -24,6 +24,7 @@ static P521_SHA512: P521Verifier = P521Verifier { algorithm: alg_id::ECDSA_SHA51
 static FOR_CERTIFICATES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA256, &P521_SHA384, &P521_SHA512];
 static FOR_HANDSHAKES: &[&dyn SignatureVerificationAlgorithm] = &[&P521_SHA512];
 
+/// The provider that every TLS configuration uses.
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let ring = crypto::ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = ring.signature_verification_algorithms;
@@ -35,6 +36,7 @@ pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider { signature_verification_algorithms, key_provider: &KeyLoader, ..ring })
 });
 
+/// Verifies ECDSA signatures on P-521 that use one digest.
 #[derive(Debug)]
 struct P521Verifier {
     algorithm: AlgorithmIdentifier,
@@ -58,6 +60,7 @@ impl SignatureVerificationAlgorithm for P521Verifier {
     }
 }
 
+/// Loads a private key with ring, or else as a P-521 key.
 #[derive(Debug)]
 struct KeyLoader;
 
@@ -73,6 +76,7 @@ impl KeyProvider for KeyLoader {
     }
 }
 
+/// A client's private key on P-521, which signs the TLS handshake.
 #[derive(Clone, Debug)]
 struct P521Key(p521::SecretKey);
 

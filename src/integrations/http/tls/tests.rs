@@ -21,7 +21,7 @@ fn verify(ca: &[u8], leaf: &CertificateDer<'_>, [name, alias]: [&'static str; 2]
 
 #[test]
 fn signature_name_and_expiry_are_verified_for_p521_and_self_signed_certificates() {
-    let leaves = [certificates(SERVERS), certificates(CA)].concat();
+    let leaves = [parse_certificates(SERVERS), parse_certificates(CA)].concat();
     assert_eq!(leaves.len(), 4);
     for (leaf, name) in leaves.iter().zip(["kubernetes", "kubernetes", "kubernetes", "ca.test"]) {
         assert!(verify(CA, leaf, [name, "other"], 1));
@@ -35,7 +35,7 @@ fn signature_name_and_expiry_are_verified_for_p521_and_self_signed_certificates(
 #[test]
 fn damaged_entries_of_a_ca_bundle_are_skipped() {
     let damaged = b"-----BEGIN CERTIFICATE-----\nYQ==\n-----END CERTIFICATE-----\n-----BEGIN CERTIFICATE-----\n%\n";
-    assert_eq!(parse_cas(&[damaged, CA].concat()), Ok(certificates(CA)));
+    assert_eq!(parse_cas(&[damaged, CA].concat()), Ok(parse_certificates(CA)));
 }
 
 /// An X.509 v1 certificate, as `openssl x509 -req` issues without extensions, and its key.
@@ -58,7 +58,7 @@ const V1: [&str; 2] = [
 #[test]
 fn a_v1_client_certificate_is_accepted_and_a_wrong_key_is_not() {
     let [certificate, key] = V1.map(str::as_bytes);
-    assert_eq!(Identity::from_pem(certificate, key).unwrap().chain(), certificates(certificate));
+    assert_eq!(Identity::from_pem(certificate, key).unwrap().chain(), parse_certificates(certificate));
     assert_eq!(
         Identity::from_pem(CA, key).unwrap_err().to_string(),
         "the client key does not match the client certificate"

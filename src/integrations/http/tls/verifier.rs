@@ -8,9 +8,11 @@ use tokio_rustls::rustls::{DigitallySignedStruct, Error, RootCertStore, Signatur
 
 use super::{PROVIDER, Trust, validity_period};
 
+/// Verifies a server like the default verifier of rustls, but also accepts a pinned certificate and alias names.
 #[derive(Debug)]
 pub(super) struct Verifier {
     trust: Trust,
+    /// The CAs that `trust` selects.
     roots: RootCertStore,
     /// Names accepted in addition to the one the client connects to.
     aliases: Vec<ServerName<'static>>,

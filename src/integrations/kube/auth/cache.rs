@@ -26,20 +26,23 @@ type SharedSecrets = Result<Arc<Secrets>, Arc<AuthError>>;
 #[derive(Debug)]
 pub(in crate::integrations::kube) struct UserAuthenticator(Arc<Mutex<Cache>>);
 
+/// The secrets of one user, and what is needed to read them again.
 #[derive(Debug)]
 struct Cache {
     /// The kubeconfig, which each reload reads again.
     path: PathBuf,
+    /// The cluster and user that the kubeconfig selected when it was last read.
     context: CurrentContext,
     /// `None` before the first request.
     entry: Option<CacheEntry>,
 }
 
+/// The result of the last reload.
 #[derive(Debug)]
 struct CacheEntry {
     secrets: SharedSecrets,
     /// When the secrets were read.
-    at: Instant,
+    loaded_at: Instant,
     /// `None`: valid until a server rejects them.
     lifetime: Option<Duration>,
 }
@@ -69,8 +72,8 @@ impl Authenticator for UserAuthenticator {
 impl Cache {
     /// The result of the last reload, unless another one is due.
     fn fresh_secrets(&self, rejected: Option<&Secrets>) -> Option<SharedSecrets> {
-        let CacheEntry { secrets, at, lifetime } = self.entry.as_ref()?;
-        let age = clock::now().saturating_since(*at);
+        let CacheEntry { secrets, loaded_at, lifetime } = self.entry.as_ref()?;
+        let age = clock::now().saturating_since(*loaded_at);
         let is_rejected = rejected.is_some() && secrets.as_deref().ok() == rejected;
         let is_expired = lifetime.is_some_and(|lifetime| age >= lifetime);
         // A server that rejects every request must not make a plugin run for each of them.
@@ -93,11 +96,12 @@ impl Cache {
         let previous = self.entry.take().and_then(|entry| entry.secrets.ok());
         let (secrets, lifetime) = match read(&self.context).map_err(Arc::new) {
             Ok((secrets, lifetime)) => (Ok(Arc::new(secrets)), lifetime),
+            // A plugin runs only after its secrets have expired or been rejected, so they are not kept.
             Err(error) if plugin::is_configured(&self.context.user) => (Err(error), Some(RETRY_INTERVAL)),
             // A file may be half written, and the previous secrets are probably still valid.
             Err(error) => (previous.ok_or(error), Some(RETRY_INTERVAL)),
         };
-        self.entry = Some(CacheEntry { secrets: secrets.clone(), at: clock::now(), lifetime });
+        self.entry = Some(CacheEntry { secrets: secrets.clone(), loaded_at: clock::now(), lifetime });
         secrets
     }
 }

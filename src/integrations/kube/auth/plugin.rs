@@ -48,6 +48,7 @@ pub(super) struct PluginCredentials {
     pub lifetime: Option<Duration>,
 }
 
+/// Whether the kubeconfig names a credential plugin for `user`.
 pub(super) const fn is_configured(user: &User) -> bool {
     user.exec.is_some() || user.auth_provider.is_some()
 }
@@ -111,7 +112,7 @@ fn parse_credential(program: &str, output: &str) -> Result<PluginCredentials, Pl
 /// A field in the status of an ExecCredential, unless it is empty.
 fn status_field<'a>(credential: &'a Value, name: &str) -> Option<&'a str> {
     let text = credential.get("status")?.get(name)?.as_str()?;
-    (!text.is_empty()).then_some(text)
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// The `spec.cluster` of an ExecCredential, for a plugin that sets `provideClusterInfo`.
@@ -131,11 +132,11 @@ fn cluster_info(cluster: &Cluster) -> Result<Value, PluginError> {
 /// Uses the token stored by the `oidc` or `gcp` provider, or runs the command of the latter.
 pub(super) fn auth_provider(provider: &AuthProvider) -> Result<PluginCredentials, PluginError> {
     let setting = |name: &str| provider.config.as_ref()?.get(name).and_then(Text::get);
-    let is_current = setting("expiry").and_then(time_until).is_some_and(|left| !left.is_zero());
-    let access_token = if is_current { setting("access-token") } else { None };
-    let stored = setting("id-token").or(access_token);
+    let is_unexpired = setting("expiry").and_then(time_until).is_some_and(|remaining| !remaining.is_zero());
+    let access_token = if is_unexpired { setting("access-token") } else { None };
+    let stored_token = setting("id-token").or(access_token);
 
-    let token = match (stored, setting("cmd-path")) {
+    let token = match (stored_token, setting("cmd-path")) {
         (None, Some(program)) => {
             let args = setting("cmd-args").unwrap_or_default().split_whitespace();
             let output = run(Command::new(program).args(args), Mode::Unattended)?;
@@ -144,7 +145,7 @@ pub(super) fn auth_provider(provider: &AuthProvider) -> Result<PluginCredentials
                 None => Some(output),
             }
         }
-        (stored, _) => stored.map(str::to_owned),
+        (stored_token, _) => stored_token.map(str::to_owned),
     };
     let token = token.ok_or_else(|| PluginError::NoToken(provider.name.0.clone()))?;
     Ok(PluginCredentials { token: Some(token), identity: None, lifetime: None })
@@ -154,7 +155,8 @@ pub(super) fn auth_provider(provider: &AuthProvider) -> Result<PluginCredentials
 fn json_field(json: &str, path: &str) -> Option<String> {
     let document: Value = serde_json::from_str(json).ok()?;
     let mut keys = path.trim_matches(['"', '{', '}', '$', '.']).split('.');
-    keys.try_fold(&document, |value, key| value.get(key))?.as_str().map(str::to_owned)
+    let field = keys.try_fold(&document, |value, key| value.get(key))?;
+    field.as_str().map(str::to_owned)
 }
 
 /// The time until an RFC 3339 timestamp, which is zero if it has passed.

@@ -54,20 +54,21 @@ fn fallback_kubeconfig(path: &Path) -> Option<PathBuf> {
     }
 
     // A container may have no home directory.
-    let in_home = [files::home_dir().unwrap_or_default().join(HOME_KUBECONFIG), Path::new("/").join(HOME_KUBECONFIG)];
+    let home = files::home_dir().unwrap_or_default();
+    let in_home = [home.join(HOME_KUBECONFIG), Path::new("/").join(HOME_KUBECONFIG)];
     let mut candidates = RANCHER_KUBECONFIGS.map(PathBuf::from).into_iter().chain(in_home);
     candidates.find(|candidate| candidate.is_file())
 }
 
 /// The pod's service account. `path` is the kubeconfig that it replaces, for the error message.
 fn service_account(path: &Path) -> Result<Source, CredentialsError> {
-    let missing = |error| CredentialsError::Nothing(path.to_owned(), error);
+    let not_in_pod = |error| CredentialsError::Nothing(path.to_owned(), error);
     #[expect(clippy::disallowed_methods, reason = "kubelet sets these variables; they are not vipcast options")]
-    let variable = |name| std::env::var(name).map_err(InClusterError::ReadEnvironmentVariable);
-    let host = variable("KUBERNETES_SERVICE_HOST").map_err(missing)?;
-    let port = variable("KUBERNETES_SERVICE_PORT").map_err(missing)?;
+    let read_variable = |name| std::env::var(name).map_err(InClusterError::ReadEnvironmentVariable);
+    let host = read_variable("KUBERNETES_SERVICE_HOST").map_err(not_in_pod)?;
+    let port = read_variable("KUBERNETES_SERVICE_PORT").map_err(not_in_pod)?;
     // kubelet also sets the variables in static pods, which have no service account.
-    std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| missing(InClusterError::ReadCertificateBundle(error)))?;
+    std::fs::metadata(SERVICE_ACCOUNT).map_err(|error| not_in_pod(InClusterError::ReadCertificateBundle(error)))?;
 
     let host = if host.parse::<std::net::Ipv6Addr>().is_ok() { format!("[{host}]") } else { host };
     let port = if port == "443" { String::new() } else { format!(":{port}") };

@@ -19,6 +19,7 @@ pub(super) enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub url: String,
+    /// Decides whether the client uses the proxy, and which name it expects in the certificate.
     pub origin: Origin,
     /// Whether it is known to be another node's server.
     pub is_other_node: bool,
@@ -38,6 +39,7 @@ pub(super) struct Candidates {
     pub has_proxy: bool,
     /// The endpoints of the `kubernetes` Service.
     pub discovered: Vec<SocketAddr>,
+    /// The current VIPs, which are left out because they lead to whichever node is the leader.
     pub vips: Vec<IpAddr>,
 }
 
@@ -50,10 +52,10 @@ impl Candidates {
         let scheme = self.kubeconfig.url.scheme();
         let is_local = |address, port| port == self.local.port() && is_own(address);
         let mut preferred = Vec::new();
-        let mut last = Vec::new();
+        let mut last_resort = Vec::new();
 
         // On a worker nothing listens at the local address.
-        let list = if self.has_local { &mut preferred } else { &mut last };
+        let list = if self.has_local { &mut preferred } else { &mut last_resort };
         list.push(Target {
             url: format!("{scheme}://{}", self.local),
             origin: Origin::Discovered,
@@ -64,7 +66,7 @@ impl Candidates {
         let configured = self.kubernetes_addr.iter().chain([&self.kubeconfig]);
         for server in configured.filter(|server| self.is_usable(server)) {
             let is_local_server = server.addresses.iter().all(|&address| is_local(address, server.url.port()));
-            let list = if is_local_server && self.has_local { &mut last } else { &mut preferred };
+            let list = if is_local_server && self.has_local { &mut last_resort } else { &mut preferred };
             list.push(Target { url: server.url.to_string(), origin: Origin::Configured, is_other_node: false });
         }
         if self.has_proxy && !self.is_vip(&self.kubeconfig) {
@@ -77,11 +79,11 @@ impl Candidates {
 
         // Then the discovered ones.
         for &address in self.discovered.iter().filter(|address| !self.vips.contains(&address.ip())) {
-            let list = if is_local(address.ip(), address.port()) { &mut last } else { &mut preferred };
+            let list = if is_local(address.ip(), address.port()) { &mut last_resort } else { &mut preferred };
             let is_other_node = !is_own(address.ip());
             list.push(Target { url: format!("{scheme}://{address}"), origin: Origin::Discovered, is_other_node });
         }
-        without_duplicates(preferred.into_iter().chain(last))
+        without_duplicates(preferred.into_iter().chain(last_resort))
     }
 
     fn is_vip(&self, server: &Resolved) -> bool {
@@ -113,8 +115,9 @@ impl Candidates {
 fn without_duplicates(targets: impl Iterator<Item = Target>) -> Vec<Target> {
     let mut unique: Vec<Target> = Vec::new();
     for target in targets {
-        match unique.iter_mut().find(|known| known.url == target.url && target.origin != Origin::Proxied) {
-            Some(known) => known.is_other_node |= target.is_other_node,
+        let duplicate = unique.iter_mut().find(|earlier| earlier.url == target.url && target.origin != Origin::Proxied);
+        match duplicate {
+            Some(earlier) => earlier.is_other_node |= target.is_other_node,
             None => unique.push(target),
         }
     }

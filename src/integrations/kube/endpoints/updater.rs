@@ -45,16 +45,19 @@ pub(crate) enum UpdateError {
 #[derive(Debug)]
 pub struct EndpointUpdater {
     settings: EndpointSettings,
+    /// The API servers in order of preference, which every route reads.
     list: publish::Sender<Vec<Endpoint>>,
+    /// Fired by routes after a failed call.
     trigger: RefreshTrigger,
     staleness: Staleness,
     /// The address of this node's API server, once it is known.
     local: publish::Sender<Option<SocketAddr>>,
     /// Whether the local API server has ever accepted a connection.
     has_local: bool,
+    /// The endpoints of the `kubernetes` Service.
     discovered: KnownServers,
     /// What the current list was built from.
-    published: ListSource,
+    published_source: ListSource,
     /// The last logged error, which is not logged again.
     last_error: Option<String>,
     /// Whether `super-admin.conf` is in use.
@@ -82,7 +85,7 @@ impl EndpointUpdater {
             local: publish::Sender::new(None),
             has_local: false,
             discovered: KnownServers::default(),
-            published: ListSource::default(),
+            published_source: ListSource::default(),
             last_error: None,
             uses_super_admin: false,
             port_warning_logged: false,
@@ -121,17 +124,18 @@ impl EndpointUpdater {
         }
 
         // Failed calls request a refresh, so a long wait is safe.
-        let is_alone = !self.list.get().iter().any(|endpoint| endpoint.another);
-        let interval = if is_alone || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
+        let has_no_other_node = !self.list.get().iter().any(|endpoint| endpoint.another);
+        let interval =
+            if has_no_other_node || self.discovered.has_missing() { UNSETTLED_INTERVAL } else { REFRESH_INTERVAL };
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
             () = self.trigger.0.notified() => {}
-            () = self.local_server_started(), if !self.has_local => {}
+            () = self.wait_for_local_server(), if !self.has_local => {}
         }
     }
 
     /// Waits until the local API server accepts connections, as it does once this node has joined the control plane.
-    async fn local_server_started(&self) {
+    async fn wait_for_local_server(&self) {
         let Some(address) = *self.local.get() else { return };
         while !local::is_listening(address).await {
             tokio::time::sleep(MIN_REFRESH_INTERVAL).await;
@@ -162,7 +166,7 @@ impl EndpointUpdater {
     }
 
     /// Resolves the configured servers, and probes the local one.
-    async fn candidates(&self, credentials: &Credentials) -> Candidates {
+    async fn find_candidates(&self, credentials: &Credentials) -> Candidates {
         let options = &credentials.options;
         let configured = local::resolve(self.settings.kubernetes_addr.as_ref());
         let (kubeconfig, kubernetes_addr) = tokio::join!(Resolved::lookup(&options.url), configured);
@@ -182,7 +186,7 @@ impl EndpointUpdater {
     /// Rebuilds the list and publishes it if it changed.
     pub(super) async fn publish(&mut self) -> Result<(), UpdateError> {
         let credentials = self.credentials().await?;
-        let candidates = self.candidates(&credentials).await;
+        let candidates = self.find_candidates(&credentials).await;
         self.has_local = candidates.has_local;
         self.local.send(Some(candidates.local));
         if !self.port_warning_logged
@@ -193,14 +197,14 @@ impl EndpointUpdater {
         }
 
         let source = ListSource { targets: candidates.ordered(is_own), fingerprint: credentials.fingerprint };
-        if source == self.published {
+        if source == self.published_source {
             return Ok(());
         }
         let targets = source.targets.clone();
         let vips = self.settings.vips.clone();
         let list = spawn_blocking(move || build_endpoints(&credentials, &targets, &vips)).await??;
         tracing::info!(endpoints = ?list, event = "api_endpoints", "API endpoints updated");
-        self.published = source;
+        self.published_source = source;
         self.list.send(list);
         Ok(())
     }
@@ -221,8 +225,8 @@ fn build_endpoint(credentials: &Credentials, target: &Target, vips: Vips) -> Res
 
     // A certificate need not name the address at which its server was discovered.
     let standard_name = server_name(SERVER_NAME)?;
-    options.aliases = cluster.verified_name().into_iter().chain(options.verified_name()).collect();
-    options.aliases.push(standard_name.clone());
+    let accepted_names = [cluster.verified_name(), options.verified_name(), Some(standard_name.clone())];
+    options.aliases = accepted_names.into_iter().flatten().collect();
     if target.origin == Origin::Discovered && options.url.uri() != cluster.url.uri() {
         options.server_name = Some(standard_name);
     }

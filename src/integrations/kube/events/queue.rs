@@ -39,32 +39,32 @@ impl PendingEvent {
 /// Returns the Event queue and the task that drains it. `node` is the local node name.
 pub fn writer(api: Endpoints, node: String) -> (mpsc::Sender<Notice>, impl Future<Output = ()> + Send) {
     let (notices, queue) = mpsc::channel(QUEUE_DEPTH);
-    (notices, write(api, node, queue))
+    (notices, write_events(api, node, queue))
 }
 
 /// Writes the queued Events. A failed one moves to the back, so that a broken webhook in one namespace blocks no
 /// others.
-async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) {
+async fn write_events(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) {
     let mut route = api.route("Events");
     let mut permissions = Permissions::default();
-    let mut failed = VecDeque::new();
+    let mut retry_queue = VecDeque::new();
     let mut retry_at = now();
     loop {
         // New Events go before retries, unless the retry queue is full.
         let pending = tokio::select! {
             biased;
-            notice = queue.recv(), if failed.len() < QUEUE_DEPTH => match notice {
+            notice = queue.recv(), if retry_queue.len() < QUEUE_DEPTH => match notice {
                 Some(notice) => PendingEvent::new(&notice, &node),
                 None => return,
             },
-            Some(retry) = next_retry(&mut failed, retry_at), if !failed.is_empty() => retry,
+            Some(retry) = next_retry(&mut retry_queue, retry_at), if !retry_queue.is_empty() => retry,
         };
 
-        match create(&mut route, &mut permissions, &pending.namespace, &pending.event).await {
+        match create_event(&mut route, &mut permissions, &pending.namespace, &pending.event).await {
             Ok(()) => retry_at = now(),
             Err(error) => {
                 tracing::debug!(reason = %error, event = "event_write_failed", "failed to create an Event; retrying");
-                failed.push_back(pending);
+                retry_queue.push_back(pending);
                 retry_at = now() + RETRY_INTERVAL;
             }
         }
@@ -73,13 +73,13 @@ async fn write(api: Endpoints, node: String, mut queue: mpsc::Receiver<Notice>) 
 }
 
 /// Waits until `retry_at`, then takes the oldest failed Event. Cancel safe.
-async fn next_retry(failed: &mut VecDeque<PendingEvent>, retry_at: Instant) -> Option<PendingEvent> {
+async fn next_retry(retry_queue: &mut VecDeque<PendingEvent>, retry_at: Instant) -> Option<PendingEvent> {
     sleep_until(retry_at).await;
-    failed.pop_front()
+    retry_queue.pop_front()
 }
 
 /// Creates an Event if the account is permitted to. Returns an error only if a retry may succeed.
-async fn create(
+async fn create_event(
     route: &mut Route,
     permissions: &mut Permissions,
     namespace: &str,
@@ -88,12 +88,12 @@ async fn create(
     if !permissions.can_create(route, namespace).await? {
         return Ok(());
     }
-    let written = route.call(REQUEST_TIMEOUT, |client| {
+    let creation = route.call(REQUEST_TIMEOUT, |client| {
         let api = Api::<Event>::namespaced(client, namespace);
         let event = event.clone();
         async move { api.create(&PostParams::default(), &event).await }
     });
-    match written.await {
+    match creation.await {
         Err(error @ CallError::Failed(_)) => Err(error),
         Err(CallError::Denied(_)) => {
             // The cached review is out of date, so the next Event repeats it.

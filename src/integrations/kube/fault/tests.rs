@@ -1,6 +1,6 @@
 use super::*;
 
-fn meaning(code: u16, reason: &str) -> CallError {
+fn classify(code: u16, reason: &str) -> CallError {
     status_error(&Status::failure("why", reason).with_code(code))
 }
 
@@ -14,7 +14,7 @@ fn refusals_are_answers() {
         (422, "Invalid", Rejection::Other { code: 422, reason: "Invalid".to_owned(), message: "why".to_owned() }),
     ];
     for (code, reason, refusal) in cases {
-        assert_eq!(meaning(code, reason), CallError::Answer(refusal));
+        assert_eq!(classify(code, reason), CallError::Answer(refusal));
     }
 }
 
@@ -28,18 +28,18 @@ fn faults_are_failures_with_a_remedy() {
         (503, "API server error (503 R: why)"),
     ];
     for (code, text) in cases {
-        assert_eq!(meaning(code, "R"), CallError::Failed(text.to_owned()));
+        assert_eq!(classify(code, "R"), CallError::Failed(text.to_owned()));
     }
     let denied = "not permitted (403 R: why)";
-    assert_eq!(meaning(403, "R"), CallError::Denied(denied.to_owned()));
+    assert_eq!(classify(403, "R"), CallError::Denied(denied.to_owned()));
 }
 
 #[test]
 fn certificate_faults_are_named_as_configuration() {
     assert_eq!(
-        connection_error("invalid peer certificate: UnknownIssuer"),
+        add_certificate_remedy("invalid peer certificate: UnknownIssuer"),
         "invalid peer certificate: UnknownIssuer (configuration error: the API server's certificate must be signed \
          by the kubeconfig's CA and be valid for the server's address or the name `kubernetes`)"
     );
-    assert_eq!(connection_error("connection refused"), "connection refused");
+    assert_eq!(add_certificate_remedy("connection refused"), "connection refused");
 }

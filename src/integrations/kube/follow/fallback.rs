@@ -19,14 +19,16 @@ pub(crate) enum Source {
 /// list.
 pub(crate) struct Fallback<T, F> {
     preferred: Updates<T>,
+    /// `Some` from a denial of the preferred watch until its next successful update.
     alternative: Option<Updates<T>>,
-    open: F,
+    /// Starts the alternative watch. It returns `None` if there is none.
+    open_alternative: F,
 }
 
 impl<T, F: Fn() -> Option<Updates<T>>> Fallback<T, F> {
-    /// `open` starts the alternative watch, if there is one.
-    pub(crate) fn new(preferred: Updates<T>, open: F) -> Self {
-        Self { preferred, alternative: None, open }
+    /// `open_alternative` starts the alternative watch, if there is one.
+    pub(crate) fn new(preferred: Updates<T>, open_alternative: F) -> Self {
+        Self { preferred, alternative: None, open_alternative }
     }
 
     /// Waits for the next update. Cancel safe.
@@ -38,7 +40,7 @@ impl<T, F: Fn() -> Option<Updates<T>>> Fallback<T, F> {
         };
         match &update {
             Ok(_) => self.alternative = None,
-            Err(ListError::Denied(_)) if self.alternative.is_none() => self.alternative = (self.open)(),
+            Err(ListError::Denied(_)) if self.alternative.is_none() => self.alternative = (self.open_alternative)(),
             Err(_) => {}
         }
         (Source::Preferred, update)

@@ -30,8 +30,9 @@ where
     pub(super) async fn list<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
         self.retries.wait().await;
 
-        let result = self.fetch(convert).await;
+        let result = self.list_once(convert).await;
         if let Err(error) = &result {
+            // A caller that reports denials itself has set no impact, which suppresses the log line.
             let impact = if matches!(error, ListError::Denied(_)) { self.impact } else { Some("retrying") };
             let should_log = self.retries.record_failure(error);
             if should_log && let Some(impact) = impact {
@@ -44,16 +45,16 @@ where
     }
 
     /// Lists the objects, and decides whether a watch follows.
-    async fn fetch<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
+    async fn list_once<T>(&mut self, convert: impl Fn(K) -> T) -> Result<WatchUpdate<T>, ListError> {
         if self.restores.has_changed().unwrap_or(false) {
             self.restores.get_and_update();
             self.cache.mark_suspect();
         }
 
         // The cache is read before the list, so that a write between the two cannot make it seem ahead of etcd.
-        let cached = match self.cache {
+        let cache_revision = match self.cache {
             Cache::Trusted => None,
-            Cache::Suspect | Cache::Ahead => self.cache_revision().await?,
+            Cache::Suspect | Cache::Ahead => self.fetch_cache_revision().await?,
         };
         let (field_selector, label_selector) = self.scope.select.selectors();
         let params = ListParams { field_selector, label_selector, ..ListParams::default() };
@@ -63,15 +64,15 @@ where
         let (version, items) =
             self.policy.list(&mut self.route, params, |client| api(client, namespace), convert).await?;
 
-        let listed = revision(&version);
+        let list_revision = revision(&version);
         // A list that is older than an earlier result reveals an etcd restore.
-        if self.cache == Cache::Trusted && went_back(self.revision, listed) {
+        if self.cache == Cache::Trusted && went_back(self.revision, list_revision) {
             self.route.report_restore();
         }
-        self.revision = listed;
+        self.revision = list_revision;
 
         // A watch from a cache that is ahead of etcd would miss changes; see `restore`.
-        if went_back(cached, listed) {
+        if went_back(cache_revision, list_revision) {
             self.schedule_poll(now() - started);
         } else {
             self.cache = Cache::Trusted;
@@ -81,7 +82,7 @@ where
     }
 
     /// The `resourceVersion` of the server's watch cache.
-    async fn cache_revision(&mut self) -> Result<Option<u64>, ListError> {
+    async fn fetch_cache_revision(&mut self) -> Result<Option<u64>, ListError> {
         let name = match &self.scope.select {
             // The account may be restricted to this name.
             Selector::Named(name) => name.as_str(),
@@ -95,7 +96,8 @@ where
             let params = params.clone();
             async move { api.list(&params).await }.boxed()
         });
-        Ok(list.await?.metadata.resource_version.as_deref().and_then(revision))
+        let version = list.await?.metadata.resource_version;
+        Ok(version.as_deref().and_then(revision))
     }
 
     /// Schedules another list in place of a watch.

@@ -30,15 +30,17 @@ pub(super) struct RequestPolicy {
 
 /// The result of a request. The outer error goes to the route, which may fail over. The inner one is a denial, which
 /// must not count against the endpoint.
-type Classified<T> = kube::Result<Result<T, ListError>>;
+type ClassifiedResult<T> = kube::Result<Result<T, ListError>>;
 
 /// A request that is in flight.
-type Pending<T> = BoxFuture<'static, Classified<T>>;
+type PendingRequest<T> = BoxFuture<'static, ClassifiedResult<T>>;
 
 /// The state of a request when endpoint failover has settled on a server.
 enum Reply<T> {
+    /// The server has responded, with a result or a denial.
     Complete(Result<T, ListError>),
-    Slow(Client, Pending<T>),
+    /// The server behind this client is alive, but has not finished the request yet.
+    Slow(Client, PendingRequest<T>),
 }
 
 impl RequestPolicy {
@@ -49,7 +51,7 @@ impl RequestPolicy {
         request: impl Fn(Client) -> BoxFuture<'static, kube::Result<T>>,
     ) -> Result<T, ListError> {
         let reply = route.call(self.timeout, |client| {
-            let pending = classify(client.clone(), request(client.clone())).boxed();
+            let pending = separate_denial(client.clone(), request(client.clone())).boxed();
             self.attempt(client, pending)
         });
         let reply = reply.await?;
@@ -61,11 +63,11 @@ impl RequestPolicy {
 
     /// Waits for one server's response. If the server is slow but alive, returns the request unfinished, which ends
     /// the route's call without a failover.
-    async fn attempt<T>(self, client: Client, mut pending: Pending<T>) -> kube::Result<Reply<T>> {
+    async fn attempt<T>(self, client: Client, mut pending: PendingRequest<T>) -> kube::Result<Reply<T>> {
         let is_alive = async {
             // By now the route has given the other servers a chance to reply first.
             sleep(self.timeout * 2 / 3).await;
-            readyz(&client).await.is_some()
+            readyz_status(&client).await.is_some()
         };
         tokio::select! {
             result = &mut pending => result.map(Reply::Complete),
@@ -74,7 +76,12 @@ impl RequestPolicy {
     }
 
     /// Waits for a request that has outlasted the route's call, for as long as its server responds to others.
-    async fn await_slow<T>(self, route: &mut Route, client: &Client, pending: Pending<T>) -> Result<T, ListError> {
+    async fn await_slow<T>(
+        self,
+        route: &mut Route,
+        client: &Client,
+        pending: PendingRequest<T>,
+    ) -> Result<T, ListError> {
         let error = tokio::select! {
             result = pending => match result {
                 Ok(result) => return result,
@@ -84,17 +91,17 @@ impl RequestPolicy {
                 }
             },
             () = sleep(SLOW_TIMEOUT) => CallError::timeout(SLOW_TIMEOUT),
-            () = self.until_unresponsive(client) => CallError::timeout(self.timeout),
+            () = self.wait_until_unresponsive(client) => CallError::timeout(self.timeout),
         };
         route.leave(&error.to_string());
         Err(error.into())
     }
 
     /// Completes once the server no longer responds to `/readyz`, with any status.
-    async fn until_unresponsive(self, client: &Client) {
+    async fn wait_until_unresponsive(self, client: &Client) {
         loop {
             sleep(self.timeout / 2).await;
-            if !matches!(timeout(self.timeout, readyz(client)).await, Ok(Some(_))) {
+            if !matches!(timeout(self.timeout, readyz_status(client)).await, Ok(Some(_))) {
                 return;
             }
         }
@@ -112,20 +119,20 @@ async fn await_retry_after(error: &kube::Error) {
 
 /// Separates a denial from other failures. The client has confirmed a 403. A 404 counts only if the server is ready,
 /// because a proxy without a backend may return it too.
-async fn classify<T>(client: Client, request: BoxFuture<'static, kube::Result<T>>) -> Classified<T> {
+async fn separate_denial<T>(client: Client, request: BoxFuture<'static, kube::Result<T>>) -> ClassifiedResult<T> {
     let error = match request.await {
         Err(error) if is_denial(&error) => error,
         result => return result.map(Ok),
     };
     let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == StatusCode::FORBIDDEN.as_u16());
-    if is_forbidden || readyz(&client).await == Some(StatusCode::OK) {
+    if is_forbidden || readyz_status(&client).await == Some(StatusCode::OK) {
         return Ok(Err(ListError::Denied(error.into())));
     }
     Err(error)
 }
 
 /// The status of `/readyz`, or `None` if the server is unreachable.
-async fn readyz(client: &Client) -> Option<StatusCode> {
+async fn readyz_status(client: &Client) -> Option<StatusCode> {
     let request = http::Request::get(READYZ).body(Body::empty()).ok()?;
     client.send(request).await.ok().map(|response| response.status())
 }

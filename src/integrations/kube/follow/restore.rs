@@ -6,6 +6,7 @@
 /// What is known about the API server's watch cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Cache {
+    /// No restore is known, or the cache has been found consistent with etcd since.
     #[default]
     Trusted,
     /// etcd was restored, and the cache has not been compared with it yet.
@@ -30,5 +31,6 @@ pub(super) fn revision(version: &str) -> Option<u64> {
 
 /// Whether a consistent list is older than a version that was seen before it was requested.
 pub(super) fn went_back(earlier: Option<u64>, list: Option<u64>) -> bool {
-    earlier.zip(list).is_some_and(|(earlier, list)| list < earlier)
+    let (Some(earlier), Some(list)) = (earlier, list) else { return false };
+    list < earlier
 }

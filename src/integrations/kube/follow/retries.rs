@@ -24,14 +24,19 @@ pub(super) struct Retries {
     /// Earliest time of the next list. It is stored, so that cancelling a wait does not skip the backoff.
     retry_at: Option<Instant>,
     /// The last error that was logged.
-    logged: Option<ListError>,
+    last_logged_error: Option<ListError>,
 }
 
 impl Retries {
     /// The delays scale with the request timeout, so that a Lease watch recovers from an outage within its renew
     /// deadline.
     pub(super) fn new(request_timeout: Duration) -> Self {
-        Self { max_backoff: (request_timeout / 2).max(MIN_BACKOFF), failures: 0, retry_at: None, logged: None }
+        Self {
+            max_backoff: (request_timeout / 2).max(MIN_BACKOFF),
+            failures: 0,
+            retry_at: None,
+            last_logged_error: None,
+        }
     }
 
     /// Waits until the next list is due. Cancel safe.
@@ -56,10 +61,10 @@ impl Retries {
         }
         self.back_off_up_to(if is_permanent { MAX_DENIED_BACKOFF } else { self.max_backoff });
 
-        if !is_permanent || self.logged.as_ref() == Some(error) {
+        if !is_permanent || self.last_logged_error.as_ref() == Some(error) {
             return false;
         }
-        self.logged = Some(error.clone());
+        self.last_logged_error = Some(error.clone());
         true
     }
 
@@ -85,7 +90,7 @@ impl Retries {
 
     /// The permissions work, so an error that recurs is logged again.
     pub(super) fn record_watch_opened(&mut self) {
-        self.logged = None;
+        self.last_logged_error = None;
     }
 
     /// Restarts the backoff.
@@ -97,5 +102,7 @@ impl Retries {
 /// The jittered delay after this many consecutive failures.
 pub(super) fn backoff(failures: u32, max: Duration) -> Duration {
     let factor = 2_u32.saturating_pow(failures.saturating_sub(FAILOVER_RETRIES));
-    (MIN_BACKOFF * factor).min(max).mul_f64(rand::random_range(0.5..=1.0))
+    let delay = (MIN_BACKOFF * factor).min(max);
+    let jitter = rand::random_range(0.5..=1.0);
+    delay.mul_f64(jitter)
 }

@@ -28,7 +28,7 @@ pub(super) struct Watch<K> {
     events: BoxStream<'static, kube::Result<WatchEvent<K>>>,
     /// The `resourceVersion` to resume from.
     version: String,
-    opened: Instant,
+    opened_at: Instant,
     /// The name of the endpoint that serves the watch.
     server: Option<String>,
     /// The servers that other requests find unavailable.
@@ -59,7 +59,7 @@ where
                 self.retries.record_watch_opened();
                 let server = self.route.server();
                 let failovers = self.route.staleness().failovers();
-                self.stage = Stage::Watching(Watch { events, version: from, opened: now(), server, failovers });
+                self.stage = Stage::Watching(Watch { events, version: from, opened_at: now(), server, failovers });
             }
             Err(error) => {
                 let should_log = self.retries.record_failure(&error);
@@ -86,13 +86,13 @@ where
                 self.cache.mark_suspect();
                 return None;
             }
-            failover = failover_from(watch.server.as_deref(), &mut watch.failovers) => {
+            failover = wait_for_failover(watch.server.as_deref(), &mut watch.failovers) => {
                 self.route.fail_over(failover);
                 return None;
             }
             received = tokio::time::timeout(idle_timeout, watch.events.next()) => received,
         };
-        let is_stable = now() >= watch.opened + STABLE_AFTER;
+        let is_stable = now() >= watch.opened_at + STABLE_AFTER;
         if is_stable {
             self.retries.record_stable_watch();
         }
@@ -102,32 +102,32 @@ where
             return None;
         };
         match received {
-            Some(Ok(event)) => return self.apply(watch, event),
+            Some(Ok(event)) => return self.apply_event(watch, event),
             Some(Err(error)) => {
                 self.route.leave(&format!("watch failed: {error}"));
                 self.retries.back_off();
             }
-            None if now() >= watch.opened + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
+            // The server has ended the watch at its timeout, so no change has been missed.
+            None if now() >= watch.opened_at + RESUMABLE_AFTER => self.stage = Stage::Open { from: watch.version },
             None => self.retries.back_off(),
         }
         None
     }
 
     /// Advances the watch past `event`, or ends it if the event is an error. A bookmark yields no update.
-    fn apply(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
-        let version = |object: &K| object.meta().resource_version.clone().unwrap_or_default();
+    fn apply_event(&mut self, watch: Watch<K>, event: WatchEvent<K>) -> Option<WatchUpdate<K>> {
         let (version, update) = match event {
-            WatchEvent::Added(object) => (version(&object), Some(WatchUpdate::New(object))),
-            WatchEvent::Modified(object) => (version(&object), Some(WatchUpdate::Changed(object))),
-            WatchEvent::Deleted(object) => (version(&object), Some(WatchUpdate::Gone(object))),
+            WatchEvent::Added(object) => (resource_version(&object), Some(WatchUpdate::New(object))),
+            WatchEvent::Modified(object) => (resource_version(&object), Some(WatchUpdate::Changed(object))),
+            WatchEvent::Deleted(object) => (resource_version(&object), Some(WatchUpdate::Gone(object))),
             WatchEvent::Bookmark(bookmark) => (bookmark.metadata.resource_version, None),
             WatchEvent::Error(status) => {
                 tracing::debug!(reason = %status.message, event = "watch_failed", "watch ended with an error");
                 self.retries.back_off();
                 // An error inside the stream carries its Retry-After in the Status, not in a header.
                 let seconds = status.details.map_or(0, |details| details.retry_after_seconds);
-                let requested = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
-                self.retries.postpone(requested);
+                let retry_after = Duration::from_secs(seconds.into()).min(WATCH_IDLE_TIMEOUT);
+                self.retries.postpone(retry_after);
                 return None;
             }
         };
@@ -137,8 +137,12 @@ where
     }
 }
 
+fn resource_version(object: &impl Resource) -> String {
+    object.meta().resource_version.clone().unwrap_or_default()
+}
+
 /// Waits until another request finds `server` unavailable.
-async fn failover_from(server: Option<&str>, failovers: &mut broadcast::Receiver<Failover>) -> Failover {
+async fn wait_for_failover(server: Option<&str>, failovers: &mut broadcast::Receiver<Failover>) -> Failover {
     loop {
         match failovers.recv().await {
             Ok(failover) if Some(failover.from.as_str()) == server => return failover,

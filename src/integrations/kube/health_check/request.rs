@@ -13,6 +13,7 @@ use crate::integrations::http::{Client, RequestError, is_certificate_error};
 /// How many of the failed checks in a response are reported.
 const MAX_REPORTED_CHECKS: usize = 3;
 
+/// The response to a probe, whatever its status.
 pub(crate) struct ProbeResponse {
     pub(crate) status: StatusCode,
     /// The failed checks that an API server lists in the body.
@@ -25,6 +26,7 @@ impl ProbeResponse {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
+    /// Passes the check only if the status is 200.
     pub(super) fn into_result(self) -> Result<(), ProbeError> {
         match self.status {
             StatusCode::OK => Ok(()),
@@ -46,8 +48,8 @@ pub(crate) fn origin(url: &str) -> Result<BaseUrl, ProbeError> {
 
 /// Requests the path of `url` from the client's server.
 pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, ProbeError> {
-    let request = request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}")))?;
-    let response = client.stream(request).await.map_err(|error| classify(&RequestError::Send(error)))?;
+    let request = build_request(url).map_err(|error| ProbeError::Fault(format!("{url}: {error}")))?;
+    let response = client.stream(request).await.map_err(|error| classify_error(&RequestError::Send(error)))?;
     let status = response.status();
 
     // Only a body that is known to be short is worth waiting for. Dropping any other closes the connection.
@@ -56,11 +58,11 @@ pub(crate) async fn send(client: &Client, url: &str) -> Result<ProbeResponse, Pr
     if length.is_none_or(|length| length > MAX_TEXT_BYTES) {
         return Ok(ProbeResponse { status, details: None });
     }
-    let response = Response::read(response, MAX_TEXT_BYTES).await.map_err(|error| classify(&error))?;
+    let response = Response::read(response, MAX_TEXT_BYTES).await.map_err(|error| classify_error(&error))?;
     Ok(ProbeResponse { status, details: failed_checks(&String::from_utf8_lossy(&response.body)) })
 }
 
-fn request(url: &str) -> http::Result<Request<Bytes>> {
+fn build_request(url: &str) -> http::Result<Request<Bytes>> {
     let uri: Uri = url.parse()?;
     let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
     Request::get(path).body(Bytes::new())
@@ -68,12 +70,14 @@ fn request(url: &str) -> http::Result<Request<Bytes>> {
 
 /// The first failed checks in a `/readyz` or `/livez` response.
 fn failed_checks(text: &str) -> Option<String> {
+    // kube-apiserver prints one line for each check, and starts those that have failed with `[-]`.
     let failed: Vec<&str> =
         text.lines().filter_map(|line| line.strip_prefix("[-]")).take(MAX_REPORTED_CHECKS).collect();
-    (!failed.is_empty()).then(|| failed.join(", "))
+    if failed.is_empty() { None } else { Some(failed.join(", ")) }
 }
 
-fn classify(error: &RequestError) -> ProbeError {
+/// Separates a refused connection and configuration errors from other failures, and adds the remedy.
+fn classify_error(error: &RequestError) -> ProbeError {
     let text = error.details();
     if error.is_connection_refused() {
         return ProbeError::Refused(text);

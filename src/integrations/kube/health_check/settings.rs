@@ -42,8 +42,8 @@ pub(super) async fn load(target: ProbeTarget) -> Result<ProbeSettings, ProbeErro
         }
     }
 
-    let reading = tokio::task::spawn_blocking(move || read_files(&target, url));
-    let settings = reading.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
+    let task = tokio::task::spawn_blocking(move || read_files(&target, url));
+    let settings = task.await.map_err(|error| ProbeError::Failed(error.to_string()))?;
     settings.map_err(|error| ProbeError::Fault(error.to_string()))
 }
 
@@ -53,8 +53,9 @@ fn read_files(target: &ProbeTarget, url: BaseUrl) -> Result<ProbeSettings, LoadE
     let name = target.server_name.as_deref();
     let credentials = match target.kubeconfig.as_deref().map(credentials::load_cluster) {
         Some(Ok(credentials)) => Some(credentials),
-        // No public CA issues a certificate for this name.
+        // The kubeconfig was the only source of the CA, because no public CA issues a certificate for this name.
         Some(Err(error)) if ca.is_none() && name == Some(SERVER_NAME) => return Err(LoadError::NoCa(error)),
+        // Any other check can run anonymously without the kubeconfig.
         Some(Err(_)) | None => None,
     };
     let cluster_fingerprint = credentials.as_ref().map(|credentials| credentials.fingerprint);
@@ -67,8 +68,8 @@ fn read_files(target: &ProbeTarget, url: BaseUrl) -> Result<ProbeSettings, LoadE
     let mut options = ClientOptions::new(url, trust);
     // Distributions differ in which of these names they put into the API server's certificate.
     if target.kubeconfig.is_some() && name.is_none_or(|name| name == SERVER_NAME) {
-        let configured = cluster.as_ref().and_then(ClientOptions::verified_name);
-        let names = [server_name(SERVER_NAME).ok(), options.verified_name(), configured];
+        let kubeconfig_name = cluster.as_ref().and_then(ClientOptions::verified_name);
+        let names = [server_name(SERVER_NAME).ok(), options.verified_name(), kubeconfig_name];
         options.aliases = names.into_iter().flatten().collect();
     }
     options.server_name = name.map(server_name).transpose()?;

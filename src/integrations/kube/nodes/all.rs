@@ -28,38 +28,36 @@ impl AllNodes {
 
     /// Lets subscribers go on without the other nodes instead of waiting for a permission.
     pub(super) fn publish_without_other_nodes(&self) {
-        self.inventory.update(|known| {
-            known.get_or_insert_default();
+        self.inventory.update(|nodes| {
+            nodes.get_or_insert_default();
         });
-        self.addresses.update(|known| {
-            known.get_or_insert_default();
+        self.addresses.update(|nodes| {
+            nodes.get_or_insert_default();
         });
     }
 
     fn update_inventory(&self, change: &WatchUpdate<Node>) {
-        // Elections and placement identify nodes by their lowercase names.
-        let key = |node: &Node| node.name_any().to_lowercase();
         match change {
             WatchUpdate::All { items, .. } => {
-                let all = items.iter().map(|node| (key(node), node.info())).collect();
-                self.inventory.set(Some(Arc::new(all)));
+                let by_name = items.iter().map(|node| (inventory_key(node), node.info())).collect();
+                self.inventory.set(Some(Arc::new(by_name)));
             }
             WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
-                let name = key(node);
+                let name = inventory_key(node);
                 let info = node.info();
-                self.inventory.update_if(|known| {
-                    let known = known.get_or_insert_default();
+                self.inventory.update_if(|nodes| {
+                    let nodes = nodes.get_or_insert_default();
                     // Most updates change nothing here, and must not copy the shared map.
-                    if known.get(&name) == Some(&info) {
+                    if nodes.get(&name) == Some(&info) {
                         return false;
                     }
-                    Arc::make_mut(known).insert(name, info);
+                    Arc::make_mut(nodes).insert(name, info);
                     true
                 });
             }
             WatchUpdate::Gone(node) => {
-                let name = key(node);
-                self.inventory.update_if(|known| Arc::make_mut(known.get_or_insert_default()).remove(&name).is_some());
+                let name = inventory_key(node);
+                self.inventory.update_if(|nodes| Arc::make_mut(nodes.get_or_insert_default()).remove(&name).is_some());
             }
         }
     }
@@ -67,20 +65,25 @@ impl AllNodes {
     pub(super) fn update_addresses(&self, change: &WatchUpdate<Node>) {
         match change {
             WatchUpdate::All { items, .. } => {
-                let all = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
-                self.addresses.set(Some(all));
+                let by_name = items.iter().map(|node| (node.name_any(), node.addresses())).collect();
+                self.addresses.set(Some(by_name));
             }
             WatchUpdate::New(node) | WatchUpdate::Changed(node) => {
                 let addresses = node.addresses();
-                self.addresses.update_if(|known| {
-                    let previous = known.get_or_insert_default().insert(node.name_any(), addresses.clone());
+                self.addresses.update_if(|nodes| {
+                    let previous = nodes.get_or_insert_default().insert(node.name_any(), addresses.clone());
                     previous != Some(addresses)
                 });
             }
             WatchUpdate::Gone(node) => {
                 let name = node.name_any();
-                self.addresses.update_if(|known| known.get_or_insert_default().remove(&name).is_some());
+                self.addresses.update_if(|nodes| nodes.get_or_insert_default().remove(&name).is_some());
             }
         }
     }
+}
+
+/// Elections and placement identify nodes by their lowercase names.
+fn inventory_key(node: &Node) -> String {
+    node.name_any().to_lowercase()
 }

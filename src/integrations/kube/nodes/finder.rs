@@ -19,19 +19,19 @@ pub(super) struct LocalNodeFinder {
     /// The configured node name.
     name: String,
     /// The name of the Node that was last identified as the local one.
-    resolved: String,
+    resolved_name: String,
     /// The Nodes that match by name or by hostname label.
     candidates: BTreeMap<String, LocalNode>,
 }
 
 impl LocalNodeFinder {
     pub(super) fn new(name: String) -> Self {
-        Self { resolved: name.clone(), name, candidates: BTreeMap::new() }
+        Self { resolved_name: name.clone(), name, candidates: BTreeMap::new() }
     }
 
     /// The name of the local Node, or the configured name until that has been identified.
     pub(super) fn node_name(&self) -> &str {
-        &self.resolved
+        &self.resolved_name
     }
 
     /// Applies an update and picks the local Node. Once identified, a Node stays the local one until it is deleted.
@@ -54,17 +54,18 @@ impl LocalNodeFinder {
 
     /// Picks the Node that was identified before, or else the one with the configured name, or else the only candidate.
     fn select_local(&mut self) -> Lookup {
-        let Self { name, resolved, candidates } = self;
-        let only = if candidates.len() == 1 { candidates.values().next() } else { None };
-        let Some(node) = candidates.get(resolved).or_else(|| candidates.get(name)).or(only) else {
-            let problem = match candidates.keys().map(String::as_str).collect::<Vec<_>>().as_slice() {
+        let Self { name, resolved_name, candidates } = self;
+        let sole_candidate = if candidates.len() == 1 { candidates.values().next() } else { None };
+        let Some(node) = candidates.get(resolved_name).or_else(|| candidates.get(name)).or(sole_candidate) else {
+            let candidate_names: Vec<&str> = candidates.keys().map(String::as_str).collect();
+            let problem = match candidate_names.as_slice() {
                 [] => format!("no Node is named {name} or has the label {HOSTNAME_LABEL}={name}"),
                 several => format!("several Nodes have the label {HOSTNAME_LABEL}={name}: {}", several.join(", ")),
             };
             return Lookup::Failed(format!("{problem}; set --nodeName (vip_nodename) to the name of this Node"));
         };
 
-        if node.name != *resolved && node.name != *name {
+        if node.name != *resolved_name && node.name != *name {
             tracing::info!(
                 node = node.name,
                 host = name.as_str(),
@@ -72,7 +73,7 @@ impl LocalNodeFinder {
                 "found this node by its hostname label"
             );
         }
-        resolved.clone_from(&node.name);
+        resolved_name.clone_from(&node.name);
         Lookup::Found(node.clone())
     }
 
@@ -82,7 +83,7 @@ impl LocalNodeFinder {
         let is_cordoned = node.is_cordoned();
         let labels = node.metadata.labels.unwrap_or_default();
         let has_label = labels.get(HOSTNAME_LABEL).is_some_and(|label| label.eq_ignore_ascii_case(&self.name));
-        if has_label || name == self.name || name == self.resolved {
+        if has_label || name == self.name || name == self.resolved_name {
             let annotations = node.metadata.annotations.unwrap_or_default();
             self.candidates.insert(name.clone(), LocalNode { name, labels, annotations, is_cordoned });
         } else {

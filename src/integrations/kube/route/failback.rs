@@ -46,7 +46,7 @@ impl FailbackProbe {
 
 impl Route {
     /// Runs before each call with the timeout `limit`. It starts a probe if one is due, or acts on the last one.
-    pub(super) async fn prefer_first(&mut self, list: &[Endpoint], limit: Duration) {
+    pub(super) async fn try_failback(&mut self, list: &[Endpoint], limit: Duration) {
         if self.current_index(list) == 0 {
             self.failback = FailbackProbe::default();
             return;

@@ -10,7 +10,9 @@ use crate::integrations::kube::staleness::Failover;
 /// Rate-limits the two kinds of error separately, so that an outage does not delay the report of a missing permission.
 #[derive(Debug, Default)]
 pub(super) struct ErrorLog {
+    /// Limits the messages about rejected credentials and missing permissions (401 and 403).
     account: LogThrottle,
+    /// Limits the messages about all other failures.
     server: LogThrottle,
 }
 
@@ -49,7 +51,7 @@ impl Route {
 
     /// Fails over to `target`, or else to the next endpoint, and logs `error`.
     pub(super) fn switch_after_error(&mut self, error: &CallError, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(target) else { return };
+        let Some((previous, next)) = self.change_endpoint(target) else { return };
         let errors = self.errors.entry(previous.name.clone()).or_default();
         if errors.should_log(clock::now(), error) {
             let reason = error.to_string();
@@ -66,7 +68,7 @@ impl Route {
 
     /// Switches to `target`, or else to the next endpoint, without recording an error.
     pub(super) fn switch(&mut self, reason: &str, target: Option<Endpoint>) {
-        let Some((previous, next)) = self.rotate(target) else { return };
+        let Some((previous, next)) = self.change_endpoint(target) else { return };
         if previous.name == next.name {
             return;
         }
@@ -81,13 +83,14 @@ impl Route {
     }
 
     /// Switches to `target` or the next endpoint. Returns the previous and the new one.
-    fn rotate(&mut self, target: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
+    fn change_endpoint(&mut self, target: Option<Endpoint>) -> Option<(Endpoint, Endpoint)> {
         self.trigger.fire();
         let list = self.list.get();
         let position = self.current_index(&list);
         let previous = list.get(position)?;
-        let following = list.get(position.saturating_add(1)).or(list.first());
-        let next = target.unwrap_or_else(|| following.unwrap_or(previous).clone());
+        // The last endpoint is followed by the first.
+        let following = list.get(position.saturating_add(1)).or(list.first()).unwrap_or(previous);
+        let next = target.unwrap_or_else(|| following.clone());
 
         self.current = Some(next.name.clone());
         self.failback.start_period();
@@ -98,6 +101,7 @@ impl Route {
         Some((previous.clone(), next))
     }
 
+    /// Logs the recovery of an endpoint that had failed.
     pub(super) fn record_success(&mut self, name: &str) {
         if self.errors.remove(name).is_some() {
             tracing::info!(purpose = self.purpose, endpoint = name, event = "api_recovered", "API endpoint recovered");

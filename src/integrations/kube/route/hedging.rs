@@ -17,6 +17,7 @@ use crate::integrations::kube::{CallError, Endpoint};
 /// How far one call honours `Retry-After`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DelayLimits {
+    /// The longest delay that is honoured. `None` honours any.
     pub(super) max: Option<Duration>,
     /// When the lease is lost unless it is renewed. `None` if the call renews no lease.
     pub(super) renew_by: Option<Instant>,
@@ -25,6 +26,7 @@ pub(super) struct DelayLimits {
 }
 
 impl DelayLimits {
+    /// Shortens the delay that a server has requested to these limits.
     fn apply(self, now: Instant, requested: Duration) -> Duration {
         let delay = self.max.map_or(requested, |max| requested.min(max));
         let can_save_lease = self.renew_by.is_some_and(|deadline| now + self.renewal_retry < deadline);
@@ -37,9 +39,12 @@ pub(super) struct PreferReady<'a> {
     /// The servers that are not throttled, in order of preference.
     servers: Vec<Endpoint>,
     /// The names of the servers that have received a copy.
-    called: Vec<String>,
+    contacted: Vec<String>,
+    /// The timeout of the call, from which the delays between copies are derived.
     timeout: Duration,
+    /// Completes with a server when the next copy is due.
     next: BoxFuture<'static, Endpoint>,
+    /// Where the route remembers a `Retry-After` beyond this call.
     throttle: &'a mut Throttle,
     limits: DelayLimits,
 }
@@ -52,24 +57,24 @@ impl<'a> PreferReady<'a> {
         throttle: &'a mut Throttle,
         limits: DelayLimits,
     ) -> Self {
-        let called = servers.iter().take(1).map(|server| server.name.clone()).collect();
-        let mut policy = Self { servers, called, timeout, next: std::future::pending().boxed(), throttle, limits };
-        policy.schedule(hedge::first_delay(timeout));
+        let contacted = servers.iter().take(1).map(|server| server.name.clone()).collect();
+        let mut policy = Self { servers, contacted, timeout, next: std::future::pending().boxed(), throttle, limits };
+        policy.schedule_next_copy(hedge::first_delay(timeout));
         policy
     }
 
     /// Starts to look for the next server after `delay`.
-    fn schedule(&mut self, delay: Duration) {
+    fn schedule_next_copy(&mut self, delay: Duration) {
         let probe_timeout = hedge::first_delay(self.timeout) * 2;
-        self.next = next_server(self.servers.clone(), self.called.clone(), delay, probe_timeout).boxed();
+        self.next = choose_next_server(self.servers.clone(), self.contacted.clone(), delay, probe_timeout).boxed();
     }
 }
 
 impl Policy<Endpoint> for PreferReady<'_> {
     fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<Endpoint> {
         let server = ready!(self.next.poll_unpin(cx));
-        self.called.push(server.name.clone());
-        self.schedule(hedge::later_delay(self.timeout));
+        self.contacted.push(server.name.clone());
+        self.schedule_next_copy(hedge::later_delay(self.timeout));
         Poll::Ready(server)
     }
 
@@ -78,7 +83,7 @@ impl Policy<Endpoint> for PreferReady<'_> {
         if !has_pending {
             return Next::GiveUp;
         }
-        self.schedule(Duration::ZERO);
+        self.schedule_next_copy(Duration::ZERO);
         Next::Wait
     }
 
@@ -98,11 +103,11 @@ pub(super) async fn attempt<T>(
     result.map_err(|error| AttemptError { retry_after: throttle::requested_delay(&error), error: error.into() })
 }
 
-/// After `delay`, picks the first server outside `called` to pass `/readyz`. If none does within `probe_timeout`, picks
-/// the next in order, even if it was already called.
-async fn next_server(
+/// After `delay`, picks the first server outside `contacted` to pass `/readyz`. If none does within `probe_timeout`,
+/// picks the next in order, even if it was already contacted.
+async fn choose_next_server(
     servers: Vec<Endpoint>,
-    called: Vec<String>,
+    contacted: Vec<String>,
     delay: Duration,
     probe_timeout: Duration,
 ) -> Endpoint {
@@ -110,7 +115,7 @@ async fn next_server(
 
     let mut probes = FuturesUnordered::new();
     for server in &servers {
-        if !called.contains(&server.name) {
+        if !contacted.contains(&server.name) {
             let server = server.clone();
             probes.push(async move { server.is_ready(probe_timeout).await.then_some(server) });
         }
@@ -123,7 +128,8 @@ async fn next_server(
         }
     }
 
-    let after_last = servers.iter().skip_while(|server| called.last() != Some(&server.name)).nth(1);
+    let mut from_last_contacted = servers.iter().skip_while(|server| contacted.last() != Some(&server.name));
+    let after_last = from_last_contacted.nth(1);
     match after_last.or_else(|| servers.first()) {
         Some(next) => next.clone(),
         // Every server has asked for no further requests.

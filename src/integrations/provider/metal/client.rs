@@ -13,8 +13,11 @@ use crate::settings::{MetalConfig, MetalDevice, MetalProject, Provided};
 #[derive(Debug)]
 pub struct Metal {
     config: MetalConfig,
+    /// `None` until the first request.
     client: Option<JsonClient>,
+    /// The ID of the project, once it has been looked up.
     project: Option<String>,
+    /// This node's device, once it has been looked up.
     device: Option<Device>,
 }
 
@@ -33,7 +36,7 @@ impl Metal {
         let device = self.device().await?;
         let operation = format!("list the BGP neighbours of device {}", display_name(&device));
         let result = self.get::<Neighbors>(&operation, &format!("/devices/{}/bgp/neighbors", device.id)).await;
-        let neighbors = self.invalidate_on_404(result)?;
+        let neighbors = self.clear_cache_on_404(result)?;
         neighbors
             .provided(&display_name(&device))
             .map_err(|reason| MetalError::permanent(&operation, &reason.to_string()))
@@ -54,11 +57,11 @@ impl Metal {
                 let operation = format!("look up the device {id}");
                 self.get::<Device>(&operation, &format!("/devices/{id}")).await?
             }
-            wanted @ MetalDevice::Names(_) => {
+            selector @ MetalDevice::Names(_) => {
                 let operation = format!("list the devices of project {project}");
                 let result = self.list_all::<Device>(&operation, &format!("/projects/{project}/devices")).await;
-                let devices = self.invalidate_on_404(result)?;
-                find_device(&devices, &wanted)
+                let devices = self.clear_cache_on_404(result)?;
+                find_device(&devices, &selector)
                     .cloned()
                     .map_err(|reason| MetalError::permanent("find this node's device", &reason.to_string()))?
             }
@@ -92,7 +95,7 @@ impl Metal {
     }
 
     /// Clears the cached project and device after a 404, because they may be stale.
-    fn invalidate_on_404<T>(&mut self, result: Result<T, MetalError>) -> Result<T, MetalError> {
+    fn clear_cache_on_404<T>(&mut self, result: Result<T, MetalError>) -> Result<T, MetalError> {
         if result.as_ref().is_err_and(|error| error.is_missing) {
             self.project = None;
             self.device = None;

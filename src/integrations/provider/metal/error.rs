@@ -107,12 +107,12 @@ impl MetalError {
 /// Formats the status and message on one line. The token is redacted before truncation could split it.
 fn summarize(status: u16, body: &[u8], token: &str) -> String {
     let ErrorBody { error, errors } = serde_json::from_slice(body).unwrap_or_default();
-    let all: Vec<String> = error.into_iter().chain(errors.into_iter().flatten()).collect();
-    let all = all.join("; ");
-    let all = if token.is_empty() { all } else { all.replace(token, "[REDACTED]") };
-    let text: String = all.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    let short: String = text.chars().take(MAX_MESSAGE_LEN).collect();
-    if short.is_empty() { status.to_string() } else { format!("{status}: {short}") }
+    let messages: Vec<String> = error.into_iter().chain(errors.into_iter().flatten()).collect();
+    let joined = messages.join("; ");
+    let redacted = if token.is_empty() { joined } else { joined.replace(token, "[REDACTED]") };
+    let text: String = redacted.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let truncated: String = text.chars().take(MAX_MESSAGE_LEN).collect();
+    if truncated.is_empty() { status.to_string() } else { format!("{status}: {truncated}") }
 }
 
 /// The retry delay after `failures` consecutive failures.

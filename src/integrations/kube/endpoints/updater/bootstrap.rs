@@ -16,16 +16,17 @@ impl EndpointUpdater {
         let path = self.settings.kubeconfig.clone();
         let namespace = self.settings.leases_in.clone();
         let allows_super_admin = namespace.is_some();
-        let loading = spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             let super_admin = if allows_super_admin { credentials::load_super_admin(&path) } else { None };
             (credentials::load(&path), super_admin)
         });
-        let (own, super_admin) = loading.await?;
-        let Some(namespace) = namespace else { return Ok(own?) };
-        let Some(Ok(super_admin)) = super_admin else { return Ok(own?) };
+        let (regular, super_admin) = task.await?;
+        // Without the fallback, or without a usable super-admin.conf, there is nothing to choose.
+        let Some(namespace) = namespace else { return Ok(regular?) };
+        let Some(Ok(super_admin)) = super_admin else { return Ok(regular?) };
 
-        let can_write = match &own {
-            Ok(own) => self.can_write_leases(own, &namespace).await,
+        let can_write = match &regular {
+            Ok(regular) => self.can_write_leases(regular, &namespace).await,
             Err(_) => Some(false),
         };
         match can_write {
@@ -38,9 +39,10 @@ impl EndpointUpdater {
             // An outage shows nothing about the permissions.
             None => {}
         }
-        if self.uses_super_admin { Ok(super_admin) } else { Ok(own?) }
+        if self.uses_super_admin { Ok(super_admin) } else { Ok(regular?) }
     }
 
+    /// Switches to or from `super-admin.conf`, and logs the change.
     fn set_super_admin(&mut self, is_used: bool) {
         if is_used == self.uses_super_admin {
             return;
@@ -61,11 +63,12 @@ impl EndpointUpdater {
 
     /// Whether this account may write Leases in `namespace`; `None` if the API server does not respond.
     async fn can_write_leases(&self, credentials: &Credentials, namespace: &str) -> Option<bool> {
-        let first = self.candidates(credentials).await.ordered(is_own).into_iter().next()?;
+        let candidates = self.find_candidates(credentials).await;
+        let preferred_server = candidates.ordered(is_own).into_iter().next()?;
         let credentials = credentials.clone();
         let vips = self.settings.vips.clone();
-        let built = spawn_blocking(move || build_endpoint(&credentials, &first, vips)).await;
-        let client = built.ok()?.ok()?.client;
-        rbac::is_allowed(client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
+        let task = spawn_blocking(move || build_endpoint(&credentials, &preferred_server, vips));
+        let Ok(Ok(endpoint)) = task.await else { return None };
+        rbac::is_allowed(endpoint.client, rbac::LEASE_WRITE, Some(namespace), self.settings.call_limit).await.ok()
     }
 }

@@ -23,8 +23,10 @@ pub(crate) type Lookups = BTreeMap<IpAddr, Lookup>;
 /// Why the assignment of one address is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LookupError {
+    /// The project has reserved no block that contains the address.
     #[error(transparent)]
     NotReserved(ResponseError),
+    /// An assignment that may be that of the address could not be read.
     #[error(transparent)]
     Unreadable(MetalError),
 }
@@ -36,7 +38,7 @@ impl Metal {
         let operation = format!("list the addresses of project {project}");
         let path = format!("/projects/{project}/ips?include=assignments");
         let result = self.list_all::<Reservation>(&operation, &path).await;
-        let reservations = self.invalidate_on_404(result)?;
+        let reservations = self.clear_cache_on_404(result)?;
 
         let mut lookups = Lookups::new();
         for &address in addresses {
@@ -56,7 +58,7 @@ impl Metal {
         for entry in entries {
             let result = match entry {
                 Entry::Known(assigned, assignment) => Ok(Some((assigned, assignment))),
-                Entry::Link(id) => self.assignment(&id).await,
+                Entry::Link(id) => self.fetch_assignment(&id).await,
             };
             match result {
                 Ok(Some((assigned, assignment))) if assigned == address => return Ok(Ok(Some(assignment))),
@@ -75,7 +77,7 @@ impl Metal {
     }
 
     /// Reads an assignment. `None` if it no longer exists.
-    async fn assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, MetalError> {
+    async fn fetch_assignment(&mut self, id: &str) -> Result<Option<(IpAddr, Assignment)>, MetalError> {
         let operation = format!("look up the assignment {id}");
         match self.get::<AssignmentEntry>(&operation, &format!("/ips/{id}")).await {
             Err(error) if error.is_missing => Ok(None),
@@ -101,7 +103,7 @@ impl Metal {
         let body = format!(r#"{{"address":"{address}"}}"#);
         let path = format!("/devices/{}/ips", device.id);
         let result = self.call(&operation, JsonRequest { method: "POST", path: &path, body: Some(&body) }).await;
-        self.invalidate_on_404(result).map(drop)
+        self.clear_cache_on_404(result).map(drop)
     }
 
     /// Deletes an assignment. Succeeds if it no longer exists.

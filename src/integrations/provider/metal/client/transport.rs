@@ -28,13 +28,14 @@ impl Metal {
         path: &str,
     ) -> Result<Vec<T>, MetalError> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let mut all = Vec::new();
-        for page in 1..=MAX_PAGES {
-            let page: Page<T> =
-                self.get(operation, &format!("{path}{separator}per_page={PER_PAGE}&page={page}")).await?;
+        let mut entries = Vec::new();
+        for number in 1..=MAX_PAGES {
+            let page_path = format!("{path}{separator}per_page={PER_PAGE}&page={number}");
+            let page: Page<T> = self.get(operation, &page_path).await?;
             let is_empty = page.entries.is_empty();
             let meta = page.meta.unwrap_or_default();
-            all.extend(page.entries);
+            entries.extend(page.entries);
+            // A response without page numbers is not paginated.
             let is_last = meta.current_page.zip(meta.last_page).is_none_or(|(current, last)| current >= last);
             if !is_last && !is_empty {
                 continue;
@@ -42,12 +43,12 @@ impl Metal {
 
             // A partial list could hide an assignment, so it is an error.
             if let Some(total) = meta.total
-                && total > all.len()
+                && total > entries.len()
             {
-                let reason = format!("the list ends after {} of {total} entries", all.len());
+                let reason = format!("the list ends after {} of {total} entries", entries.len());
                 return Err(MetalError::transient(operation, &reason));
             }
-            return Ok(all);
+            return Ok(entries);
         }
         Err(MetalError::permanent(operation, &format!("the list exceeds the limit of {MAX_PAGES} pages")))
     }
@@ -81,10 +82,10 @@ impl Metal {
             return Ok(client.clone());
         }
         let MetalConfig { api, authority, token, .. } = &self.config;
-        let created = JsonClient::new(api, authority.clone(), TOKEN_HEADER, token)
+        let client = JsonClient::new(api, authority.clone(), TOKEN_HEADER, token)
             .await
             .map_err(|error| request_error(operation, &error))?;
-        Ok(self.client.insert(created).clone())
+        Ok(self.client.insert(client).clone())
     }
 }
 

@@ -42,7 +42,7 @@ impl Neighbors {
             return Err(ResponseError::NoNeighbors { device: device.to_owned() });
         };
 
-        let local_as = first.asn("customer_as", first.customer_as)?;
+        let local_as = first.require_asn("customer_as", first.customer_as)?;
         // The router ID is the device's first IPv4 address.
         let router_id = self.bgp_neighbors.iter().find_map(|neighbor| match neighbor.customer_ip {
             Some(IpAddr::V4(address)) if !address.is_unspecified() => Some(address),
@@ -50,9 +50,13 @@ impl Neighbors {
         });
         let mut peers = Vec::new();
         for neighbor in &self.bgp_neighbors {
-            let own = neighbor.asn("customer_as", neighbor.customer_as)?;
-            if own != local_as {
-                return Err(ResponseError::ConflictingAs { device: device.to_owned(), first: local_as, other: own });
+            let customer_as = neighbor.require_asn("customer_as", neighbor.customer_as)?;
+            if customer_as != local_as {
+                return Err(ResponseError::ConflictingAs {
+                    device: device.to_owned(),
+                    first: local_as,
+                    other: customer_as,
+                });
             }
             peers.extend(neighbor.peers()?);
         }
@@ -64,10 +68,10 @@ impl Neighbor {
     fn peers(&self) -> Result<Vec<ProvidedPeer>, ResponseError> {
         let addresses = self.peer_ips.as_deref().unwrap_or_default();
         if addresses.is_empty() {
-            return Err(self.missing("peer_ips"));
+            return Err(self.missing_field_error("peer_ips"));
         }
 
-        let asn = self.asn("peer_as", self.peer_as)?;
+        let asn = self.require_asn("peer_as", self.peer_as)?;
         let password = self.password()?;
         let peers = addresses.iter().map(|address| ProvidedPeer {
             address: *address,
@@ -95,14 +99,15 @@ impl Neighbor {
     }
 
     /// Validates the AS number in `field`. Zero counts as missing.
-    fn asn(&self, field: &'static str, number: Option<u32>) -> Result<u32, ResponseError> {
-        number.filter(|number| *number != 0).ok_or_else(|| self.missing(field))
+    fn require_asn(&self, field: &'static str, number: Option<u32>) -> Result<u32, ResponseError> {
+        number.filter(|number| *number != 0).ok_or_else(|| self.missing_field_error(field))
     }
 
-    fn missing(&self, field: &'static str) -> ResponseError {
+    fn missing_field_error(&self, field: &'static str) -> ResponseError {
         ResponseError::MissingField { neighbor: self.name(), field }
     }
 
+    /// Identifies the neighbour in error messages by the device's address.
     fn name(&self) -> String {
         self.customer_ip.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string())
     }

@@ -12,7 +12,9 @@ use super::{ResponseError, is_id, summarize_names};
 pub struct Reservation {
     id: String,
     address: Option<IpAddr>,
+    /// The first address of the block. If it is missing, `address` is used.
     network: Option<IpAddr>,
+    /// The prefix length. If it is missing, the block is a single address.
     cidr: Option<u8>,
     #[serde(default)]
     assignments: Vec<AssignmentEntry>,
@@ -24,6 +26,7 @@ pub struct AssignmentEntry {
     id: Option<String>,
     href: Option<String>,
     address: Option<IpAddr>,
+    /// The link to the device, whose last segment is its ID.
     assigned_to: Option<Href>,
 }
 
