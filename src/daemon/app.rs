@@ -162,10 +162,10 @@ async fn wait_for_providers(
         return (config, reported);
     }
     tasks.spawn("configuration providers", providers);
-    let (missing, missing_rx) = publish::channel(String::new());
-    let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, missing_rx)));
+    let (wait_reason, wait_reason_rx) = publish::channel(String::new());
+    let endpoints = serve_endpoints(&config, Arc::new(WaitingNode::new(&config, wait_reason_rx)));
     let config = tokio::select! {
-        config = startup::complete(loader, &mut reported, &missing) => config,
+        config = startup::complete(loader, &mut reported, &wait_reason) => config,
         never = endpoints => match never {},
     };
     (config, reported)

@@ -86,19 +86,19 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
+pub fn serve(listeners: Vec<TcpListener>, backends: &Arc<Backends>, redirected_only: bool) -> io::Result<()> {
     let relay_count = cpu_count().max(listeners.len());
     let (relays, queues): (Vec<_>, Vec<_>) = (0..relay_count).map(|_| mpsc::channel(RELAY_QUEUE)).unzip();
 
     // Every thread relays. The first threads also accept, one for each listener.
     let mut listeners = listeners.into_iter();
-    for pairs in queues {
+    for queue in queues {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         if let Some(listener) = listeners.next() {
-            runtime.spawn(accept(listener, redirected_only, servers.clone(), relays.clone()));
+            runtime.spawn(accept_clients(listener, redirected_only, backends.clone(), relays.clone()));
         }
         thread::Builder::new().name("balancer".to_owned()).spawn(move || {
-            if let Err(error) = runtime.block_on(relay::run(pairs)) {
+            if let Err(error) = runtime.block_on(relay::run(queue)) {
                 tracing::error!(
                     reason = %error,
                     event = "balancer_thread_failed",
@@ -111,7 +111,12 @@ pub fn serve(listeners: Vec<TcpListener>, servers: &Arc<Backends>, redirected_on
 }
 
 /// Accepts clients and distributes them over the relay threads in round-robin order.
-async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backends>, relays: Vec<mpsc::Sender<Pair>>) {
+async fn accept_clients(
+    listener: TcpListener,
+    redirected_only: bool,
+    backends: Arc<Backends>,
+    relays: Vec<mpsc::Sender<Pair>>,
+) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
         Err(error) => {
@@ -127,7 +132,7 @@ async fn accept(listener: TcpListener, redirected_only: bool, servers: Arc<Backe
         match listener.accept().await {
             Ok((client, _)) if redirected_only && !was_redirected(&client) => reset(&client),
             Ok((client, _)) => {
-                tokio::spawn(dispatch(client, servers.clone(), relay.clone()));
+                tokio::spawn(dispatch(client, backends.clone(), relay.clone()));
             }
             // Usually the file descriptor limit.
             Err(_) => sleep(ACCEPT_BACKOFF).await,
@@ -145,27 +150,27 @@ fn was_redirected(client: &TcpStream) -> bool {
 }
 
 /// Connects a client to a backend and hands the pair to a relay thread.
-async fn dispatch(client: TcpStream, servers: Arc<Backends>, connected: mpsc::Sender<Pair>) {
-    let Ok(Some((server, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect(&servers)).await else {
+async fn dispatch(client: TcpStream, backends: Arc<Backends>, relay: mpsc::Sender<Pair>) {
+    let Ok(Some((backend, stream))) = timeout(TOTAL_CONNECT_TIMEOUT, connect_to_backend(&backends)).await else {
         return reset(&client);
     };
-    if let Ok(pair) = Pair::new(client, stream, Connection::new(server)) {
-        let _ = connected.send(pair).await;
+    if let Ok(pair) = Pair::new(client, stream, Connection::new(backend)) {
+        let _ = relay.send(pair).await;
     }
 }
 
 /// Tries the backends in round-robin order until one accepts.
-async fn connect(servers: &Backends) -> Option<(Arc<Backend>, TcpStream)> {
-    for server in servers.round_robin() {
-        match timeout(CONNECT_TIMEOUT, dns::connect(&server.address)).await {
+async fn connect_to_backend(backends: &Backends) -> Option<(Arc<Backend>, TcpStream)> {
+    for backend in backends.round_robin() {
+        match timeout(CONNECT_TIMEOUT, dns::connect(&backend.address)).await {
             Ok(Ok(stream)) => {
                 let _ = stream.set_nodelay(true);
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
-                return Some((server, stream));
+                return Some((backend, stream));
             }
             // A local resource shortage does not count against the backend.
             Ok(Err(error)) if is_local_exhaustion(&error) => {}
-            Ok(Err(_)) | Err(_) => server.record_failure(),
+            Ok(Err(_)) | Err(_) => backend.record_failure(),
         }
     }
     None

@@ -25,8 +25,9 @@ pub(crate) use schedule::{Event, Outcome, Progress};
 
 /// The daemon's handle on the hooks.
 pub(crate) struct Handle {
+    /// The counters and failures that the status shows.
     pub(crate) progress: publish::Receiver<Progress>,
-    /// Asks the task to close this channel once no hook is pending.
+    /// Set to true at shutdown. The task confirms by dropping its receiver once no hook is pending.
     finish: publish::Sender<bool>,
 }
 
@@ -47,10 +48,10 @@ pub(crate) fn start(
 ) -> Option<Handle> {
     let hooks = config.hooks.clone()?;
     let progress = publish::Sender::default();
-    let (finish, finishing) = publish::channel(false);
+    let (finish, finish_rx) = publish::channel(false);
     let handle = Handle { progress: progress.subscribe(), finish };
     let runner = Arc::new(Runner { hooks, node: config.node_name.clone() });
-    tasks.spawn("hooks", runner.run(facts, announcer, progress, finishing));
+    tasks.spawn("hooks", runner.run(facts, announcer, progress, finish_rx));
     Some(handle)
 }
 

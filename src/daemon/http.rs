@@ -63,7 +63,10 @@ pub struct Alive;
 
 impl Pages for Alive {
     fn page(&self, path: &str) -> Option<Page> {
-        matches!(path, "/healthz" | "/livez").then(|| Page::new(TEXT, "OK\n"))
+        match path {
+            "/healthz" | "/livez" => Some(Page::new(TEXT, "OK\n")),
+            _ => None,
+        }
     }
 }
 
@@ -75,20 +78,20 @@ pub async fn serve(address: SocketAddr, option: &str, pages: Arc<impl Pages>) {
 }
 
 async fn accept(listener: TcpListener, pages: Arc<impl Pages>) {
-    // The oldest first.
-    let mut open: VecDeque<AbortHandle> = VecDeque::new();
+    // The tasks of the open connections, the oldest first.
+    let mut connections: VecDeque<AbortHandle> = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                open.retain(|task| !task.is_finished());
-                if open.len() >= MAX_CONNECTIONS
-                    && let Some(oldest) = open.pop_front()
+                connections.retain(|task| !task.is_finished());
+                if connections.len() >= MAX_CONNECTIONS
+                    && let Some(oldest) = connections.pop_front()
                 {
                     oldest.abort();
                 }
                 // Client errors and timeouts are not logged.
                 let task = tokio::spawn(timeout(CONNECTION_TIMEOUT, serve_connection(stream, pages.clone())));
-                open.push_back(task.abort_handle());
+                connections.push_back(task.abort_handle());
                 // Under load, answer pending requests before accepting more connections.
                 yield_now().await;
             }

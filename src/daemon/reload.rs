@@ -53,13 +53,17 @@ pub(crate) struct ReloadInputs {
 
 /// The channels through which other components receive changes.
 pub(crate) struct ReloadTargets {
+    /// Receives the new list of peers.
     pub(crate) speaker: SpeakerHandle,
+    /// Receives the new control-plane VIPs.
     pub(crate) facts: publish::Sender<Facts>,
     /// Publishes the VIPs to clients that must not connect through them.
     pub(crate) vips: publish::Sender<Vec<IpAddr>>,
+    /// Shows when a removed VIP has been unbound.
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     /// The configuration whose password files are watched.
     pub(crate) current: publish::Sender<Config>,
+    /// Publishes the result of each reload.
     pub(crate) status: publish::Sender<ReloadStatus>,
 }
 
@@ -158,7 +162,7 @@ impl Reloader {
                     self.release_removed_vips().await;
                     continue;
                 }
-                () = timer.until(wake_at) => match self.poll(retry_at).await {
+                () = timer.until(wake_at) => match self.poll_trigger(retry_at).await {
                     Some(cause) => cause,
                     None => continue,
                 },
@@ -168,21 +172,21 @@ impl Reloader {
     }
 
     /// Checks whether the file has changed or a retry is due.
-    async fn poll(&mut self, retry_at: Option<Instant>) -> Option<Trigger> {
-        if self.has_file_changed().await {
+    async fn poll_trigger(&mut self, retry_at: Option<Instant>) -> Option<Trigger> {
+        if self.poll_file().await {
             return Some(Trigger::File);
         }
         if is_retry_due(now(), self.file.as_ref(), retry_at) { Some(Trigger::Retry) } else { None }
     }
 
-    async fn has_file_changed(&mut self) -> bool {
+    async fn poll_file(&mut self) -> bool {
         let Some(mut file) = self.file.take() else { return false };
         // A hung network file system must not block a runtime worker.
-        let polling = tokio::task::spawn_blocking(move || {
-            let has_changed = file.has_changed();
+        let task = tokio::task::spawn_blocking(move || {
+            let has_changed = file.poll_change();
             (file, has_changed)
         });
-        let Ok((file, has_changed)) = polling.await else { return false };
+        let Ok((file, has_changed)) = task.await else { return false };
         self.file = Some(file);
         has_changed
     }
@@ -200,7 +204,7 @@ impl Reloader {
         let learned = reported.learned.clone();
         let loader = self.loader.clone();
         let mut file = self.file.take();
-        let loading = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             // Record the content first, so that a concurrent write is detected as a change.
             if cause == Trigger::Sighup
                 && let Some(file) = &mut file
@@ -209,7 +213,7 @@ impl Reloader {
             }
             (file, loader.load(&learned))
         });
-        let Ok((file, result)) = loading.await else {
+        let Ok((file, result)) = task.await else {
             return self.reject(cause, vec!["the configuration reader failed; please report this bug".to_owned()]);
         };
         self.file = file;
@@ -259,7 +263,7 @@ mod tests {
 
         // A poll sees the first half of an edit. The overdue retry must not bring the second read forward.
         std::fs::write(&path, "half").unwrap();
-        assert!(!file.has_changed());
+        assert!(!file.poll_change());
         std::fs::remove_file(&path).unwrap();
         assert!(!is_retry_due(now, Some(&file), retry_at));
         assert_eq!(next_poll(now, Some(&file), retry_at), Some(now + POLL_INTERVAL));

@@ -24,7 +24,9 @@ const QUEUE_BYTES: usize = 1 << 20;
 /// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-static LEVEL: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
+/// Changes the log level at run time. Set by [`init`].
+static FILTER_HANDLE: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
+/// Set by [`write_in_background`]. Until then, lines go directly to stderr.
 static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
 /// Starts logging. It has no effect if the process already has a subscriber.
@@ -34,15 +36,15 @@ pub fn init(config: LogConfig) {
         LogFormat::Text => fmt::layer().with_writer(writer).with_ansi(false).boxed(),
         LogFormat::Json => fmt::layer().json().flatten_event(true).with_writer(writer).boxed(),
     };
-    let (filter, level) = reload::Layer::new(targets(config.level));
+    let (filter, level) = reload::Layer::new(filter_for(config.level));
     if registry().with(layer.with_filter(filter)).try_init().is_ok() {
-        let _ = LEVEL.set(level);
+        let _ = FILTER_HANDLE.set(level);
     }
 }
 
 /// Moves the writing of logs to a thread of its own. From then on, [`flush`] must be called before the process exits.
 pub(crate) fn write_in_background() -> io::Result<()> {
-    if LEVEL.get().is_none() || QUEUE.get().is_some() {
+    if FILTER_HANDLE.get().is_none() || QUEUE.get().is_some() {
         return Ok(());
     }
     let _ = QUEUE.set(Queue::start(QUEUE_BYTES, io::stderr(), log_dropped_lines)?);
@@ -101,9 +103,9 @@ impl Write for LineWriter {
 
 /// Changes the log level.
 pub fn set_level(level: LogLevel) {
-    if let Some(handle) = LEVEL.get() {
+    if let Some(handle) = FILTER_HANDLE.get() {
         // This fails only if the subscriber has been dropped.
-        let _ = handle.modify(|filter| *filter = targets(level));
+        let _ = handle.modify(|filter| *filter = filter_for(level));
     }
 }
 
@@ -128,8 +130,8 @@ pub(crate) fn set_level_by_name(name: &str) -> Result<(), UnknownLevel> {
 
 /// Libraries log warnings and errors only, because their debug lines contain whole requests, including tokens. The
 /// Kubernetes client and the resolver log every failed request; their callers report those failures with context.
-fn targets(level: LogLevel) -> Targets {
-    let (ours, libraries) = match level {
+fn filter_for(level: LogLevel) -> Targets {
+    let (vipcast, libraries) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
         LogLevel::Info => (LevelFilter::INFO, LevelFilter::WARN),
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
@@ -139,7 +141,7 @@ fn targets(level: LogLevel) -> Targets {
         .with_default(libraries)
         .with_target("kube_client", LevelFilter::OFF)
         .with_target("hickory", LevelFilter::OFF)
-        .with_target(env!("CARGO_CRATE_NAME"), ours)
+        .with_target(env!("CARGO_CRATE_NAME"), vipcast)
 }
 
 #[cfg(test)]
@@ -152,8 +154,8 @@ mod tests {
     fn libraries_never_log_below_warn() {
         let all = [Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
         let enabled = |target: &str, level: LogLevel| {
-            let targets = targets(level);
-            all.map(|event| event.into_level().is_some_and(|event| targets.would_enable(target, &event)))
+            let filter = filter_for(level);
+            all.map(|event| event.into_level().is_some_and(|event| filter.would_enable(target, &event)))
         };
         let levels = [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
         let from = |first: usize| [0, 1, 2, 3].map(|n| n >= first);

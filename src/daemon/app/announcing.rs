@@ -27,14 +27,18 @@ pub(super) struct AnnouncerHandles {
     /// Where virtual IPs are bound.
     pub(super) interface: String,
     pub(super) speaker: SpeakerHandle,
+    /// The host's network interfaces.
     pub(super) links: publish::Receiver<Links>,
+    /// Which VIPs are bound and advertised.
     pub(super) state: publish::Receiver<AnnouncerState>,
+    /// The state of the Elastic IPs, if they replace BGP.
     pub(super) elastic_ips: Option<publish::Receiver<ElasticIpStatuses>>,
     /// Whether no earlier process left a virtual IP bound.
     pub(super) is_clean: bool,
     /// Until when this node has stopped serving because it lost its heartbeats. It may resume, so unbinding does not
     /// reset connections at once.
     pub(super) fenced: publish::Sender<Option<Until>>,
+    /// Counts failed netlink requests, for the status.
     pub(super) netlink_failures: FailureCount,
 }
 
@@ -52,8 +56,9 @@ pub(super) async fn start_announcer(
     }
 
     // These VIPs are still bound by an earlier process. The announcer adopts or removes them.
-    let leftover = addresses.leftovers(&vips.iter().copied().collect()).await?;
-    let leftover: BTreeSet<Vip> = leftover.into_iter().map(Vip::new).collect();
+    let configured = vips.iter().copied().collect();
+    let leftover_addresses = addresses.leftovers(&configured).await?;
+    let leftover: BTreeSet<Vip> = leftover_addresses.into_iter().map(Vip::new).collect();
     let is_clean = leftover.is_empty();
 
     let fenced = addresses.fenced();

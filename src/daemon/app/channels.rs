@@ -29,9 +29,13 @@ use crate::settings::Config;
 
 /// The channels that several components read. Only the wiring sees all of them.
 pub(super) struct Channels {
+    /// The requested addresses, and what this node may do with them.
     pub(super) facts: publish::Receiver<Facts>,
+    /// Which VIPs are bound and advertised.
     pub(super) announcer: publish::Receiver<AnnouncerState>,
+    /// The host's network interfaces.
     pub(super) links: publish::Receiver<Links>,
+    /// The state of each BGP session.
     pub(super) peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     /// The peers that MetalLB's BGPPeer objects declare, on their way from the controller to the speaker.
     declared_peers: publish::Sender<Vec<DeclaredPeer>>,
@@ -39,6 +43,7 @@ pub(super) struct Channels {
     peer_problems: publish::Receiver<PeerProblems>,
     /// The VIPs of the control plane.
     pub(super) vips: Vips,
+    /// Whether a drain is in effect.
     pub(super) drained: publish::Receiver<bool>,
     /// The heartbeat failure detector.
     pub(super) liveness: Liveness,

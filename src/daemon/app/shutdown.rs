@@ -74,7 +74,9 @@ impl GracefulRestart {
 
 /// The handles on the running components that shutdown needs.
 pub(super) struct Daemon {
+    /// Shutdown sets `is_leaving` here, which makes the announcer unbind the VIPs.
     pub(super) facts: publish::Sender<Facts>,
+    /// Shows when the VIPs are unbound.
     pub(super) announcer: publish::Receiver<AnnouncerState>,
     pub(super) speaker: SpeakerHandle,
     /// Stops configuration reloads.
@@ -168,18 +170,18 @@ impl Daemon {
     async fn wait_unbound(&mut self) {
         // Addresses of another process on this node stay bound.
         let facts = self.facts.get();
-        let claims = facts.claims().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
-        let foreign: BTreeSet<Vip> = claims.map(|claim| claim.vip).collect();
+        let foreign_claims = facts.claims().filter(|claim| facts.leftovers(claim) == Leftovers::Foreign);
+        let foreign_vips: BTreeSet<Vip> = foreign_claims.map(|claim| claim.vip).collect();
 
-        let count = u32::try_from(self.announcer.get().bound.len()).unwrap_or(u32::MAX);
-        let deadline = now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * count;
-        let unbound = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign.contains(vip)));
+        let bound_count = u32::try_from(self.announcer.get().bound.len()).unwrap_or(u32::MAX);
+        let deadline = now() + UNBIND_TIMEOUT + UNBIND_TIMEOUT_PER_VIP * bound_count;
+        let unbound = self.announcer.wait_for(|state| state.bound.iter().all(|vip| foreign_vips.contains(vip)));
         if timeout_at(deadline, unbound).await.is_some() {
             return;
         }
 
         let state = self.announcer.get();
-        let remaining = state.bound.iter().filter(|vip| !foreign.contains(vip));
+        let remaining = state.bound.iter().filter(|vip| !foreign_vips.contains(vip));
         let addresses: Vec<String> = remaining.map(ToString::to_string).collect();
         tracing::warn!(
             addresses = addresses.join(","),

@@ -93,6 +93,7 @@ impl HealthCheck for Checker {
 }
 
 impl Checker {
+    /// Sends the probe for the protocol, and classifies its result.
     async fn check(&mut self) -> CheckResult {
         let (path, limit) = match self.protocol {
             ProbeProtocol::ApiServer => ("/readyz", READYZ_TIMEOUT),
@@ -118,6 +119,7 @@ impl Checker {
             }
         }
 
+        // A backend that may not speak HTTP is healthy as long as it accepts connections.
         if !self.speaks_http.load(Ordering::Relaxed) && self.accepts_connections().await {
             self.backend.mark_responsive();
             return CheckResult::Good;
@@ -136,6 +138,7 @@ impl Checker {
         }
     }
 
+    /// Requests `path`. Any response shows that the backend is responsive and speaks HTTP.
     async fn get(&mut self, path: &str, limit: Duration) -> Result<StatusCode, ProbeError> {
         let prober = match &self.prober {
             Some(prober) => prober,

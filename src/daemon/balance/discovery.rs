@@ -20,16 +20,16 @@ pub(super) fn static_backends(servers: Vec<String>) -> publish::Receiver<Vec<Str
     let hosts = parsed.map(|(host, _)| host.to_owned()).collect();
 
     let directory = Directory::default();
-    let (wanted, wanted_rx) = publish::channel(servers.clone());
+    let (backends, backends_rx) = publish::channel(servers.clone());
     tokio::spawn(async move {
         let publish_addresses = || {
             // Several names may resolve to the same address.
             let addresses: BTreeSet<_> = servers.iter().flat_map(|server| resolve(&directory, server)).collect();
-            wanted.set(addresses.into_iter().collect());
+            backends.set(addresses.into_iter().collect());
         };
         directory.follow(hosts, publish_addresses).await;
     });
-    wanted_rx
+    backends_rx
 }
 
 /// The addresses of a `HOST:PORT` backend.
@@ -49,7 +49,7 @@ fn resolve(directory: &Directory, server: &str) -> Vec<String> {
 
 /// Tracks the addresses of the cluster's API servers.
 pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<String>> {
-    let (servers, wanted) = publish::channel(api.servers());
+    let (servers, servers_rx) = publish::channel(api.servers());
     tokio::spawn(async move {
         loop {
             match timeout(DISCOVERY_INTERVAL, api.changed()).await {
@@ -61,5 +61,5 @@ pub(super) fn watch_api_servers(mut api: Endpoints) -> publish::Receiver<Vec<Str
             }
         }
     });
-    wanted
+    servers_rx
 }

@@ -32,6 +32,7 @@ pub(super) async fn sync_redirects(
 ) {
     let mut firewall = None;
     let mut bound_vips = BoundVips::default();
+    // The VIPs that the installed rules cover.
     let mut redirected = Set::new();
     let mut log_throttle = LogThrottle::default();
     loop {
@@ -70,15 +71,16 @@ fn log_redirect_failure(error: &impl Display) {
 }
 
 /// Makes a host firewall's rules for `port` apply to the redirected connections, until the returned table is dropped.
-pub(super) async fn filter_by_original_port(port: u16, internal: u16) -> Option<Firewall> {
-    let (table, result) = Firewall::change(None, move |table| table.filter_by_original_port(port, internal)).await;
+pub(super) async fn filter_by_original_port(port: u16, internal_port: u16) -> Option<Firewall> {
+    let (table, result) = Firewall::change(None, move |table| table.filter_by_original_port(port, internal_port)).await;
     if let Err(error) = result {
         tracing::warn!(
             port,
             reason = %error,
             event = "balancer_firewall_rule_needed",
-            "failed to install nftables rules, so a host firewall sees load balancer connections on port {internal}; \
-             if it blocks them, add the input rule \"meta l4proto tcp ct original proto-dst {port} accept\""
+            "failed to install nftables rules, so a host firewall sees load balancer connections on port \
+             {internal_port}; if it blocks them, add the input rule \
+             \"meta l4proto tcp ct original proto-dst {port} accept\""
         );
     }
     table
@@ -90,7 +92,7 @@ struct BoundVips {
     /// The VIPs of the control plane.
     configured: Arc<Vec<IpAddr>>,
     /// The same addresses as `configured`.
-    lookup: BTreeSet<IpAddr>,
+    configured_set: BTreeSet<IpAddr>,
     /// All bound addresses at the last update, including those of Services.
     last_bound: Set<Vip>,
     /// The configured addresses that are bound.
@@ -98,13 +100,14 @@ struct BoundVips {
 }
 
 impl BoundVips {
+    /// Returns those of the `configured` VIPs that are in `all_bound`.
     fn update(&mut self, configured: Arc<Vec<IpAddr>>, all_bound: &Set<Vip>) -> Set<IpAddr> {
         // After a reload, start over so that every bound address is checked against the new list.
         if !Arc::ptr_eq(&configured, &self.configured) {
-            *self = Self { lookup: configured.iter().copied().collect(), configured, ..Self::default() };
+            *self = Self { configured_set: configured.iter().copied().collect(), configured, ..Self::default() };
         }
         for vip in all_bound.changed_keys(&self.last_bound) {
-            if self.lookup.contains(&vip.address()) {
+            if self.configured_set.contains(&vip.address()) {
                 self.bound.put(vip.address(), all_bound.contains(vip));
             }
         }

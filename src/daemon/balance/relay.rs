@@ -37,7 +37,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Relays data for every received pair until the process exits.
-pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
+pub(super) async fn run(mut new_pairs: Receiver<Pair>) -> io::Result<()> {
     #[expect(deprecated, reason = "an OwnedFd is the sound case; the replacement is an unsafe function")]
     let epoll = AsyncFd::new(epoll::create(CreateFlags::CLOEXEC)?)?;
     let mut pairs = Pairs::new();
@@ -46,10 +46,10 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
 
     loop {
         tokio::select! {
-            Some(pair) = connected.recv() => {
+            Some(pair) = new_pairs.recv() => {
                 pairs.add(pair, epoll.get_ref());
                 // Drain the queue, so that busy connections do not delay new ones.
-                while let Ok(pair) = connected.try_recv() {
+                while let Ok(pair) = new_pairs.try_recv() {
                     pairs.add(pair, epoll.get_ref());
                 }
             }
@@ -61,7 +61,7 @@ pub(super) async fn run(mut connected: Receiver<Pair>) -> io::Result<()> {
                     yield_now().await;
                 }
             }
-            _ = sweep.tick(), if !pairs.all.is_empty() => pairs.reset_stalled(),
+            _ = sweep.tick(), if !pairs.by_key.is_empty() => pairs.reset_stalled(),
         }
     }
 }
@@ -159,16 +159,16 @@ impl Side {
         flags.set(EventFlags::OUT, other.pending.is_some());
 
         // epoll always reports errors and hang-ups, so a broken socket must be removed to avoid a busy loop.
-        let wanted = if self.is_broken && flags.is_empty() { None } else { Some(flags) };
+        let new_interest = if self.is_broken && flags.is_empty() { None } else { Some(flags) };
         let data = EventData::new_u64(key);
-        match (self.interest, wanted) {
+        match (self.interest, new_interest) {
             (None, None) => {}
-            (Some(before), Some(flags)) if before == flags => {}
+            (Some(registered), Some(flags)) if registered == flags => {}
             (None, Some(flags)) => epoll::add(epoll, &self.stream, data, flags)?,
             (Some(_), Some(flags)) => epoll::modify(epoll, &self.stream, data, flags)?,
             (Some(_), None) => epoll::delete(epoll, &self.stream)?,
         }
-        self.interest = wanted;
+        self.interest = new_interest;
         Ok(())
     }
 }
@@ -251,8 +251,10 @@ impl Pair {
 /// The connections of one relay thread.
 struct Pairs {
     /// Keys are even, which leaves [`SERVER_BIT`] free.
-    all: HashMap<u64, Pair>,
+    by_key: HashMap<u64, Pair>,
+    /// Keys are never reused, so a late event cannot reach a newer pair.
     next_key: u64,
+    /// The buffer for the results of `epoll_wait`.
     events: Vec<Event>,
     buffers: Buffers,
 }
@@ -260,7 +262,7 @@ struct Pairs {
 impl Pairs {
     fn new() -> Self {
         let buffers = Buffers::new();
-        Self { all: HashMap::new(), next_key: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
+        Self { by_key: HashMap::new(), next_key: 0, events: Vec::with_capacity(EVENTS_PER_POLL), buffers }
     }
 
     fn add(&mut self, mut pair: Pair, epoll: &OwnedFd) {
@@ -268,7 +270,7 @@ impl Pairs {
         self.next_key += 2;
         match pair.update_interest(key, epoll) {
             Ok(()) => {
-                self.all.insert(key, pair);
+                self.by_key.insert(key, pair);
             }
             Err(_) => pair.reset(),
         }
@@ -277,8 +279,8 @@ impl Pairs {
     /// Handles up to [`POLLS_PER_YIELD`] batches of events. Returns whether more may be waiting.
     fn poll_batches(&mut self, ready: &mut AsyncFdReadyGuard<'_, OwnedFd>) -> bool {
         for _ in 0..POLLS_PER_YIELD {
-            let polled = ready.try_io(|epoll| self.poll(epoll.get_ref()));
-            if polled.is_err() {
+            let result = ready.try_io(|epoll| self.poll(epoll.get_ref()));
+            if result.is_err() {
                 return false;
             }
         }
@@ -295,7 +297,7 @@ impl Pairs {
             let token = event.data.u64();
             let key = token & !SERVER_BIT;
             let role = if token == key { Role::Client } else { Role::Server };
-            let Some(pair) = self.all.get_mut(&key) else { continue };
+            let Some(pair) = self.by_key.get_mut(&key) else { continue };
 
             let result = pair.handle_event(role, event.flags, &mut self.buffers);
             let result = result.and_then(|()| pair.update_interest(key, epoll));
@@ -303,7 +305,7 @@ impl Pairs {
                 pair.reset();
             }
             if result.is_err() || pair.has_ended() {
-                self.all.remove(&key);
+                self.by_key.remove(&key);
             }
         }
         Ok(())
@@ -311,7 +313,7 @@ impl Pairs {
 
     /// Resets stalled connections, so that their clients reconnect to another backend.
     fn reset_stalled(&mut self) {
-        for (_, pair) in self.all.extract_if(|_, pair| pair.is_stalled()) {
+        for (_, pair) in self.by_key.extract_if(|_, pair| pair.is_stalled()) {
             pair.reset();
         }
     }

@@ -17,7 +17,8 @@ use crate::ownership::health::{Health, HealthState};
 
 /// A backend is unresponsive once a probe has been pending for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 1600;
-/// The value of `pending_since_ms` when every probe has been answered.
+/// The value of `pending_since_ms` when every probe has been answered. It stands for `None`, which an atomic cannot
+/// hold.
 const NO_PENDING_PROBE: u64 = u64::MAX;
 
 /// Milliseconds since boot.
@@ -41,11 +42,12 @@ pub enum ProbeProtocol {
 pub struct Backend {
     /// `HOST:PORT`.
     pub address: String,
+    /// The result of the health checks.
     health: publish::Receiver<Health>,
     /// When the oldest unanswered probe was sent, in milliseconds since boot.
     pending_since_ms: AtomicU64,
     /// Whether a connection attempt has failed since the last answered probe.
-    is_suspect: AtomicBool,
+    has_failed_connection: AtomicBool,
     /// The numbers of open connections, of all connections, and of failed connection attempts.
     open: AtomicU64,
     total: AtomicU64,
@@ -81,7 +83,7 @@ impl Backend {
             address,
             health,
             pending_since_ms: AtomicU64::new(NO_PENDING_PROBE),
-            is_suspect: AtomicBool::new(false),
+            has_failed_connection: AtomicBool::new(false),
             open: AtomicU64::new(0),
             total: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -91,12 +93,12 @@ impl Backend {
     /// Records a failed connection attempt. Other backends are preferred until this one answers a probe.
     pub(super) fn record_failure(&self) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        self.is_suspect.store(true, Ordering::Relaxed);
+        self.has_failed_connection.store(true, Ordering::Relaxed);
     }
 
     /// Puts the backend back into the rotation after a failed connection attempt.
     pub(super) fn clear_failure(&self) {
-        self.is_suspect.store(false, Ordering::Relaxed);
+        self.has_failed_connection.store(false, Ordering::Relaxed);
     }
 
     /// Marks a probe as pending, unless an earlier one still is.
@@ -115,8 +117,10 @@ impl Backend {
 
     /// Whether the backend answers probes, even if with an error.
     fn is_responsive(&self) -> bool {
-        // Without a pending probe, the deadline saturates and is never reached.
-        uptime_ms() < self.pending_since_ms.load(Ordering::Relaxed).saturating_add(UNRESPONSIVE_AFTER_MS)
+        match self.pending_since_ms.load(Ordering::Relaxed) {
+            NO_PENDING_PROBE => true,
+            sent_at => uptime_ms() < sent_at.saturating_add(UNRESPONSIVE_AFTER_MS),
+        }
     }
 
     /// The result of the health checks.
@@ -128,9 +132,9 @@ impl Backend {
     /// Whether the backend is in the rotation for new connections.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        let is_suspect = self.is_suspect.load(Ordering::Relaxed);
+        let has_failed_connection = self.has_failed_connection.load(Ordering::Relaxed);
         let state = self.health.get().state;
-        !is_suspect && self.is_responsive() && state != HealthState::Bad
+        !has_failed_connection && self.is_responsive() && state != HealthState::Bad
     }
 
     /// The numbers of open, total and failed connections.
@@ -158,38 +162,39 @@ impl Backends {
     /// The ready backends in round-robin order, then the unready but responsive ones, which may only be waiting for
     /// etcd.
     pub(super) fn round_robin(&self) -> Vec<Arc<Backend>> {
-        let responsive = self.all().iter().filter(|backend| backend.is_responsive()).cloned().collect::<Vec<_>>();
-        let (mut ready, others): (Vec<_>, Vec<_>) = responsive.into_iter().partition(|backend| backend.is_ready());
+        let backends = self.all();
+        let responsive = backends.iter().filter(|backend| backend.is_responsive()).cloned();
+        let (mut ready, unready): (Vec<_>, Vec<_>) = responsive.partition(|backend| backend.is_ready());
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len().max(1);
         ready.rotate_left(turn);
-        ready.extend(others);
+        ready.extend(unready);
         ready
     }
 }
 
-/// Keeps `backends` in sync with the `wanted` addresses and runs a health check for each. Never returns.
+/// Keeps `backends` in sync with the `desired_addresses` addresses and runs a health check for each. Never returns.
 pub(crate) async fn follow(
     backends: Arc<Backends>,
-    mut wanted: publish::Receiver<Vec<String>>,
+    mut desired_addresses: publish::Receiver<Vec<String>>,
     protocol: ProbeProtocol,
     vips: Vips,
 ) {
-    let mut known: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
+    let mut checked_backends: BTreeMap<String, (Arc<Backend>, AbortHandle)> = BTreeMap::new();
     // Shared, because one backend that answers HTTP reveals the protocol of all.
     let speaks_http = Arc::new(AtomicBool::new(protocol != ProbeProtocol::Unknown));
     loop {
-        let addresses = wanted.get_and_update();
-        known.retain(|address, (_, task)| {
-            let is_wanted = addresses.contains(address);
-            if !is_wanted {
+        let addresses = desired_addresses.get_and_update();
+        checked_backends.retain(|address, (_, task)| {
+            let is_listed = addresses.contains(address);
+            if !is_listed {
                 task.abort();
             }
-            is_wanted
+            is_listed
         });
 
         let mut all = Vec::new();
         for address in addresses.iter() {
-            let (backend, _) = known
+            let (backend, _) = checked_backends
                 .entry(address.clone())
                 .or_insert_with(|| start_checks(address.clone(), protocol, vips.clone(), speaks_http.clone()));
             all.push(backend.clone());
@@ -197,7 +202,7 @@ pub(crate) async fn follow(
         *backends.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
 
         // If the addresses can no longer change, keep the current backends.
-        if wanted.changed().await.is_err() {
+        if desired_addresses.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }

@@ -20,6 +20,7 @@ use crate::settings::{BalancerConfig, Config};
 pub(crate) struct Balancer {
     pub(crate) port: u16,
     pub(crate) servers: Arc<Backends>,
+    /// Why the last attempt to listen failed, if it did.
     listen_error: publish::Receiver<Option<String>>,
 }
 
@@ -55,7 +56,7 @@ fn start_balancer(
 ) -> Balancer {
     let servers = Arc::new(Backends::default());
     // Without a list of backends, the load balancer serves the cluster's API servers.
-    let (wanted, protocol) = match kubernetes {
+    let (addresses, protocol) = match kubernetes {
         Some(kubernetes) if config.servers.is_empty() => {
             (watch_api_servers(kubernetes.api.clone()), ProbeProtocol::ApiServer)
         }
@@ -64,7 +65,7 @@ fn start_balancer(
             (static_backends(config.servers.clone()), protocol)
         }
     };
-    tasks.spawn("load balancer health checks", follow(servers.clone(), wanted, protocol, vips.clone()));
+    tasks.spawn("load balancer health checks", follow(servers.clone(), addresses, protocol, vips.clone()));
 
     let redirected_vips = if config.at_vips { Some(vips.clone()) } else { None };
     let (errors, listen_error) = publish::channel(None);
@@ -99,6 +100,7 @@ async fn listen_and_serve(
     tracing::info!(port, event = "balancer_listening", "load balancer listening");
 
     if let Some(vips) = vips {
+        // The rules stay installed for as long as this value lives.
         let _table = filter_by_original_port(port, internal_port).await;
         sync_redirects(port, internal_port, vips, announcer).await;
     }

@@ -19,13 +19,16 @@ const SPLICE_FLAGS: SpliceFlags = SpliceFlags::NONBLOCK.union(SpliceFlags::MOVE)
 /// How the next read is done.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadMode {
+    /// Copy the data through the buffer of the thread.
     Buffered,
+    /// Move the data through a pipe, without a copy.
     Spliced,
     /// Nothing more will be read.
     Eof,
 }
 
 impl ReadMode {
+    /// The mode for the read that follows one of `length` bytes.
     pub(super) const fn after_read(length: usize) -> Self {
         match length {
             0 => Self::Eof,

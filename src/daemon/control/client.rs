@@ -18,7 +18,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between status requests while waiting for a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why a request failed. The variants are part of the released Rust API.
+/// Why a request failed. The variants are part of the released Rust API, so they cannot be renamed. Each path is that
+/// of the socket.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no socket.
@@ -27,7 +28,7 @@ pub enum Error {
         .0.display()
     )]
     Absent(PathBuf),
-    /// The connection was refused.
+    /// The socket file exists, but no process listens on it.
     #[error("failed to connect to {}: connection refused; check that vipcast is running", .0.display())]
     Deserted(PathBuf),
     /// Permission was denied.
@@ -61,7 +62,7 @@ pub enum Error {
 
 /// Sends a request and reads the response.
 pub(crate) fn send(path: &Path, request: &Request) -> Result<NodeStatus, Error> {
-    let response = exchange(path, request).map_err(|error| classify(path, error))?;
+    let response = exchange(path, request).map_err(|error| classify_io_error(path, error))?;
     let invalid = |reason: String| Error::Answer(path.to_owned(), reason);
     match serde_json::from_slice(&response) {
         Ok(Response::Status(status)) if status.version == VERSION => Ok(*status),
@@ -108,6 +109,7 @@ fn drain_blocker(status: &NodeStatus) -> String {
     }
 }
 
+/// Connects, sends the request as one line, and reads until the daemon closes the connection.
 fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_read_timeout(Some(REQUEST_TIMEOUT))?;
@@ -125,7 +127,7 @@ fn exchange(path: &Path, request: &Request) -> io::Result<Vec<u8>> {
     Ok(response)
 }
 
-fn classify(path: &Path, error: io::Error) -> Error {
+fn classify_io_error(path: &Path, error: io::Error) -> Error {
     let path = path.to_owned();
     match error.kind() {
         ErrorKind::NotFound => Error::Absent(path),

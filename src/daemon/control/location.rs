@@ -12,35 +12,39 @@ use std::path::{Path, PathBuf};
 use ring::digest::{SHA256, digest};
 use rustix::process::geteuid;
 
+/// How many bytes of the hash of the configured path name the fallback socket.
+const NAME_HASH_BYTES: usize = 8;
+
 /// The socket that a client should connect to: the configured one, unless only its fallback exists.
 pub(crate) fn find(configured: &Path) -> PathBuf {
-    let fallback = fallback(configured);
-    let uses_fallback = !configured.exists() && is_private(&directory()) && fallback.exists();
+    let fallback = fallback_path(configured);
+    let uses_fallback = !configured.exists() && is_private(&fallback_directory()) && fallback.exists();
     if uses_fallback { fallback } else { configured.to_owned() }
 }
 
 /// Creates the fallback directory and returns the path to bind.
 pub(super) fn prepare_fallback(configured: &Path) -> io::Result<PathBuf> {
-    let directory = directory();
+    let directory = fallback_directory();
     DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
     if !is_private(&directory) {
         let message = format!("{} is not private to this user; remove it", directory.display());
         return Err(io::Error::new(ErrorKind::PermissionDenied, message));
     }
-    Ok(fallback(configured))
+    Ok(fallback_path(configured))
 }
 
-fn directory() -> PathBuf {
+fn fallback_directory() -> PathBuf {
     format!("/dev/shm/vipcast-{}", geteuid().as_raw()).into()
 }
 
 /// Named by a hash, so that different configured paths stay distinct within the length limit of socket paths.
-fn fallback(configured: &Path) -> PathBuf {
+fn fallback_path(configured: &Path) -> PathBuf {
     let hash = digest(&SHA256, configured.as_os_str().as_bytes());
-    let name: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    directory().join(name + ".sock")
+    let name: String = hash.as_ref().iter().take(NAME_HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
+    fallback_directory().join(name + ".sock")
 }
 
+/// Whether this is a real directory, not a symlink, that only the current user can access.
 fn is_private(directory: &Path) -> bool {
     let Ok(metadata) = fs::symlink_metadata(directory) else { return false };
     let is_own = metadata.uid() == geteuid().as_raw();
@@ -54,7 +58,7 @@ mod tests {
 
     #[test]
     fn each_configured_path_has_its_own_fallback() {
-        assert_ne!(fallback(Path::new("/run/a/vipcast.sock")), fallback(Path::new("/run/b/vipcast.sock")));
+        assert_ne!(fallback_path(Path::new("/run/a/vipcast.sock")), fallback_path(Path::new("/run/b/vipcast.sock")));
     }
 
     #[test]

@@ -22,10 +22,14 @@ use crate::settings::Config;
 /// Implements the control requests of a running node.
 #[derive(Debug)]
 pub(crate) struct RunningNode {
+    /// When the components were started.
     pub(crate) started: Instant,
+    /// The channels from which each status takes its snapshot.
     pub(crate) sources: Sources,
+    /// The event history.
     pub(crate) log: publish::Receiver<EventLog>,
     pub(crate) speaker: SpeakerHandle,
+    /// Applies and stores drain requests.
     pub(crate) drain_control: DrainControl,
     pub(crate) netlink_failures: FailureCount,
     /// The configuration at startup.

@@ -99,16 +99,16 @@ impl<N: Controllable> ControlServer<N> {
         let mut last_error = None;
         loop {
             match self.open() {
-                Ok((bound, listener)) => {
+                Ok((socket, listener)) => {
                     last_error = None;
                     tracing::info!(
-                        path = %bound.path.display(),
+                        path = %socket.path.display(),
                         event = "control_socket_open",
                         "listening on the control socket"
                     );
-                    self.serve(&bound, &listener).await;
+                    self.serve(&socket, &listener).await;
                     tracing::warn!(
-                        path = %bound.path.display(),
+                        path = %socket.path.display(),
                         event = "control_socket_removed",
                         "the control socket was removed; recreating it"
                     );
@@ -130,13 +130,13 @@ impl<N: Controllable> ControlServer<N> {
     }
 
     fn open(&self) -> Result<(BoundSocket, UnixListener), Error> {
-        let bound = BoundSocket::with_fallback(&self.path)?;
-        let listener = bound.listen()?;
-        Ok((bound, listener))
+        let socket = BoundSocket::with_fallback(&self.path)?;
+        let listener = socket.listen()?;
+        Ok((socket, listener))
     }
 
     /// Serves until the socket file is removed or replaced.
-    async fn serve(&self, bound: &BoundSocket, listener: &UnixListener) {
+    async fn serve(&self, socket: &BoundSocket, listener: &UnixListener) {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
@@ -149,13 +149,13 @@ impl<N: Controllable> ControlServer<N> {
                     Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 },
                 Some(_) = connections.join_next() => {}
-                () = tokio::time::sleep(CHECK_INTERVAL) => if !bound.is_in_place() { return },
+                () = tokio::time::sleep(CHECK_INTERVAL) => if !socket.is_in_place() { return },
             }
         }
     }
 }
 
-/// Handles one connection.
+/// Reads one request and writes its response. A client that sends nothing in time gets no response.
 async fn handle_connection<N: Controllable>(
     mut stream: UnixStream,
     node: Arc<N>,
@@ -181,7 +181,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     loop {
         if limited.read_buf(&mut line).await? == 0 {
             // The line is too long or unterminated. The parser reports an incomplete request.
-            return Ok((!line.is_empty()).then_some(line));
+            return Ok(if line.is_empty() { None } else { Some(line) });
         }
         if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
             line.truncate(end);
@@ -190,6 +190,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
+/// Parses and applies a request, and returns the status after it.
 async fn execute<N: Controllable>(
     line: &[u8],
     node: Arc<N>,
@@ -215,7 +216,7 @@ async fn apply_change<N: Controllable>(
     change_lock: ChangeLock,
 ) -> Result<(), CommandError> {
     let guard = change_lock.lock_owned().await;
-    let changing = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         let _guard = guard;
         match request.command {
             Command::Status => Ok(()),
@@ -224,7 +225,7 @@ async fn apply_change<N: Controllable>(
             Command::Log => node.set_log_level(request.level.as_deref().unwrap_or_default()),
         }
     });
-    changing.await?
+    task.await?
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ pub(super) struct BoundSocket {
     pub(super) path: PathBuf,
     socket: Socket,
     /// The device and inode of the file, which tell it from a replacement at the same path.
-    identity: (u64, u64),
+    file_id: (u64, u64),
 }
 
 impl BoundSocket {
@@ -66,7 +66,7 @@ impl BoundSocket {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
             created.map_err(|error| setup_error("failed to create the directory of", path, &error))?;
         }
-        check_path(path)?;
+        ensure_replaceable(path)?;
 
         let temporary = path.with_extension(format!("{}.new", std::process::id()));
         // An earlier process with the same PID may have left this file.
@@ -84,7 +84,7 @@ impl BoundSocket {
         let file = fs::metadata(temporary)?;
         socket.listen(BACKLOG)?;
         fs::rename(temporary, path)?;
-        Ok(Self { path: path.to_owned(), socket, identity: (file.dev(), file.ino()) })
+        Ok(Self { path: path.to_owned(), socket, file_id: (file.dev(), file.ino()) })
     }
 
     pub(super) fn listen(&self) -> Result<UnixListener, Error> {
@@ -94,7 +94,7 @@ impl BoundSocket {
 
     /// Whether the path still names this socket, and has not been removed or replaced.
     pub(super) fn is_in_place(&self) -> bool {
-        fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.identity)
+        fs::symlink_metadata(&self.path).is_ok_and(|file| (file.dev(), file.ino()) == self.file_id)
     }
 }
 
@@ -108,7 +108,7 @@ impl Drop for BoundSocket {
 }
 
 /// Checks that `path` is unused or is a socket without a listener.
-fn check_path(path: &Path) -> Result<(), Error> {
+fn ensure_replaceable(path: &Path) -> Result<(), Error> {
     let file = match fs::symlink_metadata(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -19,22 +19,22 @@ pub(crate) struct WaitingNode {
     mode: Mode,
     vips: Vec<String>,
     /// Why the configuration is not complete, such as a missing Node annotation.
-    missing: publish::Receiver<String>,
+    wait_reason: publish::Receiver<String>,
 }
 
 impl WaitingNode {
-    pub(crate) fn new(config: &Config, missing: publish::Receiver<String>) -> Self {
+    pub(crate) fn new(config: &Config, wait_reason: publish::Receiver<String>) -> Self {
         Self {
             node: config.node_name.clone(),
             started: now(),
             mode: if config.election.is_some() { Mode::Lease } else { Mode::Anycast },
             vips: config.vips.iter().map(|vip| vip.address().to_string()).collect(),
-            missing,
+            wait_reason,
         }
     }
 
     fn not_started(&self, command: &'static str) -> CommandError {
-        CommandError::NotStarted { command, reason: self.missing.get().to_string() }
+        CommandError::NotStarted { command, reason: self.wait_reason.get().to_string() }
     }
 }
 
@@ -47,7 +47,7 @@ impl Controllable for WaitingNode {
             why_not: Some("this node is waiting to start".to_owned()),
             ..Vip::default()
         });
-        let reason = Some(self.missing.get().to_string());
+        let reason = Some(self.wait_reason.get().to_string());
         NodeStatus {
             version: VERSION,
             vipcast: env!("CARGO_PKG_VERSION").to_owned(),

@@ -50,12 +50,12 @@ pub(super) fn inspect(Program { path, .. }: &Program) -> Result<(), ProgramError
 /// Runs the command to its end. When the future completes or is dropped, its whole process group is killed.
 pub(super) async fn run(program: &Program, call: &Call, node: &str) -> Result<(), Failure> {
     let command = build_command(program, call, node);
-    let spawning = tokio::task::spawn_blocking({
+    let task = tokio::task::spawn_blocking({
         let program = program.clone();
         move || ProcessGroup::spawn(command).map_err(|error| spawn_error(&program, error))
     });
-    let spawned = spawning.await.map_err(Failure::new)?;
-    let (mut group, pipe) = spawned.map_err(Failure::new)?;
+    let spawn_result = task.await.map_err(Failure::new)?;
+    let (mut group, pipe) = spawn_result.map_err(Failure::new)?;
 
     let mut output = Vec::new();
     loop {
@@ -106,7 +106,7 @@ fn spawn_error(program: &Program, source: io::Error) -> ProgramError {
     }
 }
 
-/// A process group, by its leader.
+/// A running command, which leads a process group of its own. Dropping it kills the whole group.
 struct ProcessGroup(Child);
 
 impl ProcessGroup {

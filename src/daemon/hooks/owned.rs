@@ -10,9 +10,11 @@ use crate::settings::hooks::Hooks;
 /// The owned VIPs. Standby routes and the local binding during bootstrap are not ownership.
 #[derive(Debug, Default)]
 pub(super) struct OwnedVips {
+    /// What this node should do with each VIP, updated incrementally.
     desired: DesiredVips,
     /// The bound VIPs at the last update.
     bound: Set<Vip>,
+    /// The result: each owned VIP that the hooks cover.
     owned: Map<Vip, Ownership>,
 }
 
@@ -21,23 +23,24 @@ impl OwnedVips {
         self.owned.clone()
     }
 
-    /// When ownership changes without new facts.
+    /// When the next grant expires, which ends ownership even if the facts do not change.
     pub(super) fn next_end(&self) -> Option<Instant> {
         self.desired.next_end()
     }
 
     /// Evaluates the VIPs that the inputs and the time have affected, and returns their number.
     pub(super) fn update(&mut self, now: Instant, facts: &Facts, bound: &Set<Vip>, hooks: &Hooks) -> usize {
-        let mut dirty = self.desired.update(facts, now).vips;
-        dirty.extend(bound.changed_keys(&self.bound));
+        let mut affected = self.desired.update(facts, now).vips;
+        affected.extend(bound.changed_keys(&self.bound));
         self.bound = bound.clone();
-        for vip in dirty.iter().filter(|vip| hooks.covers(vip.address())) {
+        for vip in affected.iter().filter(|vip| hooks.covers(vip.address())) {
             let ownership = self.ownership(*vip, facts);
             self.owned.put(*vip, ownership);
         }
-        dirty.len()
+        affected.len()
     }
 
+    /// The term and Services of a VIP, or `None` if this node does not own it.
     fn ownership(&self, vip: Vip, facts: &Facts) -> Option<Ownership> {
         let announcement = self.owned_announcement(vip);
         // A VIP that this node advertises through the routes of its claims is owned too, without a term.
@@ -66,7 +69,7 @@ impl OwnedVips {
         let is_owner = announcement.term.is_some() || announcement.deadline == Deadline::Fixed(Until::Forever);
         let needs_binding = desired.is_bound();
         let is_serving = self.bound.contains(&vip) || !needs_binding;
-        (is_owner && is_serving).then_some(announcement)
+        if is_owner && is_serving { Some(announcement) } else { None }
     }
 }
 

@@ -86,12 +86,12 @@ fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
 
 /// Succeeds on a 2xx response.
 pub(super) async fn send(hooks: &Hooks, http: &HttpCall, call: &Call, node: &str) -> Result<(), Failure> {
-    let preparing = tokio::task::spawn_blocking({
+    let task = tokio::task::spawn_blocking({
         let hooks = hooks.clone();
         let http = http.clone();
         move || prepare(&hooks, &http)
     });
-    let prepared = preparing.await.map_err(Failure::new)?;
+    let prepared = task.await.map_err(Failure::new)?;
     let (client, headers) = prepared.map_err(Failure::new)?;
 
     let request = build_request(http, headers, call, node)
@@ -146,6 +146,7 @@ fn percent_encode(text: &str) -> String {
 /// Escapes text for use between the quotes of a JSON string.
 fn escape_json_string(text: String) -> String {
     let quoted = Value::from(text).to_string();
+    // Serializing has added a quote at each end.
     quoted.get(1..quoted.len() - 1).unwrap_or_default().to_owned()
 }
 

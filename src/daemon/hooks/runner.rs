@@ -21,17 +21,18 @@ use crate::settings::hooks::{Hook, Hooks};
 /// Executes the attempts that the [`Schedule`] starts.
 pub(super) struct Runner {
     pub(super) hooks: Hooks,
+    /// This node's name, which the hooks receive.
     pub(super) node: String,
 }
 
 impl Runner {
-    /// Follows the owned VIPs and runs their hooks. Once `finishing` is set and no hook is pending, it goes idle.
+    /// Follows the owned VIPs and runs their hooks. It goes idle once `finish_requested` is set and no hook is pending.
     pub(super) async fn run(
         self: Arc<Self>,
         mut facts: publish::Receiver<Facts>,
         mut announcer: publish::Receiver<AnnouncerState>,
         progress: publish::Sender<Progress>,
-        mut finishing: publish::Receiver<bool>,
+        mut finish_requested: publish::Receiver<bool>,
     ) -> io::Result<()> {
         tokio::task::spawn_blocking({
             let runner = self.clone();
@@ -39,29 +40,29 @@ impl Runner {
         });
 
         let mut schedule = Schedule::new(&self.hooks);
-        let mut owned = OwnedVips::default();
+        let mut owned_vips = OwnedVips::default();
         let mut timer = Timer::new()?;
-        let mut running = FuturesUnordered::new();
-        let mut aborts = BTreeMap::<Vip, AbortHandle>::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut abort_handles = BTreeMap::<Vip, AbortHandle>::new();
 
         loop {
-            let at = now();
+            let time = now();
             // Read the flag first, so that the state below is at least as new as the request to finish.
-            let is_finishing = *finishing.get_and_update();
+            let is_finishing = *finish_requested.get_and_update();
             let bound = announcer.get_and_update().bound.clone();
-            owned.update(at, &facts.get_and_update(), &bound, &self.hooks);
+            owned_vips.update(time, &facts.get_and_update(), &bound, &self.hooks);
 
-            // At most one attempt runs for each VIP. A cancelled one still ends in `running`, as `Aborted`.
-            for action in schedule.update(at, owned.all()) {
+            // At most one attempt runs for each VIP. A cancelled one still ends in `attempts`, as `Aborted`.
+            for action in schedule.update(time, owned_vips.all()) {
                 match action {
                     Action::Start(call) => {
                         let vip = call.vip;
                         let (attempt, abort) = abortable(self.clone().attempt(call));
-                        aborts.insert(vip, abort);
-                        running.push(async move { (vip, attempt.await) });
+                        abort_handles.insert(vip, abort);
+                        attempts.push(async move { (vip, attempt.await) });
                     }
                     Action::Cancel(vip) => {
-                        if let Some(abort) = aborts.remove(&vip) {
+                        if let Some(abort) = abort_handles.remove(&vip) {
                             abort.abort();
                         }
                     }
@@ -71,19 +72,19 @@ impl Runner {
             progress.set(schedule.progress());
             if is_finishing && schedule.is_idle() {
                 // Closing the channel releases `Handle::finish`. Returning would count as a task failure.
-                drop(finishing);
+                drop(finish_requested);
                 return std::future::pending().await;
             }
 
-            let wake_at = owned.next_end().into_iter().chain(schedule.next_retry(at)).min();
+            let wake_at = owned_vips.next_end().into_iter().chain(schedule.next_retry(time)).min();
             tokio::select! {
-                Some((vip, result)) = running.next() => {
-                    aborts.remove(&vip);
+                Some((vip, result)) = attempts.next() => {
+                    abort_handles.remove(&vip);
                     record_result(&mut schedule, vip, result);
                 }
                 Ok(()) = facts.changed() => {}
                 Ok(()) = announcer.changed() => {}
-                Ok(()) = finishing.changed() => {}
+                Ok(()) = finish_requested.changed() => {}
                 () = timer.until(wake_at) => {}
             }
         }

@@ -17,7 +17,7 @@ use crate::settings::hooks::{Hook, Hooks, Placeholder};
 const MAX_RUNNING: usize = 4;
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// The VIP that sorts after all others.
+/// The VIP that sorts after all others. As part of a range bound, it skips all queue entries of one instant.
 const LAST_VIP: Vip = Vip::new(IpAddr::V6(Ipv6Addr::from_bits(u128::MAX)));
 
 /// The change of ownership that triggers a hook.
@@ -132,7 +132,7 @@ pub(crate) struct HookFailure {
     pub(crate) will_retry: bool,
 }
 
-/// How far the hook of a [`Change`] has got.
+/// How far the hook of a [`OwnershipChange`] has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// The next attempt is due at this time.
@@ -144,16 +144,17 @@ enum Phase {
 
 /// The latest change of a VIP.
 #[derive(Clone, Debug)]
-struct Change {
+struct OwnershipChange {
     call: Call,
     phase: Phase,
+    /// The number of failed attempts for this change.
     failures: u32,
     /// Why the last attempt failed, if it did.
     reason: Option<String>,
 }
 
-impl Change {
-    fn failing(&self) -> Option<HookFailure> {
+impl OwnershipChange {
+    fn to_failure(&self) -> Option<HookFailure> {
         let reason = self.reason.clone()?;
         let will_retry = self.phase != Phase::Finished;
         Some(HookFailure { vip: self.call.vip, event: self.call.event, attempts: self.failures, reason, will_retry })
@@ -177,7 +178,7 @@ pub(super) struct Schedule {
     /// The number of attempts since startup.
     attempts: BTreeMap<(Event, Outcome), u64>,
     /// Edited only by [`Self::insert`] and [`Self::remove`], which keep the fields below in step.
-    changes: BTreeMap<Vip, Change>,
+    changes: BTreeMap<Vip, OwnershipChange>,
     /// The queues are separate because [`MAX_RUNNING`] limits only the hooks for Services.
     control_plane_queue: Queue,
     services_queue: Queue,
@@ -196,11 +197,11 @@ impl Schedule {
     pub(super) fn update(&mut self, now: Instant, owned: Map<Vip, Ownership>) -> Vec<Action> {
         let mut actions = self.record_changes(now, owned);
 
-        for vip in self.startable(&self.control_plane_queue, now, usize::MAX) {
+        for vip in self.startable_vips(&self.control_plane_queue, now, usize::MAX) {
             actions.extend(self.start(vip));
         }
         let free_slots = MAX_RUNNING.saturating_sub(self.running.len());
-        for vip in self.startable(&self.services_queue, now, free_slots) {
+        for vip in self.startable_vips(&self.services_queue, now, free_slots) {
             actions.extend(self.start(vip));
         }
         actions
@@ -229,7 +230,7 @@ impl Schedule {
             let call = Call { event, vip, ownership: ownership.clone() };
             let phase = if self.events.contains(&event) { Phase::Waiting(now) } else { Phase::Finished };
             self.remove(vip);
-            self.insert(Change { call, phase, failures: 0, reason: None });
+            self.insert(OwnershipChange { call, phase, failures: 0, reason: None });
         }
         actions
     }
@@ -243,16 +244,17 @@ impl Schedule {
     }
 
     /// The longest-waiting hooks come first, so that retries cannot starve first attempts.
-    fn startable(&self, queue: &Queue, now: Instant, limit: usize) -> Vec<Vip> {
-        let due = queue.iter().take_while(|(at, _)| *at <= now).map(|(_, vip)| *vip);
-        due.filter(|vip| !self.running.contains_key(vip)).take(limit).collect()
+    fn startable_vips(&self, queue: &Queue, now: Instant, limit: usize) -> Vec<Vip> {
+        let due_vips = queue.iter().take_while(|(at, _)| *at <= now).map(|(_, vip)| *vip);
+        due_vips.filter(|vip| !self.running.contains_key(vip)).take(limit).collect()
     }
 
+    /// Marks the waiting hook of a VIP as running.
     fn start(&mut self, vip: Vip) -> Option<Action> {
         let change = self.remove(vip)?;
         let call = change.call.clone();
         self.running.insert(vip, call.event);
-        self.insert(Change { phase: Phase::Running, ..change });
+        self.insert(OwnershipChange { phase: Phase::Running, ..change });
         Some(Action::Start(call))
     }
 
@@ -304,8 +306,8 @@ impl Schedule {
         Progress { attempts: self.attempts.clone(), pending: self.pending, failing: self.failing.clone() }
     }
 
-    /// Adds the change of a VIP that has none.
-    fn insert(&mut self, change: Change) {
+    /// Adds the change of a VIP that has none, and updates the queues and counters. A finished loss is forgotten.
+    fn insert(&mut self, change: OwnershipChange) {
         let vip = change.call.vip;
         match change.phase {
             // A finished gain stays, because the status shows its failure for as long as this node owns the VIP.
@@ -317,11 +319,12 @@ impl Schedule {
                 self.queue_of(&change.call).insert((at, vip));
             }
         }
-        self.failing.put(vip, change.failing());
+        self.failing.put(vip, change.to_failure());
         self.changes.insert(vip, change);
     }
 
-    fn remove(&mut self, vip: Vip) -> Option<Change> {
+    /// Takes the change of a VIP out of the queues and counters. To edit a change, remove it and insert it again.
+    fn remove(&mut self, vip: Vip) -> Option<OwnershipChange> {
         let change = self.changes.remove(&vip)?;
         if let Phase::Waiting(at) = change.phase {
             self.queue_of(&change.call).remove(&(at, vip));

@@ -53,7 +53,7 @@ impl Reloader {
 
     /// Makes `next` the running configuration, and passes it to the components other than the speaker.
     fn switch_to(&mut self, next: Config) {
-        self.removed_vips.extend(without(&self.running.vips, &next.vips));
+        self.removed_vips.extend(vips_not_in(&self.running.vips, &next.vips));
         let claims = claims::of_control_plane(&next);
         self.targets.facts.update(|facts| facts.control_plane = claims.into());
         self.targets.vips.set(next.vip_addresses());
@@ -68,13 +68,13 @@ impl Reloader {
 
     /// Rejects a new VIP that is one of the node's own addresses, which vipcast would later remove.
     async fn check_new_vips(&self, next: &Config) -> Result<(), net::Error> {
-        let new: BTreeSet<IpAddr> = without(&next.vips, &self.running.vips).map(Vip::address).collect();
-        if new.is_empty() {
+        let added_addresses: BTreeSet<IpAddr> = vips_not_in(&next.vips, &self.running.vips).map(Vip::address).collect();
+        if added_addresses.is_empty() {
             return Ok(());
         }
         let host = backends::addresses(&self.running).await?;
         // Only the error matters: the lookup fails if one of the addresses is the node's own.
-        host.leftovers(&new).await?;
+        host.leftovers(&added_addresses).await?;
         Ok(())
     }
 
@@ -82,7 +82,7 @@ impl Reloader {
     fn speaker_config(&self, next: &Config) -> SpeakerConfig {
         let mut settings = speaker::settings(next, next.bgp.router_id.unwrap_or(self.router_id));
         let bound: Vec<Vip> = self.targets.announcer.get().bound.iter().copied().collect();
-        let other_bound: Vec<IpAddr> = without(&bound, &next.vips).map(Vip::address).collect();
+        let other_bound: Vec<IpAddr> = vips_not_in(&bound, &next.vips).map(Vip::address).collect();
         for peer in &mut settings.peers {
             peer.avoid_source.extend(&other_bound);
         }
@@ -115,7 +115,7 @@ impl Reloader {
 }
 
 /// The `vips` that are not in `others`. Both lists may have thousands of entries.
-pub(super) fn without<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
+pub(super) fn vips_not_in<'a>(vips: &'a [Vip], others: &[Vip]) -> impl Iterator<Item = Vip> + use<'a> {
     let others: BTreeSet<Vip> = others.iter().copied().collect();
     vips.iter().copied().filter(move |vip| !others.contains(vip))
 }

@@ -14,7 +14,9 @@ const MAX_FILE_SIZE: u64 = 4 << 20;
 #[derive(Debug)]
 pub(super) struct WatchedFile {
     path: PathBuf,
-    last: Content,
+    /// The content at the last poll.
+    last_read: Content,
+    /// The content for which a reload was last triggered.
     loaded: Content,
 }
 
@@ -25,30 +27,30 @@ impl WatchedFile {
     /// Reads the file and treats its content as loaded.
     pub(super) fn new(path: PathBuf) -> Self {
         let content = read(&path);
-        Self { path, last: content.clone(), loaded: content }
+        Self { path, last_read: content.clone(), loaded: content }
     }
 
     /// Returns `true` if this read and the previous one found the same new content, and marks that content as loaded.
-    pub(super) fn has_changed(&mut self) -> bool {
+    pub(super) fn poll_change(&mut self) -> bool {
         let content = read(&self.path);
-        let is_settled = is_same(&content, &self.last);
-        self.last = content;
-        let is_changed = is_settled && !is_same(&self.last, &self.loaded);
+        let is_settled = is_same(&content, &self.last_read);
+        self.last_read = content;
+        let is_changed = is_settled && !is_same(&self.last_read, &self.loaded);
         if is_changed {
-            self.loaded.clone_from(&self.last);
+            self.loaded.clone_from(&self.last_read);
         }
         is_changed
     }
 
     /// Whether new content has been read only once so far.
     pub(super) fn is_being_written(&self) -> bool {
-        !is_same(&self.last, &self.loaded)
+        !is_same(&self.last_read, &self.loaded)
     }
 
     /// Marks the current content as loaded.
     pub(super) fn mark_loaded(&mut self) {
-        self.last = read(&self.path);
-        self.loaded.clone_from(&self.last);
+        self.last_read = read(&self.path);
+        self.loaded.clone_from(&self.last_read);
     }
 }
 
@@ -56,8 +58,8 @@ fn read(path: &Path) -> Content {
     files::read(path, MAX_FILE_SIZE).ok().map(Into::into)
 }
 
-fn is_same(one: &Content, other: &Content) -> bool {
-    one.as_ref().map(ExposeSecret::expose_secret) == other.as_ref().map(ExposeSecret::expose_secret)
+fn is_same(left: &Content, right: &Content) -> bool {
+    left.as_ref().map(ExposeSecret::expose_secret) == right.as_ref().map(ExposeSecret::expose_secret)
 }
 
 #[cfg(test)]
@@ -81,21 +83,21 @@ mod tests {
         mount("..1", "a");
         symlink("..data/vipcast.yaml", dir.join("vipcast.yaml")).unwrap();
         let mut file = WatchedFile::new(dir.join("vipcast.yaml"));
-        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
         mount("..2", "b");
-        assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
+        assert_eq!([file.poll_change(), file.poll_change(), file.poll_change()], [false, true, false]);
         mount("..3", "b");
-        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
         // Written in two steps.
         mount("..4", "");
-        assert!(!file.has_changed());
+        assert!(!file.poll_change());
         mount("..5", "b");
-        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
         fs::remove_file(dir.join("..data")).unwrap();
-        assert_eq!([file.has_changed(), file.has_changed(), file.has_changed()], [false, true, false]);
+        assert_eq!([file.poll_change(), file.poll_change(), file.poll_change()], [false, true, false]);
         mount("..6", "c");
         file.mark_loaded();
-        assert_eq!([file.has_changed(), file.has_changed()], [false, false]);
+        assert_eq!([file.poll_change(), file.poll_change()], [false, false]);
         fs::remove_dir_all(&dir).unwrap();
     }
 }

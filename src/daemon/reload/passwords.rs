@@ -64,29 +64,29 @@ struct PasswordFile {
 
 /// Watches the running configuration's password files and passes changes to the speaker. Invalid content is logged once
 /// and ignored.
-pub(crate) async fn follow(mut current: publish::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
+pub(crate) async fn follow(mut running_config: publish::Receiver<Config>, speaker: SpeakerHandle) -> Result<(), Error> {
     let mut timer = Timer::new()?;
-    let mut files = PasswordFiles::current(&mut current);
+    let mut files = PasswordFiles::from_config(&running_config.get_and_update());
     loop {
         let next_poll = if files.is_empty() { None } else { Some(now() + POLL_INTERVAL) };
         tokio::select! {
-            changed = current.changed() => {
+            changed = running_config.changed() => {
                 if changed.is_err() {
                     return Ok(());
                 }
-                files = PasswordFiles::current(&mut current);
+                files = PasswordFiles::from_config(&running_config.get_and_update());
                 continue;
             }
             () = timer.until(next_poll) => {}
         }
 
         // A hung network file system must not block a runtime worker.
-        let read = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let changes = files.poll_changes();
             (files, changes)
         });
-        let Ok((returned, changes)) = read.await else { return Ok(()) };
-        files = returned;
+        let Ok((polled_files, changes)) = task.await else { return Ok(()) };
+        files = polled_files;
         for (peer, password) in changes {
             speaker.change_password(&peer, password);
         }
@@ -98,8 +98,7 @@ struct PasswordFiles(Vec<PasswordFile>);
 
 impl PasswordFiles {
     /// The files of the running configuration, with the passwords read when it was built.
-    fn current(config: &mut publish::Receiver<Config>) -> Self {
-        let config = config.get_and_update();
+    fn from_config(config: &Config) -> Self {
         let mut files: BTreeMap<&Path, PasswordFile> = BTreeMap::new();
         for peer in &config.bgp.peers {
             let Some(path) = &peer.password_file else { continue };
@@ -167,10 +166,10 @@ impl PasswordFile {
 }
 
 /// Compares two reads. Errors are compared by their text, so that a persistent one is logged only once.
-fn is_same(one: &Result<SecretString, PasswordError>, other: &Result<SecretString, PasswordError>) -> bool {
-    match (one, other) {
-        (Ok(one), Ok(other)) => one.expose_secret() == other.expose_secret(),
-        (Err(one), Err(other)) => one.to_string() == other.to_string(),
+fn is_same(left: &Result<SecretString, PasswordError>, right: &Result<SecretString, PasswordError>) -> bool {
+    match (left, right) {
+        (Ok(left), Ok(right)) => left.expose_secret() == right.expose_secret(),
+        (Err(left), Err(right)) => left.to_string() == right.to_string(),
         (Ok(_), Err(_)) | (Err(_), Ok(_)) => false,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::apply::without;
+use super::apply::vips_not_in;
 use super::status::{Rejection, ReloadStatus};
 use super::{Reloader, Trigger};
 use crate::base::clock::now;
@@ -105,18 +105,18 @@ impl Reloader {
 pub(super) fn describe_changes(before: &Config, after: &Config, changes: &Changes) -> Vec<String> {
     let mut descriptions = Vec::new();
 
-    let added = without(&after.vips, &before.vips);
-    descriptions.extend(describe("added the VIP", added.map(Vip::address)));
-    let removed = without(&before.vips, &after.vips);
-    descriptions.extend(describe("removed the VIP", removed.map(Vip::address)));
+    let added = vips_not_in(&after.vips, &before.vips);
+    descriptions.extend(describe_change("added the VIP", added.map(Vip::address)));
+    let removed = vips_not_in(&before.vips, &after.vips);
+    descriptions.extend(describe_change("removed the VIP", removed.map(Vip::address)));
     if before.vip_attributes != after.vip_attributes {
         descriptions.push("VIP route attributes".to_owned());
     }
 
-    descriptions.extend(describe("added the peer", &changes.added));
-    descriptions.extend(describe("removed the peer", &changes.removed));
-    descriptions.extend(describe("reset the session with", &changes.restarted));
-    descriptions.extend(describe("updated the session with", &changes.adjusted));
+    descriptions.extend(describe_change("added the peer", &changes.added));
+    descriptions.extend(describe_change("removed the peer", &changes.removed));
+    descriptions.extend(describe_change("reset the session with", &changes.restarted));
+    descriptions.extend(describe_change("updated the session with", &changes.adjusted));
 
     if before.log.level != after.log.level {
         descriptions.push(format!("log level {:?}", after.log.level).to_lowercase());
@@ -125,9 +125,12 @@ pub(super) fn describe_changes(before: &Config, after: &Config, changes: &Change
 }
 
 /// Lists the items that a change affects. `None` if there are none.
-fn describe<T: fmt::Display>(change: &str, items: impl IntoIterator<Item = T>) -> Option<String> {
+fn describe_change<T: fmt::Display>(change: &str, items: impl IntoIterator<Item = T>) -> Option<String> {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
-    (!items.is_empty()).then(|| format!("{change} {}", items.join(", ")))
+    if items.is_empty() {
+        return None;
+    }
+    Some(format!("{change} {}", items.join(", ")))
 }
 
 #[cfg(test)]
@@ -141,9 +144,9 @@ mod tests {
 
     #[test]
     fn each_kind_of_change_has_one_description() {
-        assert_eq!(describe("added the peer", std::iter::empty::<PeerKey>()), None);
+        assert_eq!(describe_change("added the peer", std::iter::empty::<PeerKey>()), None);
         let keys = [key(1), key(2)].map(|key| key.to_string());
         let expected = "added the peer 10.0.0.1:179, 10.0.0.2:179";
-        assert_eq!(describe("added the peer", keys).as_deref(), Some(expected));
+        assert_eq!(describe_change("added the peer", keys).as_deref(), Some(expected));
     }
 }

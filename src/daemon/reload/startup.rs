@@ -18,18 +18,18 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// How long providers may take for their first response before the wait is worth a warning.
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
-/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `missing`.
+/// Waits until provider data completes the configuration. Publishes what is missing or invalid to `wait_reason`.
 pub(crate) async fn complete(
     loader: &ConfigLoader,
     reported: &mut publish::Receiver<Reported>,
-    missing: &publish::Sender<String>,
+    wait_reason: &publish::Sender<String>,
 ) -> Config {
-    let mut logged = WaitLog::default();
+    let mut log_throttle = WaitLogThrottle::default();
     let warn_from = now() + WARN_AFTER;
     loop {
-        let provided = reported.get_and_update();
+        let provider_data = reported.get_and_update();
         // This reads files and may block.
-        match tokio::task::block_in_place(|| try_load(loader, &provided)) {
+        match tokio::task::block_in_place(|| try_load(loader, &provider_data)) {
             Ok(Checked { config, warnings, .. }) => {
                 for Finding { subject, text } in warnings {
                     tracing::warn!(option = subject, event = "config_warning", "{text}");
@@ -38,10 +38,10 @@ pub(crate) async fn complete(
             }
             Err(incomplete) => {
                 let reason = incomplete.to_string();
-                if now() >= warn_from && logged.should_log(now(), &reason) {
+                if now() >= warn_from && log_throttle.should_log(now(), &reason) {
                     tracing::warn!(event = "startup_waiting", "waiting to start: {reason}");
                 }
-                missing.send(reason);
+                wait_reason.send(reason);
             }
         }
 
@@ -62,6 +62,7 @@ enum Incomplete {
     Errors(Vec<String>),
 }
 
+/// Builds the configuration from the provider data so far, and checks that nothing is missing. Blocks.
 fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incomplete> {
     let mut errors = reported.errors();
     match loader.load(&reported.learned) {
@@ -79,11 +80,12 @@ fn try_load(loader: &ConfigLoader, reported: &Reported) -> Result<Checked, Incom
 
 /// Rate-limits a repeated log message.
 #[derive(Debug, Default)]
-struct WaitLog {
+struct WaitLogThrottle {
+    /// When the last message was logged, and its text.
     last: Option<(Instant, String)>,
 }
 
-impl WaitLog {
+impl WaitLogThrottle {
     /// Returns whether to log `text` at `now`, and records it if so.
     fn should_log(&mut self, now: Instant, text: &str) -> bool {
         if let Some((logged_at, logged)) = &self.last {
@@ -144,7 +146,7 @@ mod tests {
 
     #[test]
     fn repeated_messages_are_throttled_more_than_new_ones() {
-        let mut line = WaitLog::default();
+        let mut line = WaitLogThrottle::default();
         let mut should_log = |seconds, text| line.should_log(Instant::from_boot(Duration::from_secs(seconds)), text);
         assert!(should_log(100, "a"));
         assert!(!should_log(101, "a"));

@@ -42,7 +42,7 @@ impl EventLog {
         for Change { key: lease, old, new } in after.elections.all.changes_since(&before.elections.all) {
             if new.is_none() {
                 self.leadership_since.remove(lease);
-            } else if old.map(holder) != new.map(holder) {
+            } else if old.map(holder_of) != new.map(holder_of) {
                 self.leadership_since.insert(lease.clone(), at);
             }
         }
@@ -81,10 +81,10 @@ pub(crate) async fn record_events(
         }
         before = after;
 
-        let deferred_due = recorder.as_ref().and_then(EventRecorder::next_due);
+        let next_deferred_event = recorder.as_ref().and_then(EventRecorder::next_due);
         tokio::select! {
             is_open = sources.changed() => if !is_open { return Ok(()) },
-            () = timer.until(deferred_due) => {}
+            () = timer.until(next_deferred_event) => {}
         }
     }
 }
@@ -97,7 +97,7 @@ enum Holder<'a> {
     Other(Option<&'a str>),
 }
 
-fn holder(election: &ElectionState) -> Holder<'_> {
+fn holder_of(election: &ElectionState) -> Holder<'_> {
     match &election.leadership {
         Leadership::Held { .. } => Holder::ThisNode,
         Leadership::Follower { holder, .. } => Holder::Other(holder.as_deref()),

@@ -34,6 +34,7 @@ enum Topic {
 #[derive(Debug)]
 pub(crate) struct EventRecorder {
     node: String,
+    /// The queue of the Event writer.
     queue: mpsc::Sender<Notice>,
     limiter: RateLimiter,
 }
@@ -46,14 +47,14 @@ impl EventRecorder {
     /// Sends new Events, and deferred ones that are due.
     pub(crate) fn record(&mut self, before: &Observation, after: &Observation) {
         let at = now();
-        let mut due = self.limiter.take_due(at);
-        for (topic, notice) in notices(before, after, &self.node) {
-            due.extend(self.limiter.admit(at, topic, notice));
+        let mut sendable = self.limiter.take_due(at);
+        for (topic, notice) in derive_notices(before, after, &self.node) {
+            sendable.extend(self.limiter.admit(at, topic, notice));
         }
 
         // An Event's name is a hash of its content, so without the time a recurrence would be rejected as a duplicate.
         let occasion = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
-        for notice in due {
+        for notice in sendable {
             // Drop the Event if the queue is full. The change is also logged.
             let _ = self.queue.try_send(Notice { occasion, ..notice });
         }
@@ -66,7 +67,7 @@ impl EventRecorder {
 }
 
 /// The changes between two observations that are relevant to the cluster.
-fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
+fn derive_notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic, Notice)> {
     let mut notices = lease_notices(before, after, node);
     if let Some(text) = health_message(&before.condition, &after.condition) {
         let notice = if after.condition.health == NodeHealth::Healthy {
@@ -91,7 +92,7 @@ fn notices(before: &Observation, after: &Observation, node: &str) -> Vec<(Topic,
         if before.incidents.get(incident) == Some(occurrences) {
             continue;
         }
-        let (_, lease) = occurrences;
+        let (_count, lease) = occurrences;
         let reason = incident_reason(*incident);
         let text = format!("lease {lease}: {}", incident.describe());
         notices.push((Topic::Failover(*incident), Notice::warning(Subject::node(node), reason, text)));
@@ -158,7 +159,10 @@ mod tests {
         let follows = |holder: &str| Leadership::Follower { holder: Some(holder.to_owned()), standby_until: None };
         let held = |successor| Leadership::Held { until: at(9), term: 7, prepend: 0, successor };
         let sent = |before, after| -> Vec<Notice> {
-            notices(&observation(before), &observation(after), "n1").into_iter().map(|(_, notice)| notice).collect()
+            derive_notices(&observation(before), &observation(after), "n1")
+                .into_iter()
+                .map(|(_, notice)| notice)
+                .collect()
         };
         assert_eq!(sent(follows("n2"), follows("n3")), []);
         let about = || Subject::lease("kube-system", "lock", "u");
@@ -178,6 +182,6 @@ mod tests {
         let notice = Notice::warning(Subject::node("n1"), "Unfit", "this node is unhealthy: 503".to_owned());
         let healthy = observation(NodeHealth::Healthy, "");
         let unhealthy = observation(NodeHealth::Unhealthy, "503");
-        assert_eq!(notices(&healthy, &unhealthy, "n1"), [(Topic::Health, notice)]);
+        assert_eq!(derive_notices(&healthy, &unhealthy, "n1"), [(Topic::Health, notice)]);
     }
 }

@@ -51,10 +51,11 @@ pub(crate) fn watch(
     let has_vips = !config.vips.is_empty();
     let has_services = config.services.is_some();
     // Another vipcast process on this node may manage the other labels.
-    let is_ours = move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE_PREFIX));
+    let is_managed =
+        move |name: &str| (has_vips && name == HAS_IP) || (has_services && name.starts_with(SERVICE_PREFIX));
 
     let node = config.node_name.clone();
-    tasks.spawn("node labeller", reconcile(route, node, is_ours, subscriptions, all_removed));
+    tasks.spawn("node labeller", reconcile(route, node, is_managed, subscriptions, all_removed));
     Some(all_removed_rx)
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn watch(
 async fn reconcile(
     mut route: Route,
     node: String,
-    is_ours: impl Fn(&str) -> bool,
+    is_managed: impl Fn(&str) -> bool,
     Subscriptions { mut announcer, mut vips, mut services }: Subscriptions,
     all_removed: publish::Sender<bool>,
 ) -> Result<(), Error> {
@@ -70,27 +71,27 @@ async fn reconcile(
     let mut log_throttle = LogThrottle::default();
     let mut desired = DesiredLabels::default();
     // The labels that the Node has. `None` until they have been read, and after a failure.
-    let mut written = None;
+    let mut cached_labels = None;
     let mut next_read = now();
     loop {
         desired.update(&announcer.get_and_update().bound, vips.get_and_update(), &services.get_and_update().verdicts);
-        let wanted = desired.labels().clone();
+        let desired_labels = desired.labels().clone();
 
-        let current = match written.take() {
-            Some(written) => Ok(written),
+        let current = match cached_labels.take() {
+            Some(labels) => Ok(labels),
             None => {
                 next_read = now() + RESYNC_INTERVAL;
-                read_labels(&mut route, &node, &is_ours).await
+                read_labels(&mut route, &node, &is_managed).await
             }
         };
         let outcome = match current {
-            Ok(current) => patch_labels(&mut route, &node, &current, &wanted).await,
+            Ok(current) => patch_labels(&mut route, &node, &current, &desired_labels).await,
             Err(error) => Err(error),
         };
 
-        all_removed.set(outcome.is_ok() && wanted.is_empty());
+        all_removed.set(outcome.is_ok() && desired_labels.is_empty());
         match outcome {
-            Ok(()) => written = Some(wanted),
+            Ok(()) => cached_labels = Some(desired_labels),
             Err(error) => {
                 next_read = now() + RETRY_INTERVAL;
                 if log_throttle.should_log(now(), &error.to_string()) {
@@ -109,22 +110,27 @@ async fn reconcile(
             Ok(()) = vips.changed() => {}
             Ok(()) = services.changed() => {}
             // The labels may have been removed, or the Node recreated.
-            () = timer.until(Some(next_read)) => written = None,
+            () = timer.until(Some(next_read)) => cached_labels = None,
         }
     }
 }
 
-/// Patches the labels from `current` to `wanted`.
-async fn patch_labels(route: &mut Route, node: &str, current: &Labels, wanted: &Labels) -> Result<(), CallError> {
+/// Patches the labels from `current` to `desired_labels`.
+async fn patch_labels(
+    route: &mut Route,
+    node: &str,
+    current: &Labels,
+    desired_labels: &Labels,
+) -> Result<(), CallError> {
     // In a merge patch, null removes a label.
     let changes: BTreeMap<&String, Option<&String>> =
-        wanted.changes_since(current).map(|change| (change.key, change.new)).collect();
+        desired_labels.changes_since(current).map(|change| (change.key, change.new)).collect();
     if changes.is_empty() {
         return Ok(());
     }
 
     let patch = json!({"metadata": {"labels": changes}});
-    let patching = route.call(REQUEST_TIMEOUT, |client| {
+    let response = route.call(REQUEST_TIMEOUT, |client| {
         let node = node.to_owned();
         let patch = patch.clone();
         async move {
@@ -132,16 +138,16 @@ async fn patch_labels(route: &mut Route, node: &str, current: &Labels, wanted: &
             nodes.patch_metadata(&node, &PatchParams::default(), &Patch::Merge(patch)).await
         }
     });
-    patching.await?;
+    response.await?;
     Ok(())
 }
 
 /// Reads the labels that this process manages.
-async fn read_labels(route: &mut Route, node: &str, is_ours: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
-    let found = route.call(REQUEST_TIMEOUT, |client| {
+async fn read_labels(route: &mut Route, node: &str, is_managed: impl Fn(&str) -> bool) -> Result<Labels, CallError> {
+    let response = route.call(REQUEST_TIMEOUT, |client| {
         let node = node.to_owned();
         async move { Api::<Node>::all(client).get_metadata(&node).await }
     });
-    let labels = found.await?.metadata.labels.unwrap_or_default();
-    Ok(labels.into_iter().filter(|(name, _)| is_ours(name)).collect())
+    let labels = response.await?.metadata.labels.unwrap_or_default();
+    Ok(labels.into_iter().filter(|(name, _)| is_managed(name)).collect())
 }

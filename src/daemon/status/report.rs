@@ -22,22 +22,22 @@ use crate::daemon::status::timestamps::{Moment, Utc};
 use crate::ownership::election::{self, candidates};
 use crate::protocols::bgp::PeerKey;
 
-fn balancer(balancer: &Balancer) -> document::Balancer {
-    let servers = balancer.servers.all().iter().map(|server| backend(server)).collect();
+fn report_balancer(balancer: &Balancer) -> document::Balancer {
+    let servers = balancer.servers.all().iter().map(|server| report_backend(server)).collect();
     document::Balancer { port: balancer.port, servers }
 }
 
-fn backend(server: &Backend) -> document::BalancerServer {
+fn report_backend(server: &Backend) -> document::BalancerServer {
     let [open, total, failures] = server.counts();
     let ready = server.is_ready();
     let reason = if ready { None } else { server.health().last_error.map(|error| error.text) };
     document::BalancerServer { address: server.address.clone(), ready, reason, open, total, failures }
 }
 
-fn other_node(other_node: &election::OtherNode) -> document::OtherNode {
+fn report_other_node(other_node: &election::OtherNode) -> document::OtherNode {
     let election::OtherNode { node, condition, page } = other_node.clone();
     let Condition { health, reason, .. } = condition;
-    let reason = (!reason.is_empty()).then_some(reason);
+    let reason = if reason.is_empty() { None } else { Some(reason) };
     document::OtherNode { node, state: candidates::encode_health(health).to_owned(), reason, page }
 }
 
@@ -57,14 +57,16 @@ pub(crate) struct Report<'a> {
     pub(crate) netlink_failures: u64,
     /// Whether all peers come from MetalLB's BGPPeers. They receive only the routes of its BGPAdvertisements.
     pub(crate) has_only_routed_peers: bool,
+    /// The reading of the clocks to which all times in the document refer.
     pub(crate) moment: Moment,
 }
 
 impl Report<'_> {
     pub(crate) fn document(&self) -> NodeStatus {
         let Self { snapshot, moment, .. } = self;
-        let main = snapshot.elections.main();
-        let others = snapshot.elections.all.iter().filter(|(lease, _)| snapshot.elections.main.as_ref() != Some(lease));
+        let main_election = snapshot.elections.main();
+        let other_elections =
+            snapshot.elections.all.iter().filter(|(lease, _)| snapshot.elections.main.as_ref() != Some(lease));
 
         NodeStatus {
             version: VERSION,
@@ -73,14 +75,14 @@ impl Report<'_> {
             time: Utc(moment.wall).to_string(),
             started: Since::new(self.started, moment),
             mode: if snapshot.elections.is_enabled { Mode::Lease } else { Mode::Anycast },
-            configuration: configuration(&snapshot.reload, moment),
+            configuration: report_configuration(&snapshot.reload, moment),
             vips: self.vips(),
             services: self.services(),
             services_down: self.services_down(),
-            leadership: main.map(|(lease, election)| self.leadership(lease, election)),
-            other_leases: others.map(|(lease, election)| self.leadership(lease, election)).collect(),
-            other_nodes: snapshot.other_nodes.iter().map(other_node).collect(),
-            balancers: snapshot.balancers.iter().map(balancer).collect(),
+            leadership: main_election.map(|(lease, election)| self.leadership(lease, election)),
+            other_leases: other_elections.map(|(lease, election)| self.leadership(lease, election)).collect(),
+            other_nodes: snapshot.other_nodes.iter().map(report_other_node).collect(),
+            balancers: snapshot.balancers.iter().map(report_balancer).collect(),
             health: self.health(),
             drain: self.drain(),
             peers: snapshot.peers.iter().map(|(key, peer)| self.peer(key, peer)).collect(),
@@ -101,7 +103,7 @@ impl Report<'_> {
     }
 }
 
-fn configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configuration {
+fn report_configuration(reload: &ReloadStatus, moment: &Moment) -> document::Configuration {
     let refused = reload.rejected.as_ref();
     document::Configuration {
         since: Since::new(reload.since, moment),

@@ -9,6 +9,7 @@ use crate::controller::effects::Effects;
 /// The number of egress addresses, and of problems, that the text and the web page list.
 const MAX_SHOWN: usize = 10;
 
+/// What the optional features of Services have changed on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServiceFeatures {
@@ -24,6 +25,7 @@ pub(crate) struct ServiceFeatures {
 pub(crate) struct Egress {
     pub(crate) service: String,
     pub(crate) address: Option<String>,
+    /// The node that serves the address.
     pub(crate) owner: Option<String>,
     /// What this node does with the pods' connections.
     pub(crate) state: String,
@@ -50,20 +52,20 @@ impl Egress {
 impl ServiceFeatures {
     /// The lines for the text and the web page.
     pub(crate) fn describe(&self) -> Vec<LabelledLine> {
-        let mut lines = shortened("egress", self.egress.iter().map(Egress::describe));
+        let mut lines = truncated_lines("egress", self.egress.iter().map(Egress::describe));
         if !self.vlans.is_empty() {
             lines.push(("VLANs", self.vlans.join(", ")));
         }
         if self.conntrack_entries_deleted > 0 {
             lines.push(("flush", format!("conntrack entries deleted: {}", self.conntrack_entries_deleted)));
         }
-        lines.extend(shortened("issues", self.problems.iter().cloned()));
+        lines.extend(truncated_lines("issues", self.problems.iter().cloned()));
         lines
     }
 }
 
 /// The first lines, of which only the very first has the label.
-fn shortened(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<LabelledLine> {
+fn truncated_lines(label: &'static str, lines: impl ExactSizeIterator<Item = String>) -> Vec<LabelledLine> {
     let hidden = lines.len().saturating_sub(MAX_SHOWN);
     let labels = std::iter::once(label).chain(std::iter::repeat(""));
     let mut shown: Vec<LabelledLine> = labels.zip(lines.take(MAX_SHOWN)).collect();
@@ -84,12 +86,12 @@ impl ServiceFeatures {
             state: egress.treatment.name().to_owned(),
             pods: egress.pods,
         });
-        let all = Self {
+        let features = Self {
             egress: egress.collect(),
             vlans: effects.vlans.clone(),
             conntrack_entries_deleted: effects.flushed,
             problems: effects.problems.values().flatten().cloned().collect(),
         };
-        (all != Self::default()).then_some(all)
+        if features == Self::default() { None } else { Some(features) }
     }
 }

@@ -50,14 +50,15 @@ pub(crate) struct Snapshot {
     pub(crate) peers: BTreeMap<PeerKey, PeerStatus>,
     /// The state of the Elastic IPs, if they replace BGP.
     pub(crate) elastic_ips: Option<ElasticIpStatuses>,
+    /// Whether, and by whom, a drain has been requested.
     pub(crate) drains: DrainState,
     pub(crate) reload: ReloadStatus,
     /// How heartbeats protect each lease that this node holds.
     pub(crate) failover: Summary,
 }
 
-/// The part of a [`Snapshot`] that events are derived from. It is taken after each renewal, so neither that nor a
-/// comparison may take time in proportion to the number of addresses or leases.
+/// The part of a [`Snapshot`] that events are derived from. One is taken after each lease renewal, so taking and
+/// comparing them must not cost time in proportion to the number of addresses or leases.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Observation {
     pub(crate) announcer: AnnouncerState,
@@ -170,7 +171,7 @@ fn copy<T: Clone>(source: &publish::Receiver<T>) -> T {
 
 /// The sort key of a Service's claim. The fields are compared in order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct ClaimOrder {
     /// When the Service was created.
     created: i64,
     service: ObjectName,
@@ -182,21 +183,22 @@ impl Snapshot {
     /// All claims in the order of the status: the control plane's, and then those of the oldest Service first.
     pub(crate) fn claims(&self) -> Vec<&Claim> {
         let mut claims: Vec<&Claim> = self.facts.claims().collect();
-        claims.sort_by_cached_key(|claim| self.rank(claim));
+        claims.sort_by_cached_key(|claim| self.claim_order(claim));
         claims
     }
 
-    /// The sort key of a claim. `None` for the control plane.
-    fn rank(&self, claim: &Claim) -> Option<Rank> {
+    /// The sort key of a claim. It is `None` for the control plane, which therefore comes first.
+    fn claim_order(&self, claim: &Claim) -> Option<ClaimOrder> {
         let Owner::Service(name) = &claim.owner else { return None };
 
         // The facts and the verdicts are published one after the other, so a new Service may lack its verdict.
+        // It then sorts last, as the newest Service.
         let Some(verdict) = self.services.verdicts.get(name) else {
-            return Some(Rank { created: i64::MAX, service: name.clone(), position: None });
+            return Some(ClaimOrder { created: i64::MAX, service: name.clone(), position: None });
         };
 
         let position = verdict.addresses.iter().position(|address| *address == claim.vip.address());
-        Some(Rank { created: verdict.request.created, service: name.clone(), position })
+        Some(ClaimOrder { created: verdict.request.created, service: name.clone(), position })
     }
 
     /// The snapshot of an idle node that started at `at`.

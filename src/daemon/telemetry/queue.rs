@@ -16,13 +16,18 @@ pub(super) struct Queue {
     capacity: usize,
     /// Never held during a write.
     buffer: Mutex<Buffer>,
+    /// Signals new lines to the writer thread, and a finished batch to [`Self::flush`].
     changed: Condvar,
 }
 
+/// The state that the logging threads share with the writer thread.
 #[derive(Debug, Default)]
 struct Buffer {
+    /// The queued lines, each with its line feed.
     pending: String,
+    /// Whether the writer thread has taken a batch and not finished it yet.
     is_writing: bool,
+    /// The number of lines lost since the start, to a full queue or a failed write.
     dropped: u64,
 }
 
@@ -63,31 +68,33 @@ impl Queue {
         self.lock().dropped
     }
 
+    /// The loop of the writer thread.
     fn write_to(&self, mut output: impl Write, report: impl Fn(u64)) {
-        let mut reported = 0;
+        let mut reported_drops = 0;
         loop {
             let batch = self.next_batch();
             // One write per line keeps lines whole in a pipe that has other writers.
-            let mut failed = 0_usize;
+            let mut failed_writes = 0_usize;
             for line in batch.split_inclusive('\n') {
                 if output.write_all(line.as_bytes()).is_err() {
-                    failed += 1;
+                    failed_writes += 1;
                 }
             }
 
-            self.lock().dropped += failed as u64;
+            self.lock().dropped += failed_writes as u64;
             let dropped = self.dropped();
             // Reporting to an output that fails would loop.
-            if failed == 0 && dropped > reported {
+            if failed_writes == 0 && dropped > reported_drops {
                 // The report is a log line itself, so it waits until the queue has room.
                 if self.lock().pending.len() < self.capacity / 2 {
-                    report(dropped - reported);
-                    reported = dropped;
+                    report(dropped - reported_drops);
+                    reported_drops = dropped;
                 }
             }
         }
     }
 
+    /// Marks the previous batch as written, waits for more lines, and takes all of them.
     fn next_batch(&self) -> String {
         let mut buffer = self.lock();
         buffer.is_writing = false;

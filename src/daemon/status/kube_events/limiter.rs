@@ -10,7 +10,9 @@ use crate::integrations::kube::events::Notice;
 /// The number of Events per topic and window that are sent immediately. After that only the latest is sent, following a
 /// quiet period or at the end of the window. A flapping session thus reports its final state without a flood.
 const BURST: u32 = 5;
+/// The length of a window. The text of a deferred notice names it.
 const WINDOW: Duration = Duration::from_secs(600);
+/// How long a topic must be quiet before its deferred notice is sent.
 const QUIET_PERIOD: Duration = Duration::from_secs(30);
 
 /// The rate limit state of each topic.
@@ -36,14 +38,14 @@ struct Window {
 impl RateLimiter {
     /// When the next deferred notice is due.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.deferred.first().map(|(due, _)| *due)
+        self.deferred.first().map(|(due_at, _)| *due_at)
     }
 
     /// Returns the notice if the rate limit allows it, and defers it otherwise.
-    pub(super) fn admit(&mut self, at: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
+    pub(super) fn admit(&mut self, now: Instant, topic: Topic, notice: Notice) -> Option<Notice> {
         let window = self.windows.entry(topic.clone()).or_insert_with(|| {
-            self.ends.push_back((at + WINDOW, topic.clone()));
-            Window { end: at + WINDOW, count: 0, deferred: None }
+            self.ends.push_back((now + WINDOW, topic.clone()));
+            Window { end: now + WINDOW, count: 0, deferred: None }
         });
         window.count += 1;
         if window.count <= BURST {
@@ -51,19 +53,19 @@ impl RateLimiter {
         }
 
         // Only the latest notice is kept, and each one restarts the quiet period.
-        let due = window.end.min(at + QUIET_PERIOD);
-        let superseded = window.deferred.replace((due, notice));
-        if let Some((previous_due, _)) = superseded {
-            self.deferred.remove(&(previous_due, topic.clone()));
+        let due_at = window.end.min(now + QUIET_PERIOD);
+        let superseded = window.deferred.replace((due_at, notice));
+        if let Some((previous_due_at, _)) = superseded {
+            self.deferred.remove(&(previous_due_at, topic.clone()));
         }
-        self.deferred.insert((due, topic));
+        self.deferred.insert((due_at, topic));
         None
     }
 
     /// Returns the deferred notices that are due, and removes expired windows.
-    pub(super) fn take_due(&mut self, at: Instant) -> Vec<Notice> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Notice> {
         let mut notices = Vec::new();
-        while self.deferred.first().is_some_and(|(due, _)| *due <= at)
+        while self.deferred.first().is_some_and(|(due_at, _)| *due_at <= now)
             && let Some((_, topic)) = self.deferred.pop_first()
         {
             if let Some(window) = self.windows.get_mut(&topic) {
@@ -71,7 +73,7 @@ impl RateLimiter {
             }
         }
         // No notice is due after the end of its window, so these have none left.
-        while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= at) {
+        while let Some((_, topic)) = self.ends.pop_front_if(|(end, _)| *end <= now) {
             self.windows.remove(&topic);
         }
         notices

@@ -13,8 +13,9 @@ pub(super) fn reported_leases(status: &NodeStatus) -> Vec<&Leadership> {
 }
 
 pub(super) fn add_leases(scrape: &Scrape, leases: &[&Leadership], node: &str) {
-    let held = leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
-    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], held);
+    let is_leader =
+        leases.iter().map(|lease| (vec![node.to_owned(), lease_name(lease)], flag(lease.role == Role::Holder)));
+    scrape.gauge("kube_vip_is_leader", "Whether this node holds the lease.", &["node", "lease_name"], is_leader);
 
     let changes = leases.iter().map(|lease| (vec![lease_name(lease)], total(lease.changes)));
     let help = "Number of leader changes observed.";
@@ -44,17 +45,17 @@ fn add_lease_gauges(scrape: &Scrape, leases: &[&Leadership]) {
     let terms = lease_samples(leases, |lease| lease.term.map(total));
     scrape.gauge("vipcast_lease_term", "The current term, reported by the leader.", &["lease"], terms);
 
-    let others = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
+    let healthy_candidates = lease_samples(leases, |lease| Some(count(lease.fit_others.len())));
     let help = "Number of other healthy candidates for the lease.";
-    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], others);
+    scrape.gauge("vipcast_lease_fit_others", help, &["lease"], healthy_candidates);
 
-    let left = lease_samples(leases, |lease| lease.seconds_left);
+    let seconds_left = lease_samples(leases, |lease| lease.seconds_left);
     let help = "Seconds until this node must withdraw unless it renews the lease.";
-    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], left);
+    scrape.gauge("vipcast_lease_left_seconds", help, &["lease"], seconds_left);
 
-    let renewed = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
+    let renewal_ages = lease_samples(leases, |lease| lease.renewed.as_ref().map(|at| at.seconds_ago));
     let help = "Seconds since this node last renewed the lease.";
-    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewed);
+    scrape.gauge("vipcast_lease_renewed_seconds", help, &["lease"], renewal_ages);
 }
 
 /// One sample for each lease that has a value.

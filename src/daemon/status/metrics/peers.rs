@@ -15,14 +15,19 @@ pub(super) fn add_peers(scrape: &Scrape, peers: &[Peer]) {
     let names = peers.iter().filter_map(|peer| Some((vec![peer.peer.clone(), peer.description.clone()?], 1.0)));
     scrape.gauge("vipcast_bgp_peer_info", "The configured description of the peer.", &["peer", "description"], names);
 
-    let up = peer_samples(peers, |peer| Some(total(peer.times_up)));
-    scrape.counter("vipcast_bgp_sessions_total", "Number of times the BGP session was established.", &["peer"], up);
+    let establishments = peer_samples(peers, |peer| Some(total(peer.times_up)));
+    scrape.counter(
+        "vipcast_bgp_sessions_total",
+        "Number of times the BGP session was established.",
+        &["peer"],
+        establishments,
+    );
 
     let routes = peer_samples(peers, |peer| Some(count(peer.announced.len())));
     scrape.gauge("vipcast_bgp_routes", "Number of routes advertised to the peer.", &["peer"], routes);
 
-    let left = peer_samples(peers, hold_seconds_left);
-    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], left);
+    let hold_times_left = peer_samples(peers, hold_seconds_left);
+    scrape.gauge("vipcast_bgp_hold_left_seconds", "Seconds until the hold timer expires.", &["peer"], hold_times_left);
 
     add_bfd(scrape, peers);
     add_messages(scrape, peers);

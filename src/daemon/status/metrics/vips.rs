@@ -15,24 +15,24 @@ pub(super) fn add_vips(scrape: &Scrape, vips: &[Vip]) {
     let help = "Number of VIPs on this node, by state.";
     scrape.gauge("vipcast_virtual_ips", help, &["state"], states);
 
-    let shown = vips.get(..MAX_SERIES).unwrap_or(vips);
-    let announced = shown.iter().flat_map(|vip| {
+    let vips_with_series = vips.get(..MAX_SERIES).unwrap_or(vips);
+    let announced = vips_with_series.iter().flat_map(|vip| {
         let recipients = vip.announced_to.iter();
         recipients.map(move |to| (vec![vip.address.clone(), to.peer.clone()], to.since.seconds_ago))
     });
     let help = "Seconds for which this node has announced the VIP to a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_announced_seconds", help, &["address", "to"], announced);
 
-    let wanted = shown.iter().filter(|vip| vip.wanted);
-    let incomplete = wanted.map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
+    let desired = vips_with_series.iter().filter(|vip| vip.wanted);
+    let incomplete = desired.map(|vip| (vec![vip.address.clone()], flag(vip.is_incomplete())));
     let help = "Whether a VIP that this node should announce is missing from a peer or LAN.";
     scrape.gauge("vipcast_virtual_ip_incomplete", help, &["address"], incomplete);
 
     // Control-plane VIPs are few, so a frequently changing label is affordable.
-    let of_control_plane = vips.iter().filter(|vip| vip.services.is_empty());
-    let why_not = of_control_plane.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
+    let control_plane_vips = vips.iter().filter(|vip| vip.services.is_empty());
+    let reasons = control_plane_vips.filter_map(|vip| Some((vec![vip.address.clone(), vip.why_not.clone()?], 1.0)));
     let help = "The reason why this node does not fully announce a control-plane VIP.";
-    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], why_not);
+    scrape.gauge("vipcast_virtual_ip_why_not", help, &["address", "reason"], reasons);
 }
 
 /// The number of VIPs in one state.
@@ -69,11 +69,11 @@ pub(super) fn add_served(scrape: &Scrape, status: &NodeStatus) {
 
 pub(super) fn add_active_services(scrape: &Scrape, vips: &[Vip]) {
     let services: BTreeSet<&String> = vips.iter().filter(|vip| vip.wanted).flat_map(|vip| &vip.services).collect();
-    let mut served = BTreeMap::<String, f64>::new();
+    let mut by_namespace = BTreeMap::<String, f64>::new();
     for service in services {
         let namespace = service.split('/').next().unwrap_or_default();
-        *served.entry(namespace.to_owned()).or_default() += 1.0;
+        *by_namespace.entry(namespace.to_owned()).or_default() += 1.0;
     }
-    let served = served.into_iter().map(|(namespace, count)| (vec![namespace], count));
-    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], served);
+    let samples = by_namespace.into_iter().map(|(namespace, count)| (vec![namespace], count));
+    scrape.gauge("kube_vip_active_services", "Number of Services that this node serves.", &["namespace"], samples);
 }

@@ -22,13 +22,17 @@ type Verdicts = Map<ObjectName, Arc<ServiceVerdict>>;
 #[derive(Debug, Default)]
 pub(super) struct DesiredLabels {
     labels: Labels,
+    /// The bound addresses at the last update.
     bound: Set<Vip>,
+    /// The controller's decision about each Service at the last update, including the addresses that this node may
+    /// serve.
     verdicts: Verdicts,
-    /// The VIPs of the control plane in the configured order, and for lookups.
+    /// The VIPs of the control plane, in the configured order.
     vips: Arc<Vec<IpAddr>>,
+    /// The same addresses as `vips`, for lookups.
     vip_set: BTreeSet<IpAddr>,
     /// The Services that this node may serve at each address.
-    users: Map<IpAddr, BTreeSet<ObjectName>>,
+    services_by_address: Map<IpAddr, BTreeSet<ObjectName>>,
 }
 
 impl DesiredLabels {
@@ -44,14 +48,14 @@ impl DesiredLabels {
             self.vips = vips;
         }
 
-        let mut dirty = self.update_services(verdicts);
+        let mut affected_services = self.update_services(verdicts);
         for vip in bound.changed_keys(&self.bound) {
             let address = vip.address();
             if self.vip_set.contains(&address) {
                 is_control_plane_dirty = true;
             }
-            if let Some(services) = self.users.get(&address) {
-                dirty.extend(services.iter().cloned());
+            if let Some(services) = self.services_by_address.get(&address) {
+                affected_services.extend(services.iter().cloned());
             }
         }
         self.bound = bound.clone();
@@ -60,12 +64,12 @@ impl DesiredLabels {
             let value = self.bound_value(&self.vips);
             self.labels.put(HAS_IP.to_owned(), value);
         }
-        for service in &dirty {
+        for service in &affected_services {
             let Some(name) = label_name(service) else { continue };
             let value = verdicts.get(service).and_then(|verdict| self.bound_value(&verdict.served));
             self.labels.put(name, value);
         }
-        dirty.len() + usize::from(is_control_plane_dirty)
+        affected_services.len() + usize::from(is_control_plane_dirty)
     }
 
     /// Indexes the Services that have changed, and returns their names.
@@ -81,21 +85,21 @@ impl DesiredLabels {
                 );
             }
             for address in old.iter().flat_map(|verdict| &verdict.served) {
-                self.remove_user(*address, service);
+                self.unindex_service(*address, service);
             }
             for address in new.iter().flat_map(|verdict| &verdict.served) {
-                self.users.entry(*address).or_default().insert(service.clone());
+                self.services_by_address.entry(*address).or_default().insert(service.clone());
             }
             changed.insert(service.clone());
         }
         changed
     }
 
-    fn remove_user(&mut self, address: IpAddr, service: &ObjectName) {
-        let Some(users) = self.users.get_mut(&address) else { return };
-        users.remove(service);
-        if users.is_empty() {
-            self.users.remove(&address);
+    fn unindex_service(&mut self, address: IpAddr, service: &ObjectName) {
+        let Some(services) = self.services_by_address.get_mut(&address) else { return };
+        services.remove(service);
+        if services.is_empty() {
+            self.services_by_address.remove(&address);
         }
     }
 
@@ -111,7 +115,10 @@ impl DesiredLabels {
 fn label_name(service: &ObjectName) -> Option<String> {
     let (namespace, name) = service.parts();
     let name = format!("{name}.{namespace}");
-    (name.len() <= MAX_LENGTH).then(|| format!("{SERVICE_PREFIX}{name}"))
+    if name.len() > MAX_LENGTH {
+        return None;
+    }
+    Some(format!("{SERVICE_PREFIX}{name}"))
 }
 
 /// Joins as many addresses as fit in a label value. Colons are not allowed, so IPv6 uses 32 hex digits.

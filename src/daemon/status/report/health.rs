@@ -1,6 +1,7 @@
 //! The node's health and drain state, for the status document.
 
 use super::Report;
+use super::reasons::join_reasons;
 use crate::base::vip::NodeHealth;
 use crate::daemon::balance::setup::Balancer;
 use crate::daemon::status::document::{self, Since, health_state};
@@ -17,7 +18,7 @@ impl Report<'_> {
         document::HealthReport {
             state: self.state_name(),
             since: Since::new(self.log.health_since, &self.moment),
-            reason: (!reasons.is_empty()).then(|| reasons.join("; ")),
+            reason: join_reasons(&reasons),
             last_error: error.map(|error| document::TimedMessage {
                 at: Since::new(error.at, &self.moment),
                 text: error.text.clone(),
@@ -25,6 +26,7 @@ impl Report<'_> {
         }
     }
 
+    /// The value of [`document::HealthReport::state`].
     fn state_name(&self) -> String {
         // Not ready, because restarting another member now could break the quorum.
         if self.snapshot.is_not_voting {

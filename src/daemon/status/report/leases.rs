@@ -24,18 +24,20 @@ impl Report<'_> {
 
         // A holder that has stopped renewing is reported as gone since its last renewal.
         let since = match &history.renewed {
-            Some(last) if is_holder_stale => last.at,
+            Some(renewal) if is_holder_stale => renewal.at,
             Some(_) | None => self.log.leadership_since.get(lease).copied().unwrap_or(self.started),
         };
         let renewed = match &history.renewed {
-            Some(last) if role == Role::Holder => Some(Since::new(last.at, &self.moment)),
+            Some(renewal) if role == Role::Holder => Some(Since::new(renewal.at, &self.moment)),
             Some(_) | None => None,
         };
+        // A holder that has stopped renewing counts as the previous one.
         let last_holder = if is_holder_stale { &history.holder } else { &history.former };
-        let others = candidates.iter().map(|candidate| &candidate.node).filter(|node| Some(*node) != holder.as_ref());
+        let other_candidates =
+            candidates.iter().map(|candidate| &candidate.node).filter(|node| Some(*node) != holder.as_ref());
 
         document::Leadership {
-            fit_others: others.cloned().collect(),
+            fit_others: other_candidates.cloned().collect(),
             lease: lease.to_string(),
             role,
             holder,

@@ -32,8 +32,10 @@ impl Report<'_> {
         // Other nodes may serve what this one does not, so only reasons that apply to all nodes count.
         let is_unserved = verdict.why_not.is_some() && (verdict.is_general || has_invalid_options || is_unannounced);
 
+        // Placement lists each Service that it handles, with `None` while no owner announces it.
         let is_placed_without_owner = self.snapshot.placements.services.get(&verdict.name) == Some(&None);
-        // The control plane's leader announces a VIP that it shares, so no placed address has to exist.
+        // A Service that only shares a control-plane VIP has no address to place. The leader announces it, so it needs
+        // no owner.
         let has_no_owner = !verdict.served.is_empty() && is_placed_without_owner;
 
         is_refused || is_unserved || has_no_owner

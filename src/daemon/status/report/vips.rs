@@ -27,16 +27,16 @@ impl Report<'_> {
         }
 
         // Several Services may share a VIP. It gets one entry, based on its first claim.
-        let mut seen = BTreeSet::new();
+        let mut listed_vips = BTreeSet::new();
         let mut vips = Vec::new();
         for claim in claims {
-            if seen.insert(claim.vip) {
+            if listed_vips.insert(claim.vip) {
                 let services = services.remove(&claim.vip).unwrap_or_default();
                 vips.push(document::Vip { services, ..self.vip(claim.vip, Some(claim)) });
             }
         }
         // An address that is still bound stays visible after its last claim has gone.
-        for vip in self.snapshot.announcer.bound.iter().filter(|vip| !seen.contains(vip)) {
+        for vip in self.snapshot.announcer.bound.iter().filter(|vip| !listed_vips.contains(vip)) {
             vips.push(self.vip(*vip, None));
         }
         vips
@@ -56,15 +56,15 @@ impl Report<'_> {
         };
         let reasons: Vec<String> = why_not.into_iter().chain(self.why_routes_missing(vip, &routes)).collect();
 
-        let wanted = desired.is_some() || !routes.is_empty();
+        let is_desired = desired.is_some() || !routes.is_empty();
         let prefixes = self.prefixes(vip);
         document::Vip {
             address: vip.address().to_string(),
             services: Vec::new(),
-            wanted,
+            wanted: is_desired,
             bound,
             announced_to: self.announced_to(vip, &routes),
-            withdrawing_from: if wanted { Vec::new() } else { self.withdrawing_from(&prefixes) },
+            withdrawing_from: if is_desired { Vec::new() } else { self.withdrawing_from(&prefixes) },
             why_not: join_reasons(&reasons),
         }
     }
@@ -77,18 +77,19 @@ impl Report<'_> {
 
     /// The peers, LANs and routing tables that have the VIP, or one of its `routes`.
     fn announced_to(&self, vip: Vip, routes: &[&Route]) -> Vec<Announced> {
-        let mut all = Vec::new();
+        let mut recipients = Vec::new();
         for (key, peer) in &self.snapshot.peers {
             let prefixes = routes.iter().filter(|route| route.is_for(&peer.names)).map(|route| route.prefix(vip));
             let received = prefixes.chain([vip.network()]).filter_map(|prefix| peer.announced.get(&prefix));
             if let Some(route) = received.min_by_key(|route| route.since) {
-                all.push(Announced { peer: key.to_string(), since: Since::new(route.since, &self.moment) });
+                recipients.push(Announced { peer: key.to_string(), since: Since::new(route.since, &self.moment) });
             }
         }
         for recipient in self.snapshot.announcer.backend.recipients.get(&vip).into_iter().flatten() {
-            all.push(Announced { peer: recipient.name.clone(), since: Since::new(recipient.since, &self.moment) });
+            let since = Since::new(recipient.since, &self.moment);
+            recipients.push(Announced { peer: recipient.name.clone(), since });
         }
-        all
+        recipients
     }
 
     /// The peers that may not have received the withdrawal of one of these prefixes yet.

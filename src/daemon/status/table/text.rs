@@ -14,23 +14,24 @@ impl Text {
         self.0.push('\n');
     }
 
-    /// Columns as wide as their widest cell.
+    /// Adds a table whose columns are as wide as their widest cell.
     pub(crate) fn rows(&mut self, head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
         let head: Vec<String> = head.iter().map(|&word| word.to_owned()).collect();
         let rows = rows.into_iter().map(|row| row.iter().map(|cell| escape(cell)).collect());
-        let all: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
+        let table: Vec<Vec<String>> = std::iter::once(head).chain(rows).collect();
 
-        let columns = all.iter().map(Vec::len).max().unwrap_or_default();
+        let columns = table.iter().map(Vec::len).max().unwrap_or_default();
         let mut widths = vec![0_usize; columns];
-        for row in &all {
+        for row in &table {
             for (width, cell) in widths.iter_mut().zip(row) {
                 *width = cell.chars().count().max(*width);
             }
         }
 
-        for row in &all {
+        for row in &table {
             let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-            self.0.push_str(cells.collect::<Vec<_>>().join("  ").trim_end());
+            let line = cells.collect::<Vec<_>>().join("  ");
+            self.0.push_str(line.trim_end());
             self.0.push('\n');
         }
     }
@@ -61,7 +62,7 @@ impl Text {
     fn wrap(&mut self, first: &str, continuation: &str, sentence: &str) {
         let mut line = first.to_owned();
         let mut has_text = false;
-        for word in wrap_units(&escape(sentence)) {
+        for word in split_words(&escape(sentence)) {
             if has_text && line.chars().count() + 1 + word.chars().count() > WIDTH {
                 self.0.push_str(line.trim_end());
                 self.0.push('\n');
@@ -80,7 +81,7 @@ impl Text {
 }
 
 /// Splits text into words, keeping each number with its unit.
-fn wrap_units(sentence: &str) -> Vec<String> {
+fn split_words(sentence: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for word in sentence.split(' ') {
         let is_unit = matches!(word.trim_end_matches(|c: char| !c.is_alphanumeric()), "ms" | "s" | "min" | "h" | "d");
