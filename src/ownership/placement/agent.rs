@@ -39,24 +39,29 @@ use failures::RequestFailures;
 pub(crate) use types::{Actions, AgentInputs, AgentSettings, Command, PlacementMode, WatchEvent, WatchScope};
 use watch_check::WatchCheck;
 
+/// The placement state machine of one node. It decides which addresses the node serves and what it writes to the API.
 #[derive(Debug)]
 pub(crate) struct Agent {
     settings: AgentSettings,
     /// Whether an input has changed since the last evaluation.
     is_dirty: bool,
+    /// When the last evaluation ran. Members that expire later need another one.
     evaluated_at: Instant,
     failures: RequestFailures,
 
     // What the watch has shown.
+    /// The member Leases of the nodes in the scope of the watch.
     roster: Roster,
     plan_store: PlanStore,
     /// The scope of the current watch. `None` until its first list.
     listed_scope: Option<WatchScope>,
 
     // This node as a member.
+    /// This node's own member Lease, and the time for which it entitles the node to serve.
     membership: Membership,
     duties: Duties,
     progress_tracker: ProgressTracker,
+    /// The faults from which this node has recently recovered, which it reports in its profile.
     recoveries: Recoveries,
     /// The profile to publish, as of the last evaluation.
     profile: Profile,
@@ -69,11 +74,15 @@ pub(crate) struct Agent {
     is_coordinator: bool,
     /// `None` if there is no election.
     planner: Option<Planner>,
+    /// Postpones revocations after an API outage.
     grace: Grace,
     /// What the last evaluation has decided to store and to revoke.
     decision: Decision,
+    /// Whether the plan in `decision` is to be stored whole or in shards.
     decision_form: Form,
+    /// The last plan write or revocation, which paces the next one.
     last_command: Option<SentCommand>,
+    /// Detects a watch that has missed the effect of a revocation.
     watch_check: WatchCheck,
 
     // Coexistence with kube-vip and older releases.
@@ -84,6 +93,7 @@ pub(crate) struct Agent {
     upgraded_since: Option<Instant>,
 
     // Early takeover and holdover.
+    /// This node's state as a successor, which may take over from an owner whose heartbeats stop.
     succession: Succession,
     /// Whether the watch covered all members at the last renewal.
     knows_all_members: bool,
@@ -176,7 +186,8 @@ impl Agent {
             return Some(if is_large && !is_holder { self.follower_scope() } else { WatchScope::All });
         }
 
-        // Without an election, only an impaired node watches others: those for which it would withdraw its routes.
+        // Without an election every node advertises, and an impaired one withdraws its routes only if a healthier one
+        // exists. It therefore watches just those nodes, and a healthy node watches none.
         if self.failures.is_denied() {
             return None;
         }
@@ -184,7 +195,10 @@ impl Agent {
         if impairments.contains(&Impairment::NotReady) || impairments.contains(&Impairment::Excluded) {
             return Some(WatchScope::Healthy);
         }
-        impairments.contains(&Impairment::NoProxy).then_some(WatchScope::Proxied)
+        if impairments.contains(&Impairment::NoProxy) {
+            return Some(WatchScope::Proxied);
+        }
+        None
     }
 
     /// Notes that the watch now has another scope. Timers continue for the members that the next list includes.
@@ -265,7 +279,7 @@ impl Agent {
             self.grace.note_renewal(sent);
         }
         // Each renewal may end the grace period of a silent member.
-        if self.is_coordinator && now < self.grace.until() {
+        if self.is_coordinator && self.grace.is_active(now) {
             self.is_dirty = true;
         }
         self.knows_all_members = self.listed_scope == Some(WatchScope::All);
@@ -277,7 +291,7 @@ impl Agent {
         let previous_until = self.membership.until();
         let previous_extension = self.membership.extension(at.now);
         let was_taken = self.membership.is_taken();
-        let was_late = self.is_late(at.now);
+        let was_renewal_overdue = self.is_renewal_overdue(at.now);
 
         self.membership.handle(at, response);
         self.update_absence(at.now);
@@ -285,7 +299,7 @@ impl Agent {
             self.grace.note_outage(at.now);
         }
         // Failures to bind are not reported while renewals are late, and count again now.
-        if was_late && !self.is_late(at.now) {
+        if was_renewal_overdue && !self.is_renewal_overdue(at.now) {
             self.is_dirty = true;
         }
 
@@ -304,7 +318,7 @@ impl Agent {
     pub(crate) fn poll(&mut self, at: Moment, inputs: &AgentInputs<'_>) -> Actions {
         let Some(profile) = inputs.profile else { return Actions::default() };
         self.poll_failover(at.now);
-        let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|due| at.now >= due);
+        let is_changed = self.is_dirty || self.next_evaluation().is_some_and(|deadline| at.now >= deadline);
         if is_changed {
             self.evaluate(at, inputs, profile);
         }
@@ -313,7 +327,7 @@ impl Agent {
         let is_owner = !self.duties().is_empty();
         let content = ReportContent { state, profile: &self.profile, progress: &self.progress, is_owner };
         let request = self.membership.poll(at.now, content);
-        let is_watch_stale = self.watch_check.take_miss(at.now, &self.roster);
+        let is_watch_stale = self.watch_check.poll_staleness(at.now, &self.roster);
         let command = self.next_command(at.now);
 
         let deadlines = [
@@ -354,8 +368,9 @@ impl Agent {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Whether renewals are so late that too little of the entitlement is left to bind an address with a lifetime.
-    fn is_late(&self, now: Instant) -> bool {
+    /// Whether the last renewal is so old that too little of the entitlement is left to bind an address with a
+    /// lifetime.
+    fn is_renewal_overdue(&self, now: Instant) -> bool {
         self.membership.until().is_none_or(|until| lifetime(Until::At(until), now).is_none())
     }
 
@@ -415,8 +430,15 @@ impl Agent {
             is_absent: self.is_absent(),
         });
 
-        let is_late = self.is_late(now);
-        let inputs = ProgressInputs { now, node, plan, duties: self.duties.all(), is_late, local: inputs.local };
+        let is_renewal_overdue = self.is_renewal_overdue(now);
+        let inputs = ProgressInputs {
+            now,
+            node,
+            plan,
+            duties: self.duties.all(),
+            is_renewal_overdue,
+            local_state: inputs.local,
+        };
         self.progress_tracker.update(&inputs, &mut self.progress);
     }
 }

@@ -61,12 +61,13 @@ pub(crate) struct Choice<'a> {
 
 impl Choice<'_> {
     pub(crate) fn serves(&self, demand: &Demand) -> bool {
-        !is_listed(&self.unserved, demand)
+        !is_unserved(&self.unserved, demand)
     }
 }
 
-/// Compares by identity, because the demands of a unit may share their address or their Service.
-fn is_listed(unserved: &[(&Demand, String)], demand: &Demand) -> bool {
+/// Whether `demand` is in `unserved`. It compares by identity, because the demands of a unit may share their address or
+/// their Service.
+fn is_unserved(unserved: &[(&Demand, String)], demand: &Demand) -> bool {
     unserved.iter().any(|(other, _)| std::ptr::eq(demand, *other))
 }
 
@@ -89,14 +90,16 @@ impl<'a> UnitHints<'a> {
     }
 }
 
-/// Orders equally healthy nodes; lower is better.
+/// Orders equally healthy nodes; lower is better. The fields are compared in the order of their declaration.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether the node observes a fault that has not lasted long enough to count.
     is_suspect: bool,
+    /// The node's position among those that the Service prefers.
     preference: usize,
-    /// With [`Strategy::Spread`], the node's load.
+    /// With [`Strategy::Spread`], the node's load, so that the node with the fewest addresses wins.
     spread: usize,
-    /// With [`Strategy::Pack`], the node's load.
+    /// With [`Strategy::Pack`], the node's load, so that the node with the most addresses wins.
     pack: Reverse<usize>,
     /// With [`Strategy::Pack`], the coordinator wins a tie.
     is_not_coordinator: bool,
@@ -114,6 +117,7 @@ struct CurrentPlacement<'a> {
     hints: UnitHints<'a>,
     /// The number of its demands.
     size: usize,
+    /// The nodes that have just joined. `None` unless the unit was placed recently.
     newcomers: Option<&'a BTreeSet<Node>>,
 }
 
@@ -129,7 +133,7 @@ enum MoveVerdict {
     FailBackAt(Instant),
 }
 
-/// One round of choices, which tracks the load as it goes.
+/// Chooses the nodes for the units of one planning round, and updates the load of the nodes after each choice.
 pub(crate) struct Chooser<'a> {
     inputs: PlannerInputs<'a>,
     strategy: Strategy,
@@ -179,40 +183,41 @@ impl<'a> Chooser<'a> {
             return choice;
         }
 
-        let (mut eligible, unserved) = self.eligible(unit, current);
+        let (mut eligible_nodes, unserved) = self.find_eligible(unit, current);
         choice.unserved = unserved;
 
         // A fault that the other nodes share is no reason to move.
-        if let Some(owner) = current.and_then(|node| self.impaired_owner(node, unit, &eligible, &choice.unserved)) {
-            eligible.retain(|(_, other)| self.is_better(other, &owner, unit));
-            if eligible.is_empty() {
+        if let Some(owner) = current.and_then(|node| self.impaired_owner(node, unit, &eligible_nodes, &choice.unserved))
+        {
+            eligible_nodes.retain(|(_, other)| self.is_better(other, &owner, unit));
+            if eligible_nodes.is_empty() {
                 return choice;
             }
         }
 
         // Health takes precedence over preferences and load.
-        let lowest = eligible.iter().map(|(_, member)| self.penalty(member, unit)).min();
-        eligible.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest);
+        let lowest_penalty = eligible_nodes.iter().map(|(_, member)| self.penalty(member, unit)).min();
+        eligible_nodes.retain(|(_, member)| Some(self.penalty(member, unit)) == lowest_penalty);
 
         // If the current node is among the healthiest, only a preference or the load justifies a move.
         if let Some(current) = current
-            && eligible.iter().any(|(node, _)| *node == current)
+            && eligible_nodes.iter().any(|(node, _)| *node == current)
         {
             let placement = CurrentPlacement { node: current, hints, size: unit.len(), newcomers };
-            eligible = self.improvements(eligible, &placement, &mut choice);
-            if eligible.is_empty() {
+            eligible_nodes = self.filter_improvements(eligible_nodes, &placement, &mut choice);
+            if eligible_nodes.is_empty() {
                 return choice;
             }
         }
 
-        let best = eligible.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
+        let best = eligible_nodes.into_iter().min_by_key(|(node, member)| self.rank(node, member, hints));
         choice.node = best.map(|(node, _)| node.clone());
         self.move_load(current, choice.node.as_ref(), unit.len() - choice.unserved.len());
         choice
     }
 
     /// The `nodes` that justify moving a unit whose node is as healthy. Notes in `choice` what could change that.
-    fn improvements(
+    fn filter_improvements(
         &self,
         nodes: Members<'a>,
         placement: &CurrentPlacement<'_>,
@@ -227,8 +232,8 @@ impl<'a> Chooser<'a> {
                     choice.depends_on_load = true;
                     evens_out
                 }
-                MoveVerdict::FailBackAt(due) => {
-                    choice.deadline = Some(choice.deadline.map_or(due, |deadline| deadline.min(due)));
+                MoveVerdict::FailBackAt(fail_back_at) => {
+                    choice.deadline = Some(choice.deadline.map_or(fail_back_at, |deadline| deadline.min(fail_back_at)));
                     false
                 }
             };
@@ -239,6 +244,7 @@ impl<'a> Chooser<'a> {
         improvements
     }
 
+    /// Decides whether `node` justifies a move away from the current node, which is as healthy.
     fn judge_move(&self, node: &Node, member: &Member, placement: &CurrentPlacement<'_>) -> MoveVerdict {
         if node == placement.node || !member.report.profile.suspected.is_empty() {
             return MoveVerdict::Stay;
@@ -261,19 +267,19 @@ impl<'a> Chooser<'a> {
         }
 
         // The delay keeps a flapping node from attracting the address each time.
-        let due = member.steady_since + FAIL_BACK_DELAY;
-        if self.inputs.at.now >= due { MoveVerdict::Move } else { MoveVerdict::FailBackAt(due) }
+        let fail_back_at = member.steady_since + FAIL_BACK_DELAY;
+        if self.inputs.at.now >= fail_back_at { MoveVerdict::Move } else { MoveVerdict::FailBackAt(fail_back_at) }
     }
 
     fn rank(&self, node: &Node, member: &Member, hints: UnitHints<'_>) -> Rank {
-        let packs = self.strategy == Strategy::Pack;
+        let is_packing = self.strategy == Strategy::Pack;
         let load = self.load(node);
         Rank {
             is_suspect: !member.report.profile.suspected.is_empty(),
             preference: hints.preference(node),
-            spread: if packs { 0 } else { load },
-            pack: Reverse(if packs { load } else { 0 }),
-            is_not_coordinator: packs && *node != self.coordinator,
+            spread: if is_packing { 0 } else { load },
+            pack: Reverse(if is_packing { load } else { 0 }),
+            is_not_coordinator: is_packing && *node != self.coordinator,
         }
     }
 
@@ -288,17 +294,17 @@ impl<'a> Chooser<'a> {
         &self,
         node: &Node,
         unit: &[&Demand],
-        eligible: &Members<'a>,
+        eligible_nodes: &Members<'a>,
         unserved: &[(&Demand, String)],
     ) -> Option<ImpairedOwner<'a>> {
         if !self.is_candidate(node) {
             return None;
         }
         let member = self.inputs.roster.get(node)?;
-        let lowest = eligible.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
+        let lowest_penalty = eligible_nodes.iter().map(|(_, other)| self.penalty(other, unit)).min()?;
 
         let mut lacks_carrier = false;
-        for demand in unit.iter().filter(|demand| !is_listed(unserved, demand)) {
+        for demand in unit.iter().filter(|demand| !is_unserved(unserved, demand)) {
             match self.obstacle(node, member, demand) {
                 None => {}
                 Some(Obstacle::NoCarrier(_)) => lacks_carrier = true,
@@ -314,7 +320,7 @@ impl<'a> Chooser<'a> {
                 }
             }
         }
-        let is_outranked = lacks_carrier || lowest < self.penalty(member, unit);
+        let is_outranked = lacks_carrier || lowest_penalty < self.penalty(member, unit);
         is_outranked.then_some(ImpairedOwner { member, lacks_carrier })
     }
 
@@ -347,7 +353,11 @@ impl<'a> Chooser<'a> {
 
     /// The nodes that can serve the unit, and the demands that they cannot serve. A demand that would leave no node is
     /// skipped, so that it cannot take down the older Services that it shares an address with.
-    fn eligible<'d>(&self, unit: &[&'d Demand], current: Option<&Node>) -> (Members<'a>, Vec<(&'d Demand, String)>) {
+    fn find_eligible<'d>(
+        &self,
+        unit: &[&'d Demand],
+        current: Option<&Node>,
+    ) -> (Members<'a>, Vec<(&'d Demand, String)>) {
         let mut nodes = self.candidates.clone();
         // A node that is shutting down gets no new unit, but keeps one that no other node can serve.
         nodes.retain(|(node, member)| !member.report.profile.is_leaving() || Some(*node) == current);
@@ -355,9 +365,9 @@ impl<'a> Chooser<'a> {
         let mut unserved = Vec::new();
         for demand in unit {
             // `is_on_a_lan` searches the links of all nodes, so it runs at most once per demand.
-            let cached = OnceCell::new();
+            let is_on_a_lan_cache = OnceCell::new();
             let obstacle = |(node, member): &(&Node, &Member)| {
-                let is_on_a_lan = || *cached.get_or_init(|| self.is_on_a_lan(demand.address));
+                let is_on_a_lan = || *is_on_a_lan_cache.get_or_init(|| self.is_on_a_lan(demand.address));
                 self.candidate(node, member).obstacle(demand, is_on_a_lan)
             };
             let remaining: Vec<_> = nodes.iter().copied().filter(|node| obstacle(node).is_none()).collect();
@@ -366,8 +376,8 @@ impl<'a> Chooser<'a> {
                 continue;
             }
 
-            let mut staying = self.candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
-            let is_servable_alone = staying.any(|node| obstacle(node).is_none());
+            let mut staying_nodes = self.candidates.iter().filter(|(_, member)| !member.report.profile.is_leaving());
+            let is_servable_alone = staying_nodes.any(|node| obstacle(node).is_none());
             if is_servable_alone {
                 let reason = format!(
                     "no node can serve {} together with the addresses that it is grouped with; align the endpoints and \
@@ -377,8 +387,8 @@ impl<'a> Chooser<'a> {
                 unserved.push((*demand, reason));
             } else {
                 // Obstacles are ordered as they are checked, so the greatest is that of the node that came closest.
-                let closest = self.candidates.iter().filter_map(obstacle).max();
-                unserved.push((*demand, explain(demand, closest.as_ref())));
+                let furthest_obstacle = self.candidates.iter().filter_map(obstacle).max();
+                unserved.push((*demand, explain(demand, furthest_obstacle.as_ref())));
             }
         }
 
@@ -405,10 +415,11 @@ impl<'a> Chooser<'a> {
             return true;
         }
 
-        // Working addresses move only once. If a second node fails too, the fault is probably not the node's.
+        // Otherwise a move also interrupts the working addresses of the unit, so it is tried only once. If a second
+        // node fails too, the fault is probably not the node's.
         let Some(oldest) = unit.first() else { return false };
-        let mut of_oldest = unit.iter().filter(|demand| demand.service == oldest.service);
-        of_oldest.any(|demand| failed.contains(&demand.address) && !self.fails_on_several_nodes(demand))
+        let mut oldest_service_demands = unit.iter().filter(|demand| demand.service == oldest.service);
+        oldest_service_demands.any(|demand| failed.contains(&demand.address) && !self.fails_on_several_nodes(demand))
     }
 
     /// The member's penalty as the owner of `unit`.
@@ -418,15 +429,16 @@ impl<'a> Chooser<'a> {
     }
 
     fn fails_on_several_nodes(&self, demand: &Demand) -> bool {
-        let mut failing =
+        let mut failing_nodes =
             self.candidates.iter().filter(|(_, member)| member.report.progress.failed.contains(&demand.address));
-        failing.nth(1).is_some()
+        failing_nodes.nth(1).is_some()
     }
 
     fn load(&self, node: &Node) -> usize {
         self.load.get(node).copied().unwrap_or_default()
     }
 
+    /// Accounts for `count` addresses that move between two nodes.
     fn move_load(&mut self, from: Option<&Node>, to: Option<&Node>, count: usize) {
         if let Some(load) = from.and_then(|node| self.load.get_mut(node)) {
             *load = load.saturating_sub(count);

@@ -3,6 +3,8 @@
 //! A duty begins when the plan assigns the address to this node's current epoch. It can outlast that assignment: in a
 //! planned move the old owner serves until its successor has announced, so that clients see no gap. Only changed
 //! entries are evaluated.
+//!
+//! An *epoch* is one uninterrupted membership of the node, and ends when its member Lease is revoked.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,6 +24,7 @@ const HANDOVER_LIMIT: Duration = Duration::from_secs(10);
 /// How this node serves one address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Duty {
+    /// The term of the assignment. It increases with each owner, so that routers prefer the newest route.
     pub(crate) term: u64,
     /// The AS prepend count of the route.
     pub(crate) prepend: u8,
@@ -36,18 +39,18 @@ pub(crate) struct Duty {
 impl Duty {
     /// The same duty, ending by `limit` at the latest.
     fn with_limit(self, limit: Instant) -> Self {
-        Self { limit: Some(self.limit.map_or(limit, |known| known.min(limit))), ..self }
+        Self { limit: Some(self.limit.map_or(limit, |current| current.min(limit))), ..self }
     }
 
     /// What remains of the duty once the plan's `entry` no longer assigns the address to `node` for good.
     fn wind_down(self, now: Instant, entry: Option<&Entry>, node: &str, is_api_down: bool) -> Option<Self> {
-        let Some(entry) = entry else { return self.run_out() };
+        let Some(entry) = entry else { return self.keep_if_ending() };
         if *entry.owner == *node {
             return match entry.phase {
                 Phase::Offered { .. } => self.await_successor(now, is_api_down),
                 Phase::Releasing { .. } => None,
                 // The assignment is to an earlier epoch of this node.
-                Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } => self.run_out(),
+                Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } => self.keep_if_ending(),
             };
         }
 
@@ -63,7 +66,7 @@ impl Duty {
     }
 
     /// A duty that is already ending runs until its limit, and any other ends at once.
-    const fn run_out(self) -> Option<Self> {
+    const fn keep_if_ending(self) -> Option<Self> {
         if self.limit.is_some() { Some(self) } else { None }
     }
 
@@ -93,6 +96,7 @@ pub(crate) struct DutyInputs<'a> {
     pub(crate) plan: Option<&'a Plan>,
     /// This node's epoch, once it has read its member Lease.
     pub(crate) epoch: Option<Epoch>,
+    /// Whether this node's requests to the API fail or hang.
     pub(crate) is_store_failing: bool,
     /// Whether the node serves nothing, because a successor may have taken its addresses.
     pub(crate) is_absent: bool,
@@ -111,11 +115,13 @@ struct Context {
 /// This node's duties, and the inputs from which they were last derived.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Duties {
+    /// The current duty for each address that this node serves.
     all: Map<IpAddr, Duty>,
     /// The duties that have a limit, ordered by it.
     limits: Schedule<Instant>,
-    /// The inputs of the last update. Without a context, the next one evaluates all addresses.
+    /// The plan's entries at the last update.
     entries: Map<IpAddr, Entry>,
+    /// The global inputs of the last update. `None` makes the next one evaluate all addresses.
     context: Option<Context>,
 }
 
@@ -144,7 +150,7 @@ impl Duties {
         self.context = None;
     }
 
-    /// Follows the plan.
+    /// Brings the duties up to date with the plan, and ends those whose limit has passed.
     pub(crate) fn update(&mut self, inputs: &DutyInputs<'_>) {
         let epoch_in_plan = inputs.plan.and_then(|plan| plan.epochs.get(inputs.node).copied());
         let is_epoch_current = inputs.epoch.is_some() && epoch_in_plan == inputs.epoch;
@@ -162,8 +168,8 @@ impl Duties {
         let mut dirty: BTreeSet<IpAddr> = self.limits.due(inputs.now).collect();
         dirty.extend(entries.changed_keys(&self.entries));
         if self.context != Some(context) {
-            let own = entries.iter().filter(|(_, entry)| *entry.owner == *inputs.node);
-            dirty.extend(own.map(|(address, _)| address).chain(self.all.keys()));
+            let own_entries = entries.iter().filter(|(_, entry)| *entry.owner == *inputs.node);
+            dirty.extend(own_entries.map(|(address, _)| address).chain(self.all.keys()));
         }
 
         self.entries = entries;
@@ -174,7 +180,7 @@ impl Duties {
     /// The duty for one address: a regular one if the plan assigns it to this node, or what remains of an earlier one.
     fn evaluate(&self, inputs: &DutyInputs<'_>, context: Context, address: IpAddr) -> Option<Duty> {
         let now = inputs.now;
-        let before = self.all.get(&address).copied();
+        let previous_duty = self.all.get(&address).copied();
         let entry = self.entries.get(&address);
         if context.is_epoch_current
             && let Some(Entry { owner, term, prepend, needs_probe, phase }) = entry
@@ -182,14 +188,14 @@ impl Duties {
             && matches!(phase, Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. })
         {
             let tenure = if *needs_probe { Tenure::First } else { Tenure::Settled };
-            let since = match before {
+            let since = match previous_duty {
                 Some(duty) if duty.term == *term => duty.since,
                 Some(_) | None => now,
             };
             return Some(Duty { term: *term, prepend: *prepend, tenure, limit: None, since });
         }
 
-        let duty = before?.wind_down(now, entry, inputs.node, context.is_api_down)?;
+        let duty = previous_duty?.wind_down(now, entry, inputs.node, context.is_api_down)?;
         // A node that does not serve has nothing to overlap with its successor.
         let is_overlap_needless = context.is_absent && duty.tenure == Tenure::Ending;
         let is_over = duty.limit.is_some_and(|limit| now >= limit);

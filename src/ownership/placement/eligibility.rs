@@ -9,19 +9,25 @@ use super::report::{Attachment, Profile};
 /// How many nodes with an endpoint an explanation names.
 const MAX_NAMED_NODES: usize = 3;
 
-/// Why a node cannot serve an address, in the order of the checks.
+/// Why a node cannot serve an address. The variants are in the order of the checks, so of two obstacles the greater is
+/// that of the node that has passed more of them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Obstacle {
+    /// The traffic policy is Local, and the node has no ready endpoint.
     NoEndpoint,
+    /// No L2Advertisement selects the node.
     NotAdvertised,
+    /// The node's labels do not match the Service's node selector.
     NotSelected,
+    /// The node lacks the interface that the Service names.
     NoInterface(String),
-    /// Other nodes are attached to the address's subnet.
+    /// Other nodes are attached to the address's subnet, and this one is not.
     OtherNetwork,
+    /// The interface that would carry the address has no carrier.
     NoCarrier(String),
 }
 
-/// A node as eligibility sees it.
+/// The properties of a node that decide which addresses it can serve.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate<'a> {
     pub(crate) name: &'a str,
@@ -51,8 +57,8 @@ impl Candidate<'_> {
     fn link_obstacle(&self, demand: &Demand, is_on_a_lan: impl FnOnce() -> bool) -> Option<Obstacle> {
         let profile = self.profile;
         let address = demand.address;
-        let named = demand.interface.as_deref().and_then(|name| profile.link(name));
-        if named.is_none()
+        let service_link = demand.interface.as_deref().and_then(|name| profile.link(name));
+        if service_link.is_none()
             && let Some(name) = &demand.interface
         {
             return Some(Obstacle::NoInterface(name.to_string()));
@@ -62,22 +68,22 @@ impl Candidate<'_> {
             return None;
         }
 
-        let attached = || profile.links.iter().filter(|link| link.contains(address));
-        let configured = named.or_else(|| profile.link(&profile.interface));
+        let attached_links = || profile.links.iter().filter(|link| link.contains(address));
+        let configured_link = service_link.or_else(|| profile.link(&profile.interface));
 
         // An unnumbered interface may be on any network. For one that the Service names, only this family counts.
-        let is_unnumbered = match named {
+        let is_unnumbered = match service_link {
             Some(link) => !has_family_of(link, address),
-            None => configured.is_some_and(|link| link.subnets.is_empty()),
+            None => configured_link.is_some_and(|link| link.subnets.is_empty()),
         };
-        let is_attached = attached().next().is_some();
+        let is_attached = attached_links().next().is_some();
         if !is_attached && !is_unnumbered && is_on_a_lan() {
             return Some(Obstacle::OtherNetwork);
         }
 
-        let link = match named {
+        let link = match service_link {
             Some(link) => link,
-            None => attached().max_by_key(|link| link.has_carrier).or(configured)?,
+            None => attached_links().max_by_key(|link| link.has_carrier).or(configured_link)?,
         };
         if link.has_carrier {
             return None;
@@ -100,9 +106,9 @@ pub(crate) fn explain(demand: &Demand, obstacle: Option<&Obstacle>) -> String {
     let reason = match obstacle {
         None => "no node is available; check the vipcast pods".to_owned(),
         Some(Obstacle::NoEndpoint) => {
-            let all = demand.endpoints.iter().flatten();
-            let names: Vec<&str> = all.clone().take(MAX_NAMED_NODES).map(String::as_str).collect();
-            let more = if all.count() > names.len() { " and others" } else { "" };
+            let endpoint_nodes = demand.endpoints.iter().flatten();
+            let names: Vec<&str> = endpoint_nodes.clone().take(MAX_NAMED_NODES).map(String::as_str).collect();
+            let more = if endpoint_nodes.count() > names.len() { " and others" } else { "" };
             format!(
                 "externalTrafficPolicy is Local and the endpoints are on {}{more}; run vipcast there, or move the pods",
                 names.join(", ")

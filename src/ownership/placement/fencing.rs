@@ -11,6 +11,7 @@ use crate::ownership::session::FenceStep;
 /// The fence of one planning round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fence {
+    /// By how much each new owner shortens the AS path.
     pub(crate) step: FenceStep,
     /// The prepend count while routers have no stale route. Zero if the fence is off.
     pub(crate) full_prepend: u8,
@@ -27,22 +28,22 @@ impl Fence {
     }
 }
 
-/// Whether routers cannot compare the MED of some two members. Failed ones count, because they may return.
+/// Whether routers cannot compare the MEDs of some two members. Failed members count, because they may return.
 fn is_needed(roster: &Roster) -> bool {
-    let mut distinct: Vec<Peering> = Vec::new();
-    for peering in roster.iter().filter_map(|(_, member)| peering(&member.report.profile)) {
-        if distinct.iter().any(|other| peering.needs_path_fence(other)) {
+    let mut distinct_peerings: Vec<Peering> = Vec::new();
+    for peering in roster.iter().filter_map(|(_, member)| peering_of(&member.report.profile)) {
+        if distinct_peerings.iter().any(|other| peering.needs_path_fence(other)) {
             return true;
         }
-        if !distinct.contains(&peering) {
-            distinct.push(peering);
+        if !distinct_peerings.contains(&peering) {
+            distinct_peerings.push(peering);
         }
     }
     false
 }
 
-/// Older releases publish only their local AS.
-fn peering(profile: &Profile) -> Option<Peering> {
+/// The ASes of a member's BGP sessions. Older releases publish only their local AS.
+fn peering_of(profile: &Profile) -> Option<Peering> {
     let local_only = || profile.asn.map(|local_as| Peering { local_as, ..Peering::default() });
     profile.peering.clone().or_else(local_only)
 }

@@ -1,31 +1,38 @@
-//! Postpones revocations after an API failure, because the other nodes may have been unable to renew too.
+//! The grace period after an API outage, during which the coordinator does not declare other nodes failed.
+//!
+//! Each node renews its member Lease, and the coordinator reassigns the addresses of one that stops. If this node's own
+//! API requests have just failed, the other nodes may have been unable to renew too, and get time to catch up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// A member gets no more time once this node has renewed this often since the member last did. An API that is always
-/// slow, or fails every other request, would otherwise keep a dead owner in place forever.
+/// A member gets no grace period once this node has renewed this many times since the member last did. An API that is
+/// always slow, or fails every other request, would otherwise keep a dead owner in place forever.
 const MAX_MISSED_RENEWALS: usize = 5;
+/// The length of the grace period in retry periods. It lets every live owner renew.
+const GRACE_RETRY_PERIODS: u32 = 2;
 
+/// Tracks the grace period from the outcomes of this node's API requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Grace {
+    /// The interval at which an active member renews its Lease.
     retry_period: Duration,
-    until: Instant,
-    /// This node's last renewals, oldest first, and at least a retry period apart.
+    /// The end of the grace period after the last outage. `None` if there has been no outage.
+    until: Option<Instant>,
+    /// When this node sent its last successful renewals, oldest first, and at least a retry period apart.
     renewals: VecDeque<Instant>,
 }
 
 impl Grace {
     pub(crate) const fn new(retry_period: Duration) -> Self {
-        Self { retry_period, until: Instant::from_boot(Duration::ZERO), renewals: VecDeque::new() }
+        Self { retry_period, until: None, renewals: VecDeque::new() }
     }
 
-    /// Notes that an API request has failed or was slow.
+    /// Starts or prolongs the grace period, because an API request has failed or was slow.
     pub(crate) fn note_outage(&mut self, now: Instant) {
-        // Two retry periods let the other owners renew before their epochs are revoked.
-        self.until = now + self.retry_period * 2;
+        self.until = Some(now + self.retry_period * GRACE_RETRY_PERIODS);
     }
 
     /// Notes a successful write of this node's member Lease that was sent at `sent`.
@@ -38,16 +45,19 @@ impl Grace {
         }
     }
 
-    /// When all nodes have had time to write after the last outage.
-    pub(crate) const fn until(&self) -> Instant {
+    /// The end of the grace period after the last outage, which may be in the past. `None` if there has been no outage.
+    pub(crate) const fn until(&self) -> Option<Instant> {
         self.until
     }
 
-    /// When the grace period ends for a member that has not changed since `silent_since`.
-    pub(crate) fn end_for(&self, silent_since: Instant) -> Instant {
-        let Some(&oldest) = self.renewals.front() else { return self.until };
-        let has_missed_all = self.renewals.len() == MAX_MISSED_RENEWALS && silent_since < oldest;
-        // `oldest` is in the past, so such a member's grace period is already over.
-        if has_missed_all { oldest } else { self.until }
+    pub(crate) fn is_active(&self, now: Instant) -> bool {
+        self.until.is_some_and(|until| now < until)
+    }
+
+    /// The end of the grace period for a member that last renewed at `silent_since`. `None` if it gets none.
+    pub(crate) fn end_for(&self, silent_since: Instant) -> Option<Instant> {
+        let is_history_full = self.renewals.len() == MAX_MISSED_RENEWALS;
+        let has_missed_all = is_history_full && self.renewals.front().is_some_and(|oldest| silent_since < *oldest);
+        if has_missed_all { None } else { self.until }
     }
 }

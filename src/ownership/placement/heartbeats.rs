@@ -1,4 +1,7 @@
 //! Connects the placement agent to the failure detector, and reports its failovers.
+//!
+//! The agent tells the detector with which processes to exchange heartbeats. A takeover is logged when this node has
+//! revoked a silent owner's membership before its Lease expired, or serves the owner's addresses during an API outage.
 
 use std::collections::BTreeSet;
 
@@ -12,30 +15,32 @@ use crate::ownership::liveness::{Client, Evidence, Incident, Liveness};
 /// The agent's two registrations with the failure detector, and the takeovers that are still to be logged.
 pub(crate) struct Heartbeats {
     /// Requests the heartbeats to this node's successors, and reports their state.
-    own: Client,
+    own_client: Client,
     /// Lists the other members. It is separate because it is large and changes less often.
-    directory: Client,
+    directory_client: Client,
+    /// What the failure detector knows about this node and the owners that it monitors.
     pub(crate) evidence: Receiver<Evidence>,
+    /// Names the member Leases, under which takeovers are logged.
     records: Records,
     /// The owners whose addresses this node serves, as last reported.
-    replaced: BTreeSet<Node>,
+    replaced_owners: BTreeSet<Node>,
     /// The owner whose epoch the command in flight revokes early.
-    revoking: Option<String>,
+    revoking_owner: Option<String>,
 }
 
 impl Heartbeats {
     pub(crate) fn new(liveness: &Liveness, records: Records, node: &str) -> Self {
         let evidence = liveness.evidence.clone();
-        let own = liveness.client(records.member(node).to_string());
-        // It holds no lease, and so needs no name in the status.
-        let directory = liveness.client(String::new());
-        Self { own, directory, evidence, records, replaced: BTreeSet::new(), revoking: None }
+        let own_client = liveness.client(records.member(node).to_string());
+        // This client reports on no lease, and so needs no name in the status.
+        let directory_client = liveness.client(String::new());
+        Self { own_client, directory_client, evidence, records, replaced_owners: BTreeSet::new(), revoking_owner: None }
     }
 
     /// Applies the result of a command. An early takeover counts only once its revocation has succeeded.
     pub(crate) fn handle_result(&mut self, has_succeeded: bool) {
-        let revoked = self.revoking.take();
-        if let Some(node) = revoked
+        let revoked_owner = self.revoking_owner.take();
+        if let Some(node) = revoked_owner
             && has_succeeded
         {
             self.record_takeover(Incident::EarlyTakeover, &node);
@@ -44,27 +49,28 @@ impl Heartbeats {
 
     /// Publishes the agent's state after a poll. `is_changed` is the poll's result, and `command` is about to be sent.
     pub(crate) fn follow(&mut self, agent: &Agent, is_changed: bool, command: Option<&Command>) {
-        self.own.report(agent.protection(now()));
-        self.own.set_interest(agent.interest(now()));
+        self.own_client.report(agent.protection(now()));
+        self.own_client.set_interest(agent.interest(now()));
         if let Some(Command::Revoke { report, .. }) = command {
             // A revocation after the Lease has expired is no early takeover.
-            self.revoking = agent.has_failed(&report.node).then(|| report.node.clone());
+            let is_early = agent.has_failed(&report.node);
+            self.revoking_owner = if is_early { Some(report.node.clone()) } else { None };
         }
         if !is_changed {
             return;
         }
 
-        self.directory.set_interest(agent.directory());
-        let replaced: BTreeSet<Node> = agent.replaced().cloned().collect();
-        for node in replaced.difference(&self.replaced) {
+        self.directory_client.set_interest(agent.directory());
+        let replaced_owners: BTreeSet<Node> = agent.replaced().cloned().collect();
+        for node in replaced_owners.difference(&self.replaced_owners) {
             self.record_takeover(Incident::OutageTakeover, node);
         }
-        self.replaced = replaced;
+        self.replaced_owners = replaced_owners;
     }
 
     /// Records a takeover from `owner` under the name of its member Lease.
     fn record_takeover(&self, incident: Incident, owner: &str) {
         let lease = self.records.member(owner).to_string();
-        self.own.record(incident, Some(&lease));
+        self.own_client.record(incident, Some(&lease));
     }
 }

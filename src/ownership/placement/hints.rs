@@ -33,7 +33,8 @@ pub(crate) struct Hints {
     pub(crate) egress_nodes: BTreeSet<String>,
     /// Whether the interface is chosen by subnet.
     pub(crate) selects_interface: bool,
-    /// A node has to be in one of these. `None` if the Service needs no advertisement.
+    /// The nodes that each matching advertisement selects. A node has to be in one of the groups. `None` if the Service
+    /// needs no advertisement.
     pub(crate) groups: Option<Vec<Arc<NodeGroup>>>,
 }
 
@@ -69,8 +70,8 @@ impl Hints {
         }
 
         let position = self.preferred.iter().position(|preferred| preferred == node).unwrap_or(MAX_ITEMS);
-        let is_near = self.egress_nodes.is_empty() || self.egress_nodes.contains(node);
-        // The other nodes rank behind every position that a near one can have.
-        if is_near { position } else { MAX_ITEMS + 1 + position }
+        let suits_egress = self.egress_nodes.is_empty() || self.egress_nodes.contains(node);
+        // A node without an egress pod ranks behind every node that has one.
+        if suits_egress { position } else { MAX_ITEMS + 1 + position }
     }
 }

@@ -56,13 +56,15 @@ enum StoredLease {
 /// A request that awaits its response.
 #[derive(Clone, Debug)]
 struct InFlight {
+    /// When the request was sent.
     sent: Instant,
-    /// `None` for a read.
+    /// The report that is being written. `None` for a read.
     report: Option<Box<Report>>,
     /// Whether the report presents a lost connection as a mere suspicion.
     is_tentative: bool,
 }
 
+/// The state machine that reads and writes this node's member Lease, with one request in flight at most.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     config: LeaseConfig,
@@ -70,19 +72,20 @@ pub(crate) struct Membership {
     /// Identifies this process, and its host.
     instance: String,
     stored: StoredLease,
-    /// `None` until the first read.
+    /// This node's current epoch. `None` until the first read.
     epoch: Option<Epoch>,
+    /// Derives the entitlement from the confirmed writes and from the heartbeats.
     session: Session,
     /// A previous process on this host may have left addresses that expire at this time.
     inherited_until: Option<Instant>,
     in_flight: Option<InFlight>,
     /// Since when the API has denied the requests.
     denied_since: Option<Instant>,
-    /// No request is sent before this time. It batches writes and paces retries.
+    /// No request is sent before this time, which batches writes and paces retries. The first request does not wait.
     earliest_request_at: Instant,
     /// When the Lease is written even if nothing has changed.
     renew_at: Instant,
-    /// `None` in a small cluster.
+    /// The group of members that this node watches in a large cluster. `None` in a small one.
     cell: Option<CellReport>,
 }
 
@@ -94,7 +97,7 @@ impl Membership {
         announce_mode: AnnounceMode,
         has_holdover: bool,
     ) -> Self {
-        let start = Instant::from_boot(Duration::ZERO);
+        let boot_time = Instant::from_boot(Duration::ZERO);
         let policy = if has_holdover { HoldoverPolicy::AnyMode } else { HoldoverPolicy::Off };
         Self {
             session: Session::new(config.clone(), announce_mode, policy),
@@ -106,8 +109,8 @@ impl Membership {
             inherited_until: None,
             in_flight: None,
             denied_since: None,
-            earliest_request_at: start,
-            renew_at: start,
+            earliest_request_at: boot_time,
+            renew_at: boot_time,
             cell: None,
         }
     }
@@ -137,7 +140,7 @@ impl Membership {
         &mut self.session
     }
 
-    /// The ownership in holdover.
+    /// The ownership beyond the entitlement, while this node keeps serving through an API outage (holdover).
     pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
         self.session.extension(now)
     }
@@ -172,10 +175,10 @@ impl Membership {
 
     /// Starts a new epoch, which invalidates all assignments to this node.
     pub(crate) fn renew_epoch(&mut self, at: Moment) {
-        let next = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
+        let next_epoch = self.epoch.map_or(0, |Epoch(last)| last.saturating_add(1));
         // The wall clock keeps a process that does not know the last epoch from reusing it.
         let wall_millis = u64::try_from(at.wall.0 / 1000).unwrap_or_default();
-        self.epoch = Some(Epoch(next.max(wall_millis)));
+        self.epoch = Some(Epoch(next_epoch.max(wall_millis)));
     }
 
     /// The request to send now, if any, and otherwise when to poll again.
@@ -196,17 +199,17 @@ impl Membership {
         let state = if is_inheriting { MemberState::Active } else { content.state };
         let content = ReportContent { state, ..content };
 
-        let is_current =
+        let is_stored_report_current =
             stored.as_ref().is_some_and(|stored| stored.epoch == epoch && self.is_up_to_date(stored, content));
         let write_at = self.session.write_at(self.renew_at);
         // A fenced node whose path is dead stays silent, so that its epoch is revoked and its addresses move at once.
-        if (is_current || self.session.is_fenced()) && now < write_at {
+        if (is_stored_report_current || self.session.is_fenced()) && now < write_at {
             return NextRequest::At(write_at);
         }
 
         let is_tentative = self.is_disconnection_tentative(stored.as_deref(), content.profile);
         let version = version.clone();
-        let mut report = Box::new(self.report(now, epoch, content));
+        let mut report = Box::new(self.build_report(now, epoch, content));
         if is_tentative {
             report.profile.impairments.remove(&Impairment::Disconnected);
             report.profile.suspected.insert(Impairment::Disconnected);
@@ -248,7 +251,7 @@ impl Membership {
             && stored.cell.as_ref().map(cell_id) == self.cell.as_ref().map(cell_id)
     }
 
-    fn report(&self, now: Instant, epoch: Epoch, content: ReportContent<'_>) -> Report {
+    fn build_report(&self, now: Instant, epoch: Epoch, content: ReportContent<'_>) -> Report {
         let needs_successors = content.state == MemberState::Active && content.is_owner;
         Report {
             node: self.node.clone(),
@@ -289,6 +292,7 @@ impl Membership {
         }
     }
 
+    /// Applies the confirmation of `report`, which was sent at `sent` and is now stored as `version`.
     fn handle_write(&mut self, now: Instant, sent: Instant, version: Version, report: Box<Report>) {
         self.session.confirm(now, sent, report.group.clone());
         // The epoch may have been renewed while the write was in flight.
@@ -322,13 +326,15 @@ impl Membership {
         if let Some(group) = &previous.group {
             self.session.inherit_absence(now, group, previous.state == MemberState::Revoked);
         }
-        // Only the members of its cell can tell whether they have replaced it.
+        // The process stays in its predecessor's cell, because only those members can tell whether they have replaced
+        // it.
         if let Some(cell) = previous.cell() {
             self.cell = Some(CellReport { id: Some(cell), ..CellReport::default() });
         }
     }
 
-    /// Applies a consistent read, which decides whether the epoch continues.
+    /// Applies a consistent read, which decides whether the epoch continues. `stored` is `None` if the Lease does not
+    /// exist, and its value is `None` if the report cannot be parsed.
     fn handle_read(&mut self, at: Moment, stored: Option<Stored<Option<Box<Report>>>>) {
         let version = stored.as_ref().map(|stored| stored.version.clone());
         let report = stored.and_then(|stored| stored.value);
@@ -343,7 +349,8 @@ impl Membership {
             // A restarted process continues its predecessor's epoch, whose addresses may still be bound on this host.
             Some(report) if is_first_read && is_same_host(&report.instance, &self.instance) => {
                 self.epoch = Some(report.epoch);
-                self.inherited_until = (report.state == MemberState::Active).then(|| at.now + self.config.duration);
+                let was_active = report.state == MemberState::Active;
+                self.inherited_until = if was_active { Some(at.now + self.config.duration) } else { None };
             }
             // Another process has this node's name.
             Some(report) if !is_first_read || report.state == MemberState::Active => {
@@ -364,8 +371,8 @@ impl Membership {
 
     /// When the Lease that another process has written expires, counted from when this version was first read.
     fn foreign_expiry(&self, now: Instant, version: &Version, report: &Report) -> Instant {
-        if let StoredLease::Taken { version: known, free_at, .. } = &self.stored
-            && known == version
+        if let StoredLease::Taken { version: taken_version, free_at, .. } = &self.stored
+            && taken_version == version
         {
             return *free_at;
         }

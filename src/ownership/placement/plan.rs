@@ -38,14 +38,14 @@ pub(crate) type Node = Arc<str>;
 pub(crate) struct Plan {
     /// Increases with every write.
     pub(crate) revision: u64,
-    /// Set when a plan was lost, which nodes may still follow. No address is placed until all active nodes have applied
-    /// this revision. Otherwise zero.
+    /// The revision that all active nodes must acknowledge before any address is placed, or zero for none. It is set
+    /// when a plan was lost, which nodes may still follow.
     pub(crate) barrier: u64,
     /// Whether an older vipcast is present, so that the nodes use its per-Service leases instead.
     pub(crate) is_suspended: bool,
     /// Whether the cluster is too large for every node to watch every other one.
     pub(crate) is_large: bool,
-    /// The epoch of each node that an entry names.
+    /// The epoch of each node that an entry names. An entry is valid only while that membership of the node lasts.
     pub(crate) epochs: BTreeMap<Node, Epoch>,
     /// Nodes that are shutting down and have no successor for their remaining addresses.
     pub(crate) stranded: BTreeSet<Node>,
@@ -133,22 +133,22 @@ impl Entry {
         format!("{address} {} {term} {prepend}{probe}{phase}", index(owner))
     }
 
-    /// Parses a line of the stored form. `node` looks up a node by its position.
-    pub(super) fn decode(line: &str, node: impl Fn(&str) -> Option<Node>) -> Option<(IpAddr, Self)> {
+    /// Parses a line of the stored form. It refers to a node by its position in `nodes`.
+    pub(super) fn decode(line: &str, nodes: &[Node]) -> Option<(IpAddr, Self)> {
         let fields: Vec<&str> = line.split(' ').collect();
         let [address, owner, term, prepend, rest @ ..] = fields.as_slice() else { return None };
         let after_probe = rest.strip_prefix(&["probe"]);
         let phase = match after_probe.unwrap_or(rest) {
             [] => Phase::Settled,
             ["starting", since] => Phase::Starting { since: since.parse().ok()? },
-            ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node(to)? },
-            ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node(from)? },
+            ["offered", since, to] => Phase::Offered { since: since.parse().ok()?, to: node_at(nodes, to)? },
+            ["moving", since, from] => Phase::Moving { since: since.parse().ok()?, from: node_at(nodes, from)? },
             ["releasing", since] => Phase::Releasing { since: since.parse().ok()? },
             _ => return None,
         };
 
         let entry = Self {
-            owner: node(owner)?,
+            owner: node_at(nodes, owner)?,
             // A term has to fit in the MED.
             term: term.parse::<u32>().ok()?.into(),
             prepend: prepend.parse().ok()?,
@@ -166,6 +166,12 @@ impl Entry {
         };
         std::iter::once(&self.owner).chain(other)
     }
+}
+
+/// The node whose position in `nodes` is the decimal number `position`.
+fn node_at(nodes: &[Node], position: &str) -> Option<Node> {
+    let position: usize = position.parse().ok()?;
+    nodes.get(position).cloned()
 }
 
 /// The stored form. Annotations are limited to 256 KiB, so each address is one short line that refers to nodes by their
@@ -199,12 +205,8 @@ impl Document {
     /// `None` if any line is invalid.
     pub(super) fn into_plan(self) -> Option<Plan> {
         let nodes: Vec<(Node, Epoch)> = self.nodes.into_iter().map(|(node, epoch)| (node.into(), epoch)).collect();
-        let node = |index: &str| {
-            let index: usize = index.parse().ok()?;
-            let (name, _) = nodes.get(index)?;
-            Some(name.clone())
-        };
-        let entries = self.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
+        let names: Vec<Node> = nodes.iter().map(|(name, _)| name.clone()).collect();
+        let entries = self.addresses.iter().map(|line| Entry::decode(line, &names)).collect::<Option<_>>()?;
 
         Some(Plan {
             revision: self.revision,

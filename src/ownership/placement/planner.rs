@@ -64,6 +64,7 @@ pub(crate) struct PlannerInputs<'a> {
     pub(crate) grace: &'a Grace,
     /// How the current plan is stored.
     pub(crate) form: Form,
+    /// The constraint that older releases among the members put on the size of the plan.
     pub(crate) compatibility: Compatibility,
 }
 
@@ -80,10 +81,12 @@ impl<'a> PlannerInputs<'a> {
 
     /// The interfaces of all nodes. A failed node counts while its Node object exists.
     pub(crate) fn links(self) -> impl Iterator<Item = &'a Attachment> {
-        let is_known = move |(node, member): &(&Node, &Member)| {
-            member.is_alive(self.at.now) || self.inventory.contains_key(&***node)
-        };
-        self.roster.iter().filter(is_known).flat_map(|(_, member)| &member.report.profile.links)
+        let members = self.roster.iter().filter(move |(node, member)| self.is_in_cluster(node, member));
+        members.flat_map(|(_, member)| &member.report.profile.links)
+    }
+
+    fn is_in_cluster(self, node: &str, member: &Member) -> bool {
+        member.is_alive(self.at.now) || self.inventory.contains_key(node)
     }
 }
 
@@ -106,6 +109,7 @@ pub(crate) struct Decision {
 #[derive(Clone, Debug)]
 pub(crate) struct Planner {
     config: LeaseConfig,
+    /// The name of this node.
     node: Node,
     strategy: Strategy,
     /// The configured step of the AS path fence. Zero turns it off, and `None` leaves it to the coordinator.
@@ -117,7 +121,7 @@ pub(crate) struct Planner {
     /// Since when no node has been eligible for a placed address.
     ineligible_since: BTreeMap<IpAddr, Instant>,
     /// Until when new entries may be served by kube-vip or an older vipcast.
-    inherits_until: Option<Instant>,
+    legacy_owners_until: Option<Instant>,
 
     // The state of `owners`.
     /// Since when each owner has been missing, or idle with an unacknowledged change.
@@ -127,7 +131,7 @@ pub(crate) struct Planner {
     /// The active members that had not acknowledged [`Plan::barrier`] in the last round.
     behind_barrier: BTreeSet<Node>,
     /// Until when a node without a member Lease may be following a lost plan.
-    missing_until: Option<Instant>,
+    missing_member_until: Option<Instant>,
 
     // The state of `spreading`.
     /// When recently created entries stop being spread to nodes that have just joined.
@@ -141,8 +145,9 @@ pub(crate) struct Planner {
     /// Since when each address that is kept only for its prepend count has had no owner.
     vacant_since: BTreeMap<IpAddr, Instant>,
     /// When the routes of all previous owners have expired.
-    stale_until: Option<Instant>,
+    stale_routes_until: Option<Instant>,
 
+    /// What lets a round skip the addresses that no change affects.
     cache: Cache,
 }
 
@@ -170,22 +175,23 @@ impl Planner {
             unfenced: BTreeSet::new(),
             term: 0,
             vacant_since: BTreeMap::new(),
-            stale_until: None,
-            inherits_until: None,
+            stale_routes_until: None,
+            legacy_owners_until: None,
             behind_barrier: BTreeSet::new(),
-            missing_until: None,
+            missing_member_until: None,
             cache: Cache::default(),
         }
     }
 
-    /// Notes that another program was serving the addresses until `now`.
-    pub(crate) fn inherit(&mut self, now: Instant) {
-        self.inherits_until = Some(now + self.config.duration * 2);
+    /// Notes that kube-vip or an older vipcast was serving the addresses until `now`. Its routes are not prepended, so
+    /// for a while new entries are not either.
+    pub(crate) fn note_legacy_owners(&mut self, now: Instant) {
+        self.legacy_owners_until = Some(now + self.config.duration * 2);
     }
 
     /// Notes that a node whose member Lease is gone may be following a lost plan. Its last renewal still entitles it.
     pub(crate) fn await_missing_owner(&mut self, now: Instant) {
-        self.missing_until = Some(now + self.config.duration);
+        self.missing_member_until = Some(now + self.config.duration);
     }
 
     /// Frees what can be derived again. The next round evaluates all addresses.
@@ -193,10 +199,10 @@ impl Planner {
         self.cache = Cache::default();
     }
 
-    /// Computes the successor of `current`.
+    /// Computes the plan that follows `current`, and the epochs to revoke.
     pub(crate) fn plan(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'_>) -> Decision {
         let round = self.run_round(current, inputs);
-        self.conclude(round)
+        self.make_decision(round)
     }
 
     fn run_round<'a>(&mut self, current: Option<&Plan>, inputs: PlannerInputs<'a>) -> Round<'a> {
@@ -256,22 +262,22 @@ impl Planner {
         self.cache.ledger.put(address, entry);
     }
 
-    /// Whether `at` has passed. If not, schedules an evaluation of `address` for it.
-    fn is_due_or_wake(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
+    /// Returns whether `at` has passed. If not, schedules an evaluation of `address` for that time.
+    fn poll_address_deadline(&mut self, now: Instant, address: IpAddr, at: Instant) -> bool {
         if now < at {
-            self.wake(address, at);
+            self.schedule_evaluation(address, at);
         }
         now >= at
     }
 
     /// Schedules an evaluation of `address` for `at` at the latest.
-    fn wake(&mut self, address: IpAddr, at: Instant) {
-        let earliest = self.cache.wakeups.get(address).map_or(at, |known| known.min(at));
+    fn schedule_evaluation(&mut self, address: IpAddr, at: Instant) {
+        let earliest = self.cache.wakeups.get(address).map_or(at, |scheduled| scheduled.min(at));
         self.cache.wakeups.put(address, Some(earliest));
     }
 
     /// Turns the ledger and the findings of the round into a decision.
-    fn conclude(&mut self, mut round: Round<'_>) -> Decision {
+    fn make_decision(&mut self, mut round: Round<'_>) -> Decision {
         for service in round.services {
             let reason = round.unserved.remove(&service);
             self.cache.unserved.put(service, reason);
@@ -279,7 +285,7 @@ impl Planner {
 
         let entries = self.cache.ledger.entries().clone();
         let mut plan = Plan { barrier: round.barrier, entries, ..round.stored };
-        self.describe_members(&mut plan, round.inputs.roster);
+        self.set_member_fields(&mut plan, round.inputs.roster);
         Decision {
             is_made: true,
             plan,
@@ -290,22 +296,24 @@ impl Planner {
     }
 
     /// Sets the parts of the plan that follow from its entries and the members.
-    fn describe_members(&self, plan: &mut Plan, roster: &Roster) {
-        let members = roster.iter().filter(|(_, member)| member.report.state != MemberState::Revoked).count();
-        plan.is_large = members > SMALL_CLUSTER;
+    fn set_member_fields(&self, plan: &mut Plan, roster: &Roster) {
+        let member_count = roster.iter().filter(|(_, member)| member.report.state != MemberState::Revoked).count();
+        plan.is_large = member_count > SMALL_CLUSTER;
 
         // A node whose Lease is missing keeps the epoch that the plan has for it.
-        let accounts = self.cache.ledger.accounts();
-        let epoch = |node: &Node| {
-            let reported = roster.get(node).map(|member| member.report.epoch);
-            reported.or(plan.epochs.get(node).copied())
-        };
-        plan.epochs = accounts.keys().filter_map(|node| Some((node.clone(), epoch(node)?))).collect();
+        let usage_by_node = self.cache.ledger.usage_by_node();
+        let stored_epochs = std::mem::take(&mut plan.epochs);
+        for node in usage_by_node.keys() {
+            let reported_epoch = roster.get(node).map(|member| member.report.epoch);
+            if let Some(epoch) = reported_epoch.or(stored_epochs.get(node).copied()) {
+                plan.epochs.insert(node.clone(), epoch);
+            }
+        }
 
         // A node that is shutting down need not wait any longer once none of its addresses is changing.
         plan.stranded.clear();
-        for (node, account) in accounts {
-            if account.changing == 0 && roster.get(node).is_some_and(|member| member.report.profile.is_leaving()) {
+        for (node, usage) in usage_by_node {
+            if usage.changing_count == 0 && roster.get(node).is_some_and(|member| member.report.profile.is_leaving()) {
                 plan.stranded.insert(node.clone());
             }
         }

@@ -1,8 +1,10 @@
 //! Derives what this node reports about its addresses: acknowledgements, failures and conflicts.
 //!
-//! The coordinator completes a change of the plan once the owner has acknowledged its revision and no longer lists the
-//! address as *pending*. It moves an address away from a node that lists it as *failed*. Only the addresses whose
-//! entry, duty or local state has changed are evaluated.
+//! Each write of the plan has a revision. The coordinator completes a change once the owner has acknowledged that
+//! revision and no longer lists the address as *pending*. It moves an address away from a node that lists it as
+//! *failed*. A *duty* is an address that this node serves under the plan.
+//!
+//! Only the addresses whose plan entry, duty or local state has changed are evaluated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,10 +21,12 @@ use crate::base::time::Instant;
 const FAILURE_DELAY: Duration = Duration::from_secs(2);
 /// How long a failure keeps an address away from this node after another node has announced it.
 const FAILURE_MEMORY: Duration = Duration::from_secs(300);
-/// Bounds on the size of the member Lease.
+/// The maximum number of failed addresses in a report. It bounds the size of the member Lease.
 const MAX_FAILURES: usize = 1000;
+/// The maximum number of conflicts in a report, for the same reason.
 const MAX_CONFLICTS: usize = 64;
-/// This exceeds the entries of any plan that is stored whole, because older coordinators need the complete list.
+/// The maximum number of pending addresses in a report. It exceeds the entries of any plan that is not sharded, because
+/// coordinators of older releases need the complete list.
 const MAX_PENDING: usize = 4000;
 
 /// The state of an address on this node.
@@ -42,7 +46,7 @@ pub(crate) enum LocalState {
 
 impl LocalState {
     /// Whether the owner has yet to carry out `entry`.
-    fn is_behind(&self, entry: &Entry) -> bool {
+    fn has_yet_to_apply(&self, entry: &Entry) -> bool {
         match entry.phase {
             Phase::Starting { .. } | Phase::Moving { .. } => *self != Self::Announced(entry.term),
             Phase::Releasing { .. } => matches!(self, Self::Partial | Self::Announced(_)),
@@ -55,48 +59,54 @@ impl LocalState {
 /// that it does not return at once.
 #[derive(Clone, Debug)]
 struct AnnounceFailure {
-    /// When the failure starts to count.
-    counts_from: Instant,
-    /// Whether it was still observed at that time.
+    /// When the failure has lasted long enough to be reported.
+    report_at: Instant,
+    /// Whether the failure was still observed at `report_at`.
     is_reported: bool,
     reason: String,
-    /// When it is forgotten; `None` until this node has lost the duty and another has succeeded.
-    until: Option<Instant>,
+    /// When the failure is forgotten. `None` until this node has lost the duty and another node has succeeded.
+    expires_at: Option<Instant>,
 }
 
 impl AnnounceFailure {
     /// The failure after the owner has observed `state`.
-    fn observe(known: Option<Self>, now: Instant, state: LocalState) -> Option<Self> {
+    fn observe(previous: Option<Self>, now: Instant, state: LocalState) -> Option<Self> {
         match state {
             LocalState::Failed(reason) => {
-                let counts_from = known.as_ref().map_or(now + FAILURE_DELAY, |known| known.counts_from);
-                let until = known.and_then(|known| known.until);
-                Some(Self { counts_from, is_reported: counts_from <= now, reason, until })
+                let report_at = previous.as_ref().map_or(now + FAILURE_DELAY, |previous| previous.report_at);
+                let expires_at = previous.and_then(|previous| previous.expires_at);
+                Some(Self { report_at, is_reported: report_at <= now, reason, expires_at })
             }
             LocalState::Announced(_) => None,
             // A failure counts only if it lasts.
             LocalState::Absent | LocalState::Partial | LocalState::Conflict(_) => {
-                known.filter(|known| known.is_reported)
+                previous.filter(|previous| previous.is_reported)
             }
         }
     }
 
-    /// Keeps the failure while it matters, and starts its expiry once another node serves the address.
-    fn unless_forgotten(self, now: Instant, has_duty: bool, entry: Option<&Entry>) -> Option<Self> {
+    /// Starts the expiry of the failure once another node serves the address. Returns `None` if the failure is to be
+    /// forgotten.
+    fn update_expiry(self, now: Instant, has_duty: bool, entry: Option<&Entry>) -> Option<Self> {
         if !has_duty && !self.is_reported {
             return None;
         }
-        // Trying again is pointless while no other node has succeeded either.
+        // The address may return once the failure has expired, which is pointless while no other node has succeeded
+        // either.
         let is_unserved = entry.is_some_and(|entry| entry.phase != Phase::Settled);
         if has_duty || is_unserved {
-            return Some(Self { until: None, ..self });
+            return Some(Self { expires_at: None, ..self });
         }
-        let until = self.until.unwrap_or(now + FAILURE_MEMORY);
-        (now < until).then_some(Self { until: Some(until), ..self })
+        let expires_at = self.expires_at.unwrap_or(now + FAILURE_MEMORY);
+        if now >= expires_at {
+            return None;
+        }
+        Some(Self { expires_at: Some(expires_at), ..self })
     }
 
+    /// When the failure is next reported or forgotten without a new observation.
     fn deadline(&self, now: Instant) -> Option<Instant> {
-        if now < self.counts_from { Some(self.counts_from) } else { self.until }
+        if now < self.report_at { Some(self.report_at) } else { self.expires_at }
     }
 }
 
@@ -106,50 +116,55 @@ pub(crate) struct ProgressInputs<'a> {
     pub(crate) node: &'a str,
     pub(crate) plan: Option<&'a Plan>,
     pub(crate) duties: &'a Map<IpAddr, Duty>,
-    /// Whether too little of the entitlement is left to bind an address.
-    pub(crate) is_late: bool,
-    pub(crate) local: &'a dyn Fn(IpAddr) -> LocalState,
+    /// Whether this node's member Lease is so close to its expiry that no address can be bound.
+    pub(crate) is_renewal_overdue: bool,
+    /// Returns the state of an address on this node.
+    pub(crate) local_state: &'a dyn Fn(IpAddr) -> LocalState,
 }
 
 impl ProgressInputs<'_> {
-    fn state(&self, address: IpAddr) -> LocalState {
-        match (self.local)(address) {
+    /// The local state of an address, without a failure that only the overdue renewal has caused.
+    fn effective_state(&self, address: IpAddr) -> LocalState {
+        match (self.local_state)(address) {
             // Binding also fails if renewals are late, which is no fault of the address.
-            LocalState::Failed(_) if self.is_late => LocalState::Absent,
+            LocalState::Failed(_) if self.is_renewal_overdue => LocalState::Absent,
             state => state,
         }
     }
 }
 
+/// Compares this node's entries in the plan with the state of its addresses, and keeps its [`Progress`] up to date.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProgressTracker {
-    /// The inputs of the last update.
+    // The inputs of the last update, against which changes are detected.
     entries: Map<IpAddr, Entry>,
     duties: Map<IpAddr, Duty>,
-    was_late: bool,
+    was_renewal_overdue: bool,
 
     /// The addresses that the plan gives to this node.
-    owned: BTreeSet<IpAddr>,
-    /// Those of them whose local state may have changed.
+    owned_addresses: BTreeSet<IpAddr>,
+    /// The owned addresses whose local state may have changed since the last update.
     dirty: BTreeSet<IpAddr>,
-    /// The revision that this node has to acknowledge for each of them.
-    awaited: Schedule<u64>,
-    /// Those of them that are not yet announced or not yet withdrawn.
+    /// The revision that this node has to acknowledge for each owned address that is changing.
+    awaited_revisions: Schedule<u64>,
+    /// The owned addresses that are not yet announced or not yet withdrawn.
     pending: BTreeSet<IpAddr>,
+    /// The owned addresses that another host uses, each with its error message.
     conflicts: BTreeMap<IpAddr, String>,
+    /// The failures to announce, including those of addresses that have since moved to another node.
     failures: BTreeMap<IpAddr, AnnounceFailure>,
-    /// When each failure changes by itself.
-    timers: Schedule<Instant>,
+    /// When each failure is next reported or forgotten.
+    failure_timers: Schedule<Instant>,
 }
 
 impl ProgressTracker {
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.timers.first()
+        self.failure_timers.first()
     }
 
     /// Notes that the local state of an address may have changed. Returns whether that needs an update.
     pub(crate) fn invalidate(&mut self, address: IpAddr) -> bool {
-        let is_owned = self.owned.contains(&address);
+        let is_owned = self.owned_addresses.contains(&address);
         if is_owned {
             self.dirty.insert(address);
         }
@@ -163,13 +178,16 @@ impl ProgressTracker {
             self.evaluate(inputs, *address);
         }
         if !dirty.is_empty() {
-            self.report(progress);
+            self.fill_report(progress);
         }
 
-        // A write is spent on an acknowledgement only if the coordinator waits for it, or the revision has gone back.
+        // Each change of `applied` costs an API write, so a revision is acknowledged only if the coordinator waits for
+        // that. It waits for the changes of this node's entries, and for the *barrier*: the revision that all nodes
+        // must acknowledge after a plan was lost. A revision that has gone back is acknowledged too, so that the old
+        // acknowledgement does not cover later changes.
         let Some(plan) = inputs.plan else { return };
-        let awaited = self.awaited.last().unwrap_or_default().max(plan.barrier);
-        if progress.applied < awaited || progress.applied > plan.revision {
+        let awaited_revision = self.awaited_revisions.last().unwrap_or_default().max(plan.barrier);
+        if progress.applied < awaited_revision || progress.applied > plan.revision {
             progress.applied = plan.revision;
         }
     }
@@ -180,31 +198,31 @@ impl ProgressTracker {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.extend(entries.changed_keys(&self.entries));
         dirty.extend(inputs.duties.changed_keys(&self.duties));
-        dirty.extend(self.timers.due(inputs.now));
-        if inputs.is_late != self.was_late {
-            dirty.extend(&self.owned);
+        dirty.extend(self.failure_timers.due(inputs.now));
+        if inputs.is_renewal_overdue != self.was_renewal_overdue {
+            dirty.extend(&self.owned_addresses);
         }
 
         self.entries = entries;
         self.duties = inputs.duties.clone();
-        self.was_late = inputs.is_late;
+        self.was_renewal_overdue = inputs.is_renewal_overdue;
         dirty
     }
 
     /// Derives the state of one address from scratch. Only its failure carries over.
     fn evaluate(&mut self, inputs: &ProgressInputs<'_>, address: IpAddr) {
-        self.owned.remove(&address);
-        self.awaited.put(address, None);
+        self.owned_addresses.remove(&address);
+        self.awaited_revisions.put(address, None);
         self.pending.remove(&address);
         self.conflicts.remove(&address);
         let mut failure = self.failures.remove(&address);
 
         let entry = self.entries.get(&address);
         if let Some(entry) = entry.filter(|entry| *entry.owner == *inputs.node) {
-            self.owned.insert(address);
-            self.awaited.put(address, entry.phase.since());
-            let state = inputs.state(address);
-            if state.is_behind(entry) {
+            self.owned_addresses.insert(address);
+            self.awaited_revisions.put(address, entry.phase.since());
+            let state = inputs.effective_state(address);
+            if state.has_yet_to_apply(entry) {
                 self.pending.insert(address);
             }
             if let LocalState::Conflict(text) = &state {
@@ -214,15 +232,15 @@ impl ProgressTracker {
         }
 
         let has_duty = inputs.duties.contains_key(&address);
-        let failure = failure.and_then(|failure| failure.unless_forgotten(inputs.now, has_duty, entry));
-        self.timers.put(address, failure.as_ref().and_then(|failure| failure.deadline(inputs.now)));
+        let failure = failure.and_then(|failure| failure.update_expiry(inputs.now, has_duty, entry));
+        self.failure_timers.put(address, failure.as_ref().and_then(|failure| failure.deadline(inputs.now)));
         if let Some(failure) = failure {
             self.failures.insert(address, failure);
         }
     }
 
     /// Copies the lists into `progress`, each up to its limit.
-    fn report(&self, progress: &mut Progress) {
+    fn fill_report(&self, progress: &mut Progress) {
         // A truncated list names the first address that it omits, and all higher ones count as pending.
         let mut pending = self.pending.iter().copied();
         progress.pending = pending.by_ref().take(MAX_PENDING).collect();
@@ -231,9 +249,10 @@ impl ProgressTracker {
         let conflicts = self.conflicts.iter().take(MAX_CONFLICTS);
         progress.conflicts = conflicts.map(|(address, text)| (*address, text.clone())).collect();
 
-        let failed = || self.failures.iter().filter(|(_, failure)| failure.is_reported);
-        progress.failed = failed().take(MAX_FAILURES).map(|(address, _)| *address).collect();
-        progress.failure = failed().next().map(|(_, failure)| failure.reason.clone()).unwrap_or_default();
+        let reported_failures = self.failures.iter().filter(|(_, failure)| failure.is_reported);
+        let listed_failures: Vec<_> = reported_failures.take(MAX_FAILURES).collect();
+        progress.failed = listed_failures.iter().map(|(address, _)| **address).collect();
+        progress.failure = listed_failures.first().map(|(_, failure)| failure.reason.clone()).unwrap_or_default();
     }
 }
 
@@ -241,9 +260,9 @@ impl ProgressTracker {
 impl ProgressTracker {
     /// Drops everything that can be derived again, so that the next update evaluates all addresses.
     pub(crate) fn forget(&mut self) {
-        self.dirty.extend(self.owned.iter().chain(self.failures.keys()));
+        self.dirty.extend(self.owned_addresses.iter().chain(self.failures.keys()));
         self.entries = Map::new();
-        self.awaited = Schedule::default();
+        self.awaited_revisions = Schedule::default();
         self.pending.clear();
         self.conflicts.clear();
     }
@@ -260,7 +279,7 @@ mod tests {
     fn addresses_beyond_the_list_count_as_pending() {
         let tracker = ProgressTracker { pending: (1..5000).map(address).collect(), ..ProgressTracker::default() };
         let mut progress = Progress::default();
-        tracker.report(&mut progress);
+        tracker.fill_report(&mut progress);
         assert_eq!(progress.pending.len(), MAX_PENDING);
         assert!((0..5000).all(|number| progress.is_pending(address(number)) == (number > 0)));
     }
@@ -273,13 +292,14 @@ mod tests {
         let mut progress = Progress::default();
         let mut update = |tracker: &mut ProgressTracker, plan: &Plan| {
             let calls = Cell::new(0);
-            let local = &|_| {
+            let local_state = &|_| {
                 calls.set(calls.get() + 1);
                 LocalState::Absent
             };
             let now = Instant::from_boot(Duration::ZERO);
             let duties = &Map::new();
-            let inputs = ProgressInputs { now, node: "n0", plan: Some(plan), duties, is_late: false, local };
+            let inputs =
+                ProgressInputs { now, node: "n0", plan: Some(plan), duties, is_renewal_overdue: false, local_state };
             tracker.update(&inputs, &mut progress);
             calls.get()
         };

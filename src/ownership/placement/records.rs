@@ -84,7 +84,8 @@ impl PlanVersion {
 pub(crate) struct Records {
     namespace: String,
     /// The name of the Services lease, with a suffix if only some Services are selected.
-    base: String,
+    name_prefix: String,
+    /// The timeout of each API request.
     timeout: Duration,
 }
 
@@ -93,31 +94,34 @@ impl Records {
         let selection = ObjectName::new(services.namespace.as_deref().unwrap_or_default(), &services.class.name);
         let selects_all = services.namespace.is_none() && services.class.name == DEFAULT_CLASS;
         // The suffix gives deployments that select different Services separate plans.
-        let base = if selects_all {
+        let name_prefix = if selects_all {
             lease.name.clone()
         } else {
-            format!("{}-{:08x}", lease.name, selection.hash_with("") & 0xffff_ffff)
+            let short_hash = selection.hash_with("") & u64::from(u32::MAX);
+            format!("{}-{short_hash:08x}", lease.name)
         };
-        Self { namespace: lease.namespace.clone(), base, timeout: lease.renew_deadline }
+        Self { namespace: lease.namespace.clone(), name_prefix, timeout: lease.renew_deadline }
     }
 
+    /// The name of a node's member Lease.
     pub(crate) fn member(&self, node: &str) -> ObjectName {
-        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-member", self.base), node))
+        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-member", self.name_prefix), node))
     }
 
+    /// The name of the Lease that holds the plan's head.
     fn plan(&self) -> ObjectName {
-        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.base), "plan"))
+        ObjectName::new(&self.namespace, &candidate_lease(&format!("{}-placement", self.name_prefix), "plan"))
     }
 
     /// The Lease for shards with the number `slot`.
     fn shard(&self, slot: usize) -> ObjectName {
-        let name = candidate_lease(&format!("{}-placement", self.base), &format!("shard-{slot}"));
+        let name = candidate_lease(&format!("{}-placement", self.name_prefix), &format!("shard-{slot}"));
         ObjectName::new(&self.namespace, &name)
     }
 
     /// The broadcast label's value on the members of a cell. One selector can then match them and what all nodes watch.
     fn cell_value(&self, cell: Cell) -> String {
-        label_value(&format!("{}-cell-{cell}", self.base))
+        label_value(&format!("{}-cell-{cell}", self.name_prefix))
     }
 }
 
@@ -145,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_watch_of_a_cell_selects_its_members_and_the_coordinator() {
-        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
         let text = r#"{"node":"n1","instance":"n1/a","epoch":1,"state":"active","durationSeconds":5,"profile":{},"cell":{"id":7}}"#;
         let report: Report = serde_json::from_str(text).unwrap();
         let values = [false, true].map(|is_coordinator| {
@@ -159,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_shard_is_recognized_by_its_name_even_if_it_is_damaged() {
-        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
         let lease = records.plan_lease(&records.shard(7), SHARD, "damaged".to_owned(), None);
         assert_eq!(lease.metadata.name.as_deref(), Some("lock-placement.shard-7"));
         assert_eq!(lease.metadata.labels.as_ref().unwrap()["vipcast.io/broadcast"], "lock");
@@ -172,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_plan_write_requires_the_uid_and_version_that_the_watch_showed() {
-        let records = Records { namespace: "ns".to_owned(), base: "lock".to_owned(), timeout: Duration::ZERO };
+        let records = Records { namespace: "ns".to_owned(), name_prefix: "lock".to_owned(), timeout: Duration::ZERO };
         let preconditions = |lease: &Lease| (lease.metadata.uid.clone(), lease.metadata.resource_version.clone());
         let mut lease = records.plan_lease(&records.plan(), PLAN, String::new(), None);
         assert_eq!(preconditions(&lease), (None, None));

@@ -143,14 +143,15 @@ fn was_recently_disconnected(profile: &Profile) -> bool {
 /// The impairments of `owner` that are no reason to move an address to `other`, because that node suspects them too or
 /// has only just recovered from them.
 ///
-/// `grace_until` is the end of the grace period after the last API outage.
-pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Instant) -> BTreeSet<Impairment> {
+/// `grace_until` is the end of the grace period after the last API outage, if there has been one.
+pub(crate) fn shared(owner: &Member, other: &Member, grace_until: Option<Instant>) -> BTreeSet<Impairment> {
     let profile = &other.report.profile;
     let mut impairments = profile.suspected.clone();
 
     // A fault that began after the other node had recovered is the owner's alone. An API outage delays reports, so
     // their order means nothing until the grace period ends.
-    let failed_after_recovery = owner.failed_at > other.recovered_at && owner.failed_at > grace_until;
+    let is_order_reliable = grace_until.is_none_or(|until| owner.failed_at > until);
+    let failed_after_recovery = is_order_reliable && owner.failed_at > other.recovered_at;
     if !failed_after_recovery {
         impairments.extend(&profile.recovered);
     }

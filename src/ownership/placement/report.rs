@@ -39,7 +39,7 @@ pub(crate) struct Report {
     /// The nodes that may revoke the epoch before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<Group>,
-    /// Set in a large cluster.
+    /// The group of members that the node watches. It is set only in a large cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cell: Option<CellReport>,
 }
@@ -54,6 +54,7 @@ impl Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Epoch(pub(crate) u64);
 
+/// Whether a member may serve addresses, which also decides how often it renews its Lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum MemberState {
@@ -69,6 +70,7 @@ pub(crate) enum MemberState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Profile {
+    /// The reasons to prefer other nodes.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) impairments: BTreeSet<Impairment>,
     /// Impairments that the node observes, but that have not lasted long enough to count.
@@ -107,11 +109,12 @@ impl Profile {
 
     /// Whether the node is connected and neither drained nor shutting down.
     pub(crate) fn is_available(&self) -> bool {
-        self.impairments.iter().all(|impairment| *impairment < Impairment::Disconnected)
+        let disqualifying = [Impairment::Disconnected, Impairment::Drained, Impairment::Leaving];
+        !disqualifying.iter().any(|impairment| self.impairments.contains(impairment))
     }
 
     pub(crate) fn link(&self, name: &str) -> Option<&Attachment> {
-        self.links.iter().find(|link| link.names.iter().any(|known| known == name))
+        self.links.iter().find(|link| link.names.iter().any(|link_name| link_name == name))
     }
 
     /// The links on which the node announces by ARP and NDP, unless a Service names an interface.
@@ -138,6 +141,7 @@ pub(crate) enum Impairment {
     Failed,
     /// The node has no BGP session, or no carrier on its default interface.
     Disconnected,
+    /// The operator has drained the node.
     Drained,
     /// The process is shutting down.
     Leaving,

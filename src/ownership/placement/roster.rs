@@ -3,6 +3,8 @@
 //! Expiry is measured on the local clock from the last observed change, so clock skew cannot end an epoch early. A
 //! member that appears only in a list may have failed long ago, and its own timestamp decides whether it can be given
 //! an address.
+//!
+//! A *member* is a node that takes part in placement, and publishes a report in its member Lease.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,13 +45,13 @@ pub(crate) struct Member {
     /// When the version was first observed.
     pub(crate) changed_at: Instant,
     /// Whether the process was running when this version was observed, as a watch event or a recent timestamp shows.
-    pub(crate) is_plausible: bool,
+    pub(crate) was_running: bool,
     /// Since when the member has been alive with the same impairments. A fail-back waits for that.
     pub(crate) steady_since: Instant,
     /// When the member last reported a new fault, or was first observed. `recovery` compares this with `recovered_at`
     /// of another member.
     pub(crate) failed_at: Instant,
-    /// When it last reported the end of a fault, or was first observed.
+    /// When the member last reported the end of a fault, or was first observed.
     pub(crate) recovered_at: Instant,
 }
 
@@ -65,7 +67,7 @@ impl Member {
 
     /// Whether the member can be given an address.
     pub(crate) fn is_alive(&self, now: Instant) -> bool {
-        self.is_plausible && now < self.expires_at()
+        self.was_running && now < self.expires_at()
     }
 
     /// Whether `next` has a fault that the member did not have.
@@ -82,6 +84,7 @@ impl Member {
     }
 }
 
+/// The members that this node's watch shows, by node name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Roster {
     members: BTreeMap<Node, Member>,
@@ -90,9 +93,9 @@ pub(crate) struct Roster {
 impl Roster {
     /// Applies a complete list. Members whose Lease is unchanged keep their timers.
     pub(crate) fn replace(&mut self, at: Moment, leases: Vec<ObservedLease>) {
-        let mut before = std::mem::take(&mut self.members);
+        let mut previous_members = std::mem::take(&mut self.members);
         for lease in leases {
-            if let Some((node, member)) = before.remove_entry(lease.report.value.node.as_str()) {
+            if let Some((node, member)) = previous_members.remove_entry(lease.report.value.node.as_str()) {
                 self.members.insert(node, member);
             }
             self.observe(at, lease, Source::List);
@@ -103,31 +106,33 @@ impl Roster {
     pub(crate) fn observe(&mut self, at: Moment, lease: ObservedLease, source: Source) -> bool {
         let now = at.now;
         let ObservedLease { report: Stored { version, value: report }, renewed } = lease;
-        let before = self.members.get(report.node.as_str());
-        if before.is_some_and(|before| before.version == version) {
+        let previous = self.members.get(report.node.as_str());
+        if previous.is_some_and(|previous| previous.version == version) {
             return false;
         }
 
         let is_recent = renewed.is_some_and(|time| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs());
-        let is_plausible = source == Source::Event || is_recent;
-        let failed_at = match before {
-            Some(before) if !before.has_new_fault_in(&report.profile) => before.failed_at,
+        let was_running = source == Source::Event || is_recent;
+        let failed_at = match previous {
+            Some(previous) if !previous.has_new_fault_in(&report.profile) => previous.failed_at,
             Some(_) | None => now,
         };
-        let recovered_at = match before {
-            Some(before) if !before.has_recovery_in(&report.profile) => before.recovered_at,
+        let recovered_at = match previous {
+            Some(previous) if !previous.has_recovery_in(&report.profile) => previous.recovered_at,
             Some(_) | None => now,
         };
 
         // A member that was not alive throughout counts as new.
-        let continued = if is_plausible { before.filter(|before| before.is_alive(now)) } else { None };
-        let is_changed = continued.is_none_or(|before| before.report != report);
-        let steady_since = match continued {
-            Some(before) if before.report.profile.impairments == report.profile.impairments => before.steady_since,
+        let live_previous = if was_running { previous.filter(|previous| previous.is_alive(now)) } else { None };
+        let is_changed = live_previous.is_none_or(|previous| previous.report != report);
+        let steady_since = match live_previous {
+            Some(previous) if previous.report.profile.impairments == report.profile.impairments => {
+                previous.steady_since
+            }
             Some(_) | None => now,
         };
 
-        let member = Member { report, version, changed_at: now, is_plausible, steady_since, failed_at, recovered_at };
+        let member = Member { report, version, changed_at: now, was_running, steady_since, failed_at, recovered_at };
         self.members.insert(member.report.node.as_str().into(), member);
         is_changed
     }

@@ -14,12 +14,13 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The step of the shutdown that the daemon requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownStage {
+    /// No shutdown has been requested.
     Run,
     /// Move the addresses to other nodes, and keep serving until then.
     HandOver,
     /// Decide whether the remaining addresses stay bound for the next process.
     Stop,
-    /// End this node's epoch, so that they can be reassigned at once.
+    /// End this node's membership, so that its remaining addresses can be reassigned at once.
     Release,
 }
 
@@ -71,6 +72,7 @@ impl ShutdownHandle {
         self.enter(ShutdownStage::Release, STEP_TIMEOUT, |reply| *reply == ShutdownProgress::Released).await;
     }
 
+    /// Requests `stage`, and waits up to `timeout` for a reply that passes `is_done`.
     async fn enter(&mut self, stage: ShutdownStage, timeout: Duration, is_done: fn(&ShutdownProgress) -> bool) {
         self.stage.send(stage);
         // The shutdown continues even if placement does not reply in time or has exited.

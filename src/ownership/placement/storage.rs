@@ -35,7 +35,7 @@ pub(crate) struct StorageLimits {
 }
 
 impl StorageLimits {
-    /// Either form then takes a few kilobytes per change.
+    /// With these limits, a change of the plan writes a few kilobytes in either form.
     pub(crate) const DEFAULT: Self = Self { whole: 256, recent: 64, budget: ENTRY_BUDGET };
 
     /// Whether `plan` can be stored whole.
@@ -124,21 +124,22 @@ struct IncompleteHead {
 #[derive(Clone, Debug)]
 pub(crate) struct PlanStore {
     limits: StorageLimits,
+    /// `None` if the head's Lease does not exist, or has not been listed yet.
     head: Option<HeadLease>,
     /// The shards' Leases, by slot.
     slots: BTreeMap<usize, ShardLease>,
     /// Shards that were deleted or overwritten before the head that they were written for has arrived, by slot.
-    displaced: BTreeMap<usize, Arc<Shard>>,
+    displaced_shards: BTreeMap<usize, Arc<Shard>>,
     /// The last complete plan. It stays in force if its Leases are deleted or damaged.
     plan: Option<Plan>,
     /// Where the entries of that plan are stored.
     layout: Layout,
     /// Set if the latest head is newer than `plan`, and cannot be resolved.
-    incomplete: Option<IncompleteHead>,
+    incomplete_head: Option<IncompleteHead>,
     /// Whether the head holds too many completed changes.
     is_head_full: bool,
     /// The indexes of the shards in `layout` that no Lease holds any more.
-    lost: Vec<usize>,
+    lost_shards: Vec<usize>,
 }
 
 impl PlanStore {
@@ -147,12 +148,12 @@ impl PlanStore {
             limits,
             head: None,
             slots: BTreeMap::new(),
-            displaced: BTreeMap::new(),
+            displaced_shards: BTreeMap::new(),
             plan: None,
             layout: Layout::default(),
-            incomplete: None,
+            incomplete_head: None,
             is_head_full: false,
-            lost: Vec::new(),
+            lost_shards: Vec::new(),
         }
     }
 
@@ -164,12 +165,12 @@ impl PlanStore {
     /// The plan that the next one has to start from. Other nodes may follow a head that is incomplete on this one, so
     /// the last complete plan must not be continued then.
     pub(crate) fn base(&self) -> Option<&Plan> {
-        self.incomplete.as_ref().map(|incomplete| &incomplete.replacement).or(self.plan.as_ref())
+        self.incomplete_head.as_ref().map(|incomplete| &incomplete.replacement).or(self.plan.as_ref())
     }
 
     /// The nodes that an incomplete head names. They may follow it until they have acknowledged its replacement.
     pub(crate) fn lost_owners(&self) -> impl Iterator<Item = &Node> {
-        self.incomplete.iter().flat_map(|incomplete| incomplete.head.plan.epochs.keys())
+        self.incomplete_head.iter().flat_map(|incomplete| incomplete.head.plan.epochs.keys())
     }
 
     pub(crate) const fn form(&self) -> Form {
@@ -191,9 +192,9 @@ impl PlanStore {
         if is_oversized { Compatibility::Oversized } else { Compatibility::Whole { budget: self.limits.budget } }
     }
 
-    /// Applies a complete list of the shards. The head follows.
-    pub(crate) fn replace_shards(&mut self, all: BTreeMap<usize, ShardLease>) {
-        self.slots = all;
+    /// Applies a complete list of the shards. The caller then passes the head to [`Self::observe_head`].
+    pub(crate) fn replace_shards(&mut self, shard_leases: BTreeMap<usize, ShardLease>) {
+        self.slots = shard_leases;
     }
 
     /// Applies the Lease of one slot, or its deletion. Returns whether that may have changed the plan.
@@ -204,18 +205,18 @@ impl PlanStore {
         if let Some(Stored { value: Some(shard), .. }) = replaced
             && shard.revision > revision
         {
-            self.displaced.insert(slot, shard);
+            self.displaced_shards.insert(slot, shard);
         }
         if let Some(lease) = lease {
             self.slots.insert(slot, lease);
         }
 
         // This may be the shard that an incomplete head lacks.
-        let was_incomplete = self.incomplete.is_some();
-        if let Some(IncompleteHead { head, .. }) = self.incomplete.take() {
+        let was_incomplete = self.incomplete_head.is_some();
+        if let Some(IncompleteHead { head, .. }) = self.incomplete_head.take() {
             self.resolve(head);
         }
-        self.find_lost_shards();
+        self.update_lost_shards();
         was_incomplete
     }
 
@@ -226,14 +227,14 @@ impl PlanStore {
         if let Some(head) = lease.and_then(|lease| lease.value) {
             self.resolve(head);
         }
-        self.find_lost_shards();
+        self.update_lost_shards();
     }
 
     /// Makes the plan of `head` the current one, if all its shards are known.
     fn resolve(&mut self, head: Head) {
         let Some(shards) = self.shards_of(&head) else {
             let replacement = head.placeholder();
-            self.incomplete = Some(IncompleteHead { head, replacement });
+            self.incomplete_head = Some(IncompleteHead { head, replacement });
             return;
         };
         let layout = Layout { form: head.form(), shards, recent: head.recent() };
@@ -245,10 +246,10 @@ impl PlanStore {
         }
 
         self.is_head_full = layout.form == Form::Sharded && layout.completed_changes() > self.limits.recent;
-        self.displaced.retain(|_, shard| shard.revision > head.plan.revision);
+        self.displaced_shards.retain(|_, shard| shard.revision > head.plan.revision);
         self.plan = Some(Plan { entries, ..head.plan });
         self.layout = layout;
-        self.incomplete = None;
+        self.incomplete_head = None;
     }
 
     /// The shards that `head` names, by their index. `None` if one is unknown.
@@ -263,16 +264,20 @@ impl PlanStore {
 
     /// The shard with this digest. One that this node has seen serves even if its Lease is gone.
     fn shard(&self, index: usize, digest: Digest) -> Option<&Arc<Shard>> {
-        let remembered = self.layout.shards.get(&index).into_iter().chain(self.displaced.values());
-        remembered.chain(self.stored_shards()).find(|shard| shard.digest == digest)
+        let remembered_shards = self.layout.shards.get(&index).into_iter().chain(self.displaced_shards.values());
+        remembered_shards.chain(self.stored_shards()).find(|shard| shard.digest == digest)
     }
 
     fn stored_shards(&self) -> impl Iterator<Item = &Arc<Shard>> {
         self.slots.values().filter_map(|lease| lease.value.as_ref())
     }
 
-    fn find_lost_shards(&mut self) {
-        let is_stored = |shard: &Shard| self.stored_shards().any(|stored| stored.digest == shard.digest);
-        self.lost = self.layout.shards.iter().filter(|(_, shard)| !is_stored(shard)).map(|(index, _)| *index).collect();
+    fn update_lost_shards(&mut self) {
+        let lost = self.layout.shards.iter().filter(|(_, shard)| !self.is_stored(shard));
+        self.lost_shards = lost.map(|(index, _)| *index).collect();
+    }
+
+    fn is_stored(&self, shard: &Shard) -> bool {
+        self.stored_shards().any(|stored| stored.digest == shard.digest)
     }
 }

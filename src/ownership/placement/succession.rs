@@ -27,7 +27,7 @@ use crate::ownership::liveness::{Evidence, Extension, Guard, Holdover, Key, Opin
 pub(crate) use candidates::rank_candidates;
 pub(crate) use cells::{Assigner, Cell, CellReport, requested_cell};
 pub(crate) use former_peers::FormerPeers;
-pub(crate) use takeover::Addresses;
+pub(crate) use takeover::AddressInputs;
 use takeover::{ClusterView, Successor, Takeover, VacantOwner};
 
 /// An owner whose addresses this node takes while the API is down.
@@ -54,8 +54,8 @@ pub(crate) struct Interim {
 /// An owner whose addresses this node serves.
 #[derive(Clone, Debug)]
 struct ReplacedOwner {
-    /// How many of them it serves.
-    addresses: usize,
+    /// How many of the owner's addresses this node serves.
+    address_count: usize,
     /// The owner's member Lease at the takeover.
     version: Version,
     /// Whether `version` is a renewal that appeared after the takeover.
@@ -85,7 +85,7 @@ pub(crate) struct TakeoverInputs<'a> {
     pub(crate) profile: &'a Profile,
     pub(crate) roster: &'a Roster,
     pub(crate) inventory: &'a Inventory,
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: AddressInputs,
     /// Whether enough of this node's entitlement is left to carry out its duties.
     pub(crate) is_entitled: bool,
 }
@@ -104,18 +104,21 @@ impl TakeoverInputs<'_> {
 /// This node's state as a successor of other members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Succession {
-    /// The owners that have fenced themselves, each with the version of its member Lease that may be revoked.
-    failed: BTreeMap<Node, Version>,
+    /// The owners whose successors agree that their heartbeats have stopped, each with the version of its member Lease
+    /// that may be revoked.
+    failed_owners: BTreeMap<Node, Version>,
     /// The owners that have failed while none of their successors reaches the API.
     vacancies: BTreeMap<Node, Vacancy>,
     /// The owners of the interim addresses. One stays here after its vacancy has ended, until all its addresses are
     /// given up.
-    replaced: BTreeMap<Node, ReplacedOwner>,
+    replaced_owners: BTreeMap<Node, ReplacedOwner>,
+    /// Selects the interim addresses.
     takeover: Takeover,
     /// Limits how long the interim addresses are served.
     holdover: Holdover,
-    /// Used only on the coordinator of a large cluster.
+    /// Assigns the members to cells. It is used only on the coordinator of a large cluster.
     pub(super) assigner: Assigner,
+    /// The processes that have just left this node's cell, and whose heartbeats it still acknowledges.
     pub(super) former_peers: FormerPeers,
 }
 
@@ -142,7 +145,7 @@ impl Succession {
         let have_vacancies_changed = vacancies != self.vacancies;
         self.vacancies = vacancies;
 
-        for (node, replaced) in &mut self.replaced {
+        for (node, replaced) in &mut self.replaced_owners {
             if let Some(owner) = roster.get(node) {
                 replaced.discount_late_renewal(owner);
             }
@@ -150,9 +153,9 @@ impl Succession {
 
         self.holdover.extend(now, store);
         // A node without a path would not notice the owner's return.
-        let must_stop = !self.replaced.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
+        let must_stop = !self.replaced_owners.is_empty() && (evidence.path.is_down() || self.extension(now).is_none());
         if must_stop {
-            self.replaced.clear();
+            self.replaced_owners.clear();
             self.takeover = Takeover::default();
         }
         have_vacancies_changed || must_stop
@@ -161,34 +164,34 @@ impl Succession {
     /// Finds the owners whose epochs this node may revoke.
     fn update_failed(&mut self, evidence: &Evidence, roster: &Roster) {
         // A member that has written again has not failed.
-        self.failed.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
+        self.failed_owners.retain(|node, version| roster.get(node).is_some_and(|member| member.version == *version));
 
         for (node, member) in members_to_assess(evidence, roster) {
             let Some(group) = &member.report.group else { continue };
             if evidence.has_failed(group, member.changed_at) {
-                self.failed.insert(node.clone(), member.version.clone());
+                self.failed_owners.insert(node.clone(), member.version.clone());
             }
         }
     }
 
     /// Takes the addresses of vacant owners, and gives up those that the plan has settled.
     pub(crate) fn update(&mut self, now: Instant, inputs: TakeoverInputs<'_>) {
-        let was_idle = self.replaced.is_empty();
-        if was_idle && !self.has_vacancy() {
+        let had_no_takeover = self.replaced_owners.is_empty();
+        if had_no_takeover && !self.has_vacancy() {
             self.takeover = Takeover::default();
             self.holdover = Holdover::default();
             return;
         }
 
-        let before = self.interim().clone();
+        let previous_interim = self.interim().clone();
         let view = self.cluster_view(&inputs);
         self.takeover.update(view, inputs.addresses);
-        self.count_addresses(&before);
+        self.count_addresses(&previous_interim);
 
         // One holdover covers all interim addresses, from the first takeover until the last address is given up.
-        if self.replaced.is_empty() {
+        if self.replaced_owners.is_empty() {
             self.holdover = Holdover::default();
-        } else if was_idle {
+        } else if had_no_takeover {
             self.holdover = Holdover::unleased(now);
         }
     }
@@ -209,7 +212,7 @@ impl Succession {
         }
 
         let mut resumed = BTreeSet::new();
-        for (owner, replaced) in &self.replaced {
+        for (owner, replaced) in &self.replaced_owners {
             if inputs.roster.get(owner).is_some_and(|member| replaced.has_resumed(member)) {
                 resumed.insert(owner.clone());
             }
@@ -219,27 +222,27 @@ impl Succession {
         ClusterView { own, is_entitled: inputs.is_entitled, vacant, resumed }
     }
 
-    /// Updates the replaced owners by the addresses that have changed since `before`.
-    fn count_addresses(&mut self, before: &Map<IpAddr, Interim>) {
+    /// Updates the replaced owners by the addresses that have changed since `previous_interim`.
+    fn count_addresses(&mut self, previous_interim: &Map<IpAddr, Interim>) {
         for (owner, vacancy) in &self.vacancies {
-            let addresses = self.replaced.get(owner).map_or(0, |replaced| replaced.addresses);
-            let replaced = ReplacedOwner { addresses, version: vacancy.version.clone(), is_late_renewal: false };
-            self.replaced.insert(owner.clone(), replaced);
+            let address_count = self.replaced_owners.get(owner).map_or(0, |replaced| replaced.address_count);
+            let replaced = ReplacedOwner { address_count, version: vacancy.version.clone(), is_late_renewal: false };
+            self.replaced_owners.insert(owner.clone(), replaced);
         }
-        for change in self.takeover.interim().changes_since(before) {
-            if let Some(replaced) = change.new.and_then(|interim| self.replaced.get_mut(&interim.owner)) {
-                replaced.addresses += 1;
+        for change in self.takeover.interim().changes_since(previous_interim) {
+            if let Some(replaced) = change.new.and_then(|interim| self.replaced_owners.get_mut(&interim.owner)) {
+                replaced.address_count += 1;
             }
-            if let Some(replaced) = change.old.and_then(|interim| self.replaced.get_mut(&interim.owner)) {
-                replaced.addresses = replaced.addresses.saturating_sub(1);
+            if let Some(replaced) = change.old.and_then(|interim| self.replaced_owners.get_mut(&interim.owner)) {
+                replaced.address_count = replaced.address_count.saturating_sub(1);
             }
         }
-        self.replaced.retain(|_, replaced| replaced.addresses > 0);
+        self.replaced_owners.retain(|_, replaced| replaced.address_count > 0);
     }
 
     /// The owners whose epochs this node may revoke.
     pub(crate) fn failed(&self) -> impl Iterator<Item = &Node> {
-        self.failed.keys()
+        self.failed_owners.keys()
     }
 
     /// Whether an owner has failed while none of its successors reaches the API.
@@ -253,7 +256,7 @@ impl Succession {
 
     /// The owners whose addresses this node serves.
     pub(crate) fn replaced(&self) -> impl Iterator<Item = &Node> {
-        self.replaced.keys()
+        self.replaced_owners.keys()
     }
 
     /// The heartbeat keys of those owners. Acknowledgements tell them that they have been replaced.

@@ -2,6 +2,8 @@
 //!
 //! Addresses are linked if they belong to one Service, or to Services with the same lease name. A unit is a connected
 //! component of these links, with all demands for its addresses.
+//!
+//! A *demand* is one address of a Service, with its requirements on a node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -31,9 +33,10 @@ pub(crate) struct DemandChanges {
     pub(crate) services: BTreeSet<ObjectName>,
 }
 
-/// The addresses of each Service and group.
+/// Indexes the addresses of each Service and group, so that the unit of an address is found without a scan.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UnitIndex {
+    /// The demands at the last update.
     demands: Demands,
     /// Ordered by link, so that the addresses of one are a range.
     links: BTreeSet<(Link, IpAddr)>,
@@ -42,21 +45,21 @@ pub(crate) struct UnitIndex {
 impl UnitIndex {
     /// Applies the current demands, and returns what their changes affect.
     pub(crate) fn update(&mut self, demands: &Demands) -> DemandChanges {
-        let earlier = std::mem::replace(&mut self.demands, demands.clone());
+        let previous_demands = std::mem::replace(&mut self.demands, demands.clone());
         let mut changes = DemandChanges::default();
         let mut removed_links = BTreeSet::new();
-        for change in demands.changes_since(&earlier) {
+        for change in demands.changes_since(&previous_demands) {
             changes.addresses.insert(*change.key);
-            for link in links(change.old) {
+            for link in links_of(change.old) {
                 self.links.remove(&(link.clone(), *change.key));
                 removed_links.insert(link);
             }
-            self.links.extend(links(change.new).map(|link| (link, *change.key)));
+            self.links.extend(links_of(change.new).map(|link| (link, *change.key)));
         }
 
         // A removed link may split a unit, and the changed address no longer leads to its other parts.
         for link in removed_links {
-            changes.addresses.extend(self.linked(&link));
+            changes.addresses.extend(self.linked_addresses(&link));
             if let Link::Service(service) = link {
                 changes.services.insert(service);
             }
@@ -66,34 +69,34 @@ impl UnitIndex {
 
     /// The units that include any of `addresses`, in the order of their precedence. `demands` is the last update.
     pub(crate) fn units<'a>(&self, demands: &'a Demands, addresses: &BTreeSet<IpAddr>) -> Vec<Unit<'a>> {
-        let mut covered = BTreeSet::new();
+        let mut covered_addresses = BTreeSet::new();
         let mut units = Vec::new();
         for address in addresses {
-            if covered.contains(address) || !demands.contains_key(address) {
+            if covered_addresses.contains(address) || !demands.contains_key(address) {
                 continue;
             }
-            let connected = self.connected(*address);
-            let of_addresses = connected.iter().filter_map(|address| demands.get(address));
-            let mut unit: Unit<'a> = of_addresses.flat_map(|demands| demands.iter()).collect();
+            let connected = self.connected_addresses(*address);
+            let demands_by_address = connected.iter().filter_map(|address| demands.get(address));
+            let mut unit: Unit<'a> = demands_by_address.flat_map(|demands| demands.iter()).collect();
             unit.sort_by_key(|demand| demand.precedence());
             units.push(unit);
-            covered.extend(connected);
+            covered_addresses.extend(connected);
         }
         units.sort_by_key(|unit| unit.first().map(|demand| demand.precedence()));
         units
     }
 
     /// The addresses of the unit that includes `start`.
-    fn connected(&self, start: IpAddr) -> BTreeSet<IpAddr> {
+    fn connected_addresses(&self, start: IpAddr) -> BTreeSet<IpAddr> {
         let mut addresses = BTreeSet::from([start]);
-        let mut followed = BTreeSet::new();
+        let mut followed_links = BTreeSet::new();
         let mut queue = vec![start];
         while let Some(address) = queue.pop() {
-            for link in links(self.demands.get(&address)) {
-                if !followed.insert(link.clone()) {
+            for link in links_of(self.demands.get(&address)) {
+                if !followed_links.insert(link.clone()) {
                     continue;
                 }
-                for other in self.linked(&link) {
+                for other in self.linked_addresses(&link) {
                     if addresses.insert(other) {
                         queue.push(other);
                     }
@@ -104,14 +107,14 @@ impl UnitIndex {
     }
 
     /// The addresses that `link` connects.
-    fn linked(&self, link: &Link) -> impl Iterator<Item = IpAddr> {
+    fn linked_addresses(&self, link: &Link) -> impl Iterator<Item = IpAddr> {
         let from_link = self.links.range((link.clone(), FIRST_ADDRESS)..);
         from_link.take_while(move |(other, _)| other == link).map(|(_, address)| *address)
     }
 }
 
 /// The links of the address that has these demands.
-fn links(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = Link> {
+fn links_of(demands: Option<&Arc<[Demand]>>) -> impl Iterator<Item = Link> {
     let demands = demands.into_iter().flat_map(|demands| demands.iter());
     demands.flat_map(|demand| {
         let group = demand.group.clone().map(Link::Group);

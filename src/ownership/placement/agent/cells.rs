@@ -26,7 +26,7 @@ impl Agent {
 
         // After an outage all members look dead until they have renewed.
         let is_liveness_known =
-            self.listed_scope == Some(WatchScope::All) && !self.was_api_failing && now >= self.grace.until();
+            self.listed_scope == Some(WatchScope::All) && !self.was_api_failing && !self.grace.is_active(now);
         if !self.is_coordinator {
             self.succession.assigner = Assigner::default();
         } else if is_liveness_known {
@@ -34,12 +34,12 @@ impl Agent {
         }
 
         // The coordinator receives every member's renewals, and must not search them all each time.
-        let requested = if self.is_coordinator {
-            self.succession.assigner.move_of(&self.settings.node)
+        let requested_id = if self.is_coordinator {
+            self.succession.assigner.requested_cell_of(&self.settings.node)
         } else {
             requested_cell(now, &self.settings.node, &self.roster)
         };
-        let id = requested.or(self.membership.cell());
+        let id = requested_id.or(self.membership.cell());
         // The watch and the candidates for successors depend on the cell.
         if id != self.membership.cell() {
             self.is_dirty = true;
@@ -47,7 +47,8 @@ impl Agent {
         self.membership.set_cell(Some(CellReport { id, moves: self.succession.assigner.moves() }));
     }
 
-    /// Notes which processes have left this node's watch. With the whole cluster in view, none that still runs does.
+    /// Notes which processes have left this node's watch, so that their heartbeats are still acknowledged. A node that
+    /// watches all members loses sight of none that still runs, and needs no such memory.
     pub(super) fn remember_peers(&mut self, now: Instant) {
         let is_large = self.plan().is_some_and(|plan| plan.is_large);
         if !is_large || self.is_coordinator {

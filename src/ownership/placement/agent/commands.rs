@@ -10,6 +10,7 @@ use super::{Agent, Command};
 use crate::base::time::Instant;
 use crate::ownership::election::record::Version;
 
+/// The command that is in flight, or the last one that has completed.
 #[derive(Clone, Debug)]
 pub(super) struct SentCommand {
     /// The version that the command replaces. `None` if it creates the plan's Lease.
@@ -22,8 +23,8 @@ impl Agent {
     /// The command to send now, if any, and otherwise when to poll again.
     pub(super) fn next_command(&mut self, now: Instant) -> NextRequest<Command> {
         // A revocation comes first, because the plan cannot reassign the member's addresses without it.
-        let revoked = self.member_to_revoke();
-        let version = match revoked {
+        let member_to_revoke = self.member_to_revoke();
+        let version = match member_to_revoke {
             Some(member) => Some(member.version.clone()),
             None if self.has_unstored_plan() => self.plan_store.version().cloned(),
             None => return NextRequest::Idle,
@@ -38,7 +39,7 @@ impl Agent {
             }
         }
 
-        let command = match revoked {
+        let command = match member_to_revoke {
             Some(member) => revocation(member),
             None => self.plan_write(),
         };
@@ -75,7 +76,8 @@ impl Agent {
     fn member_to_revoke(&self) -> Option<&Member> {
         let nodes = self.succession.failed().chain(&self.decision.revoke);
         let mut members = nodes.filter_map(|node| self.roster.get(node));
-        // If this node's own renewals are late, a revocation would only make it announce everything again.
+        // This node revokes its own epoch only if the API denies its renewals. If they are merely late, a revocation
+        // would only make it announce everything again.
         let may_revoke_self = self.failures.denials() > 0;
         members.find(|member| member.report.instance != self.settings.instance || may_revoke_self)
     }

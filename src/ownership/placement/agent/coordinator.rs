@@ -57,6 +57,7 @@ impl Agent {
         Some(decision)
     }
 
+    /// Whether this node knows all members, so that it may write a plan.
     fn can_plan(&self) -> bool {
         // Under a narrower watch, live members would look missing.
         if self.listed_scope != Some(WatchScope::All) || self.is_released {
@@ -64,8 +65,8 @@ impl Agent {
         }
 
         // The first plan must not be made before this node is among the members, unless it cannot become one.
-        let own = self.roster.get(&self.settings.node);
-        let is_member = own.is_some_and(|own| own.report.instance == self.settings.instance);
+        let own_member = self.roster.get(&self.settings.node);
+        let is_member = own_member.is_some_and(|member| member.report.instance == self.settings.instance);
         let is_denied_under_plan = self.plan_store.base().is_some() && self.failures.denials() > 0;
         let cannot_join = self.membership.is_taken() || is_denied_under_plan;
         is_member || cannot_join
@@ -79,7 +80,7 @@ impl Agent {
                 return false;
             }
             let is_in_plan = self.plan_store.base().is_some_and(|plan| plan.epochs.contains_key(node));
-            let is_recent = member.is_plausible && now < member.changed_at + OLDER_MEMBER_MEMORY;
+            let is_recent = member.was_running && now < member.changed_at + OLDER_MEMBER_MEMORY;
             member.report.state != MemberState::Revoked && (is_in_plan || is_recent)
         })
     }

@@ -7,12 +7,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::super::demand::Demand;
 use super::super::eligibility::Candidate;
 use super::super::plan::Node;
 use super::super::planner::SMALL_CLUSTER;
 use super::super::report::{MemberState, Profile};
 use super::super::roster::Member;
-use super::super::succession::{Addresses, Interim, TakeoverInputs, rank_candidates};
+use super::super::succession::{AddressInputs, Interim, TakeoverInputs, rank_candidates};
 use super::{Agent, AgentInputs};
 use crate::base::keyed::Map;
 use crate::base::time::Instant;
@@ -24,16 +25,16 @@ const SAMPLE_SIZE: usize = 32;
 impl Agent {
     /// Applies the failure detector's evidence, which may end this node's entitlement.
     pub(crate) fn set_evidence(&mut self, now: Instant, evidence: Arc<Evidence>) {
-        let before = self.membership.until();
+        let previous_until = self.membership.until();
         self.membership.session_mut().set_evidence(now, evidence);
         self.update_absence(now);
-        if before != self.membership.until() {
+        if previous_until != self.membership.until() {
             self.is_dirty = true;
         }
     }
 
-    /// Whether this node has to keep renewing its Lease to find out if the API works: because an owner doubts that, is
-    /// silent, or has been replaced by this node.
+    /// Whether this node has to keep renewing its Lease to find out if the API works. That is so while an owner reports
+    /// that its requests fail, has stopped sending heartbeats, or has been replaced by this node.
     pub(crate) fn is_needed_by_owner(&self) -> bool {
         let evidence = self.membership.session().evidence();
         evidence.is_store_doubted || !evidence.silent.is_empty() || !self.succession.interim().is_empty()
@@ -61,7 +62,7 @@ impl Agent {
 
         // Only ARP addresses are taken over without the lease store, because only their owner notices that.
         let may_replace = self.settings.has_holdover && self.settings.announce_mode == AnnounceMode::Arp;
-        let address_lifetime = may_replace.then_some(self.settings.lease.duration);
+        let address_lifetime = if may_replace { Some(self.settings.lease.duration) } else { None };
         let session = self.membership.session();
         let needs_update =
             self.succession.assess(now, session.evidence(), session.store(), &self.roster, address_lifetime);
@@ -87,7 +88,7 @@ impl Agent {
         self.remember_peers(now);
         self.choose_candidates(inputs, profile);
 
-        let addresses = Addresses {
+        let addresses = AddressInputs {
             entries: self.plan().map(|plan| plan.entries.clone()).unwrap_or_default(),
             demands: inputs.demands.clone(),
             duties: self.duties().clone(),
@@ -98,7 +99,7 @@ impl Agent {
             roster: &self.roster,
             inventory: inputs.inventory,
             addresses,
-            is_entitled: !self.is_late(now),
+            is_entitled: !self.is_renewal_overdue(now),
         };
         self.succession.update(now, takeover);
     }
@@ -107,29 +108,24 @@ impl Agent {
     fn choose_candidates(&mut self, inputs: &AgentInputs<'_>, profile: &Profile) {
         let own_demands = self.duties().keys().filter_map(|address| inputs.demands.get(address));
         let sample: Vec<_> = own_demands.flat_map(|demands| demands.iter()).take(SAMPLE_SIZE).collect();
-        let count_servable = |name: &str, profile: &Profile| {
-            let candidate = Candidate { name, profile, labels: inputs.inventory.get(name).map(|node| &node.labels) };
-            // This is only a ranking, so it does not search all members for the address's subnet.
-            let is_on_a_lan = || false;
-            sample.iter().filter(|demand| candidate.obstacle(demand, is_on_a_lan).is_none()).count()
-        };
+        let count_servable = |name: &str, profile: &Profile| count_servable_demands(&sample, name, profile, inputs);
 
         let node = &self.settings.node;
-        let mut ranked = Vec::new();
+        let mut candidates = Vec::new();
         // The coordinator prefers its cell too, which goes on watching it after it has lost that role.
         if let Some(cell) = self.membership.cell()
             && !sample.is_empty()
         {
             let members = self.roster.iter().filter(|(_, member)| member.report.cell() == Some(cell));
-            ranked = rank_candidates(node, profile, members, count_servable);
+            candidates = rank_candidates(node, profile, members, count_servable);
         }
 
         // During an API outage, holdover needs successors in a cluster of any size.
-        self.is_unmonitored = ranked.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
-        if ranked.is_empty() && !sample.is_empty() && !self.is_unmonitored {
-            ranked = rank_candidates(node, profile, self.roster.iter(), count_servable);
+        self.is_unmonitored = candidates.is_empty() && self.would_overload_coordinator() && !self.was_api_failing;
+        if candidates.is_empty() && !sample.is_empty() && !self.is_unmonitored {
+            candidates = rank_candidates(node, profile, self.roster.iter(), count_servable);
         }
-        self.membership.session_mut().set_candidates(ranked);
+        self.membership.session_mut().set_candidates(candidates);
     }
 
     /// Whether this node must not name the coordinator as its successor.
@@ -176,12 +172,13 @@ impl Agent {
         }
 
         let is_unleased = self.membership.extension(now).is_some_and(|extension| extension.is_unleased);
-        let obstacle = self.is_unmonitored.then(|| {
-            format!(
+        let mut obstacle = None;
+        if self.is_unmonitored {
+            obstacle = Some(format!(
                 "with more than {SMALL_CLUSTER} nodes, successors come from this node's cell, and it has none with an \
                  available node"
-            )
-        });
+            ));
+        }
         Some(self.membership.session().protection(is_unleased || is_replacing, obstacle))
     }
 
@@ -200,7 +197,18 @@ impl Agent {
         self.succession.failed().any(|failed| **failed == *node)
     }
 
+    /// When the next timer of this node's holdover, or of a takeover, is due.
     pub(crate) fn failover_deadline(&self, now: Instant) -> Option<Instant> {
-        self.membership.session().deadline(now).into_iter().chain(self.succession.deadline(now)).min()
+        let deadlines = [self.membership.session().deadline(now), self.succession.deadline(now)];
+        deadlines.into_iter().flatten().min()
     }
+}
+
+/// How many of `demands` the node with this name and profile could serve.
+fn count_servable_demands(demands: &[&Demand], name: &str, profile: &Profile, inputs: &AgentInputs<'_>) -> usize {
+    let labels = inputs.inventory.get(name).map(|node| &node.labels);
+    let candidate = Candidate { name, profile, labels };
+    // This is only a ranking, so it does not search all members for the address's subnet.
+    let is_on_a_lan = || false;
+    demands.iter().filter(|demand| candidate.obstacle(demand, is_on_a_lan).is_none()).count()
 }

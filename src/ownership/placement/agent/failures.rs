@@ -2,6 +2,8 @@
 
 use super::super::membership::{RequestFailure, Response};
 
+/// The latest failures of the two kinds of requests: those for this node's member Lease, and *commands*, which write
+/// the plan or another node's Lease.
 #[derive(Debug, Default)]
 pub(super) struct RequestFailures {
     /// The last failure of a request for the member Lease, until a write succeeds.

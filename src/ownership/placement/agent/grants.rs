@@ -1,7 +1,7 @@
 //! Tells the announcer what this node may do with each placed address.
 //!
-//! Each address has a [`Role`], such as owner or standby. All addresses with one role share a grant, which says until
-//! when they may be announced, so a renewal changes no address.
+//! Each address has a [`Role`], such as owner or standby. A *grant* says until when the addresses with one role may be
+//! announced. They all share it, so a renewal of the member Lease changes one grant rather than every address.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const KEEP_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::
 const REMOVE_LEFTOVERS: RoleGrant = RoleGrant::Uniform(Grant::Withdraw(Leftovers::Remove));
 
 impl Agent {
-    /// This node's part in an address for which it has `duty`.
+    /// The role, term and route attributes of an address that this node serves under the plan.
     pub(crate) fn assignment(&self, duty: Duty) -> Assignment {
         Assignment {
             role: Role::Serve { tenure: duty.tenure, limit: duty.limit },
@@ -42,8 +42,8 @@ impl Agent {
     /// The grant for addresses that the plan gives to this node.
     fn owner_grant(&self, now: Instant, tenure: Tenure, limit: Option<Instant>) -> RoleGrant {
         if tenure == Tenure::Ending && self.membership.session().evidence().outage().is_some() {
-            // This node would not receive its successor's announcement, and would answer beside it if the path
-            // recovered.
+            // The address is being handed over, and this node's data path is down. The node would miss its successor's
+            // announcement, and would answer for the address too once the path recovered.
             return REMOVE_LEFTOVERS;
         }
 
@@ -58,7 +58,7 @@ impl Agent {
         let Some(Extension { until, .. }) = self.succession.extension(now) else { return REMOVE_LEFTOVERS };
         let is_store_failing = self.membership.session().store().is_failing(now);
         let tenure = if is_defended && is_store_failing { Tenure::Settled } else { Tenure::Holdover };
-        // Like holdover, this rests on no Lease.
+        // No Lease protects these addresses, so they get the worst rank.
         RoleGrant::Own { until, tenure, rank: Rank::Worst { prepend: 0 } }
     }
 }

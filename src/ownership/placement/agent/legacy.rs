@@ -68,7 +68,7 @@ impl Agent {
         if (follows_leases || was_following_leases)
             && let Some(planner) = &mut self.planner
         {
-            planner.inherit(at.now);
+            planner.note_legacy_owners(at.now);
             self.fallback_revision = self.plan_revision();
         }
     }
@@ -113,14 +113,14 @@ impl Agent {
     /// The coordinator's decision while leases matter: to wait, to suspend the plan, or to adopt their holders.
     pub(super) fn decide_for_leases(&mut self, at: Moment, inputs: &AgentInputs<'_>, mut term: u64) -> LeaseStep {
         if self.has_service_leases() {
-            let is_mixed = match inputs.census {
+            let has_older_release = match inputs.census {
                 Census::Unknown => return LeaseStep::Wait,
                 Census::Older => true,
                 // The Lease of a node that was removed long ago is no reason to move addresses.
                 Census::PerhapsOlder => self.mode != PlacementMode::Placed,
                 Census::Current => false,
             };
-            if let Some(decision) = self.decide_suspension(at.now, is_mixed) {
+            if let Some(decision) = self.decide_suspension(at.now, has_older_release) {
                 return LeaseStep::Store(Box::new(decision));
             }
             // Terms are roughly Unix seconds, so this one is not older than that of any adopted lease.
@@ -130,19 +130,18 @@ impl Agent {
         if self.mode != PlacementMode::Leases {
             return LeaseStep::RunPlanner;
         }
-        let Some(plan) = self.adopting_plan(inputs, term) else { return LeaseStep::Wait };
+        let Some(plan) = self.build_adoption_plan(inputs, term) else { return LeaseStep::Wait };
         let decision = Decision { is_made: true, plan, ..Decision::default() };
         LeaseStep::Store(Box::new(decision))
     }
 
-    /// A suspended plan, if all nodes have to follow the per-Service leases. `is_mixed` is whether an older release is
-    /// present.
-    fn decide_suspension(&mut self, now: Instant, is_mixed: bool) -> Option<Decision> {
+    /// Returns a suspended plan if all nodes have to follow the per-Service leases.
+    fn decide_suspension(&mut self, now: Instant, has_older_release: bool) -> Option<Decision> {
         let revision = self.plan_revision().unwrap_or_default();
         // A member that has fallen back on its own would serve addresses beside their owners in the plan.
         let is_split = self.mode != PlacementMode::Leases && self.has_member_fallen_back(now, revision);
-        let deadline = self.update_upgrade_delay(now, is_mixed);
-        if !is_mixed && !is_split && deadline.is_none() {
+        let deadline = self.update_upgrade_delay(now, has_older_release);
+        if !has_older_release && !is_split && deadline.is_none() {
             return None;
         }
 
@@ -157,20 +156,20 @@ impl Agent {
 
     /// After the last older release has gone, this node waits until it has seen the holder of every lease. Returns the
     /// end of that delay while it lasts.
-    fn update_upgrade_delay(&mut self, now: Instant, is_mixed: bool) -> Option<Instant> {
-        if is_mixed || self.mode != PlacementMode::Leases {
+    fn update_upgrade_delay(&mut self, now: Instant, has_older_release: bool) -> Option<Instant> {
+        if has_older_release || self.mode != PlacementMode::Leases {
             self.upgraded_since = None;
             return None;
         }
 
         let since = *self.upgraded_since.get_or_insert(now);
         let end = since + self.settings.lease.duration;
-        (now < end).then_some(end)
+        if now < end { Some(end) } else { None }
     }
 
     /// A plan that leaves every address with the holder of its lease. `None` while a holder is not yet entitled to
     /// serve under a plan.
-    fn adopting_plan(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
+    fn build_adoption_plan(&self, inputs: &AgentInputs<'_>, term: u64) -> Option<Plan> {
         let since = next_revision(self.plan_store.base(), &self.roster);
         // The new revision makes even an empty plan differ from the stored one.
         let mut plan = Plan { revision: since, ..Plan::default() };

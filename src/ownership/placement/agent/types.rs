@@ -1,4 +1,7 @@
-//! The agent's settings, inputs and outputs.
+//! The settings, inputs and outputs of the placement agent.
+//!
+//! The agent reads and writes two kinds of Leases. Each node has a *member Lease* with its report. The coordinator
+//! writes the *plan*, which names the owner of each address; it consists of a *head* and, if it is large, *shards*.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,6 +24,7 @@ use crate::settings::LeaseConfig;
 /// The fixed settings of an agent.
 #[derive(Clone, Debug)]
 pub(crate) struct AgentSettings {
+    /// The timers of the Services lease, which also apply to the member Lease.
     pub(crate) lease: LeaseConfig,
     pub(crate) node: String,
     /// Identifies this process.
@@ -32,17 +36,18 @@ pub(crate) struct AgentSettings {
     pub(crate) announce_mode: AnnounceMode,
     /// Whether owners keep serving while the API is down.
     pub(crate) has_holdover: bool,
+    /// The sizes at which the plan is sharded.
     pub(crate) limits: StorageLimits,
 }
 
 /// What decides which addresses this node serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlacementMode {
-    /// Nothing yet.
+    /// No address is served yet, because the plan or the holder of the Services lease is unknown.
     Pending,
-    /// The plan.
+    /// The plan assigns the addresses.
     Placed,
-    /// The leases that kube-vip and older releases use.
+    /// The leases that kube-vip and older releases use assign them.
     Leases,
 }
 
@@ -64,7 +69,7 @@ pub(crate) enum WatchScope {
 /// A watch event.
 #[derive(Clone, Debug)]
 pub(crate) enum WatchEvent {
-    /// A complete list.
+    /// A complete list of the records in `scope`. `plan` has the same meaning as in [`Self::Plan`].
     List {
         scope: WatchScope,
         plan: Option<Stored<Option<Head>>>,
@@ -84,7 +89,9 @@ pub(crate) enum WatchEvent {
 /// A write by the coordinator, or a revocation by a successor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
+    /// Stores the plan.
     Plan(Box<PlanWrite>),
+    /// Ends a member's epoch by replacing this `version` of its Lease with `report`.
     Revoke { version: Version, report: Box<Report> },
 }
 
@@ -92,9 +99,11 @@ pub(crate) enum Command {
 pub(crate) struct AgentInputs<'a> {
     /// `None` until the Services and this node's health are known.
     pub(crate) profile: Option<&'a Profile>,
+    /// The addresses to place, each with its requirements on a node.
     pub(crate) demands: &'a Demands,
+    /// The cluster's Node objects.
     pub(crate) inventory: &'a Inventory,
-    /// Whether the holder of the Services lease places addresses.
+    /// Whether the holder of the Services lease writes a plan, or is kube-vip or an older release.
     pub(crate) holder: Holder,
     /// The term of the Services lease, if this node holds it.
     pub(crate) term: Option<u64>,
@@ -106,11 +115,12 @@ pub(crate) struct AgentInputs<'a> {
     pub(crate) lease_holder: &'a dyn Fn(&Demand) -> Option<String>,
 }
 
-/// What to do next.
+/// What the caller has to do after a poll.
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     /// A request for this node's member Lease.
     pub(crate) request: Option<Request>,
+    /// A write to the plan or to another node's member Lease.
     pub(crate) command: Option<Command>,
     /// When to poll again.
     pub(crate) deadline: Option<Instant>,

@@ -41,6 +41,7 @@ pub(crate) enum Request {
     },
 }
 
+/// The outcome of a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Response {
     /// The Lease, if it exists. Its report is `None` if it cannot be parsed.

@@ -24,7 +24,9 @@ use crate::base::vip::ObjectName;
 /// What the planner has derived from earlier inputs. Without it, a round evaluates all addresses to the same effect.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cache {
+    /// The entries of the plan that is being made.
     pub(super) ledger: Ledger,
+    /// Finds the addresses that must be served together with a given one.
     pub(super) units: UnitIndex,
     /// Why Services are not served.
     pub(super) unserved: Map<ObjectName, String>,
@@ -34,17 +36,22 @@ pub(super) struct Cache {
     pub(super) member_dependent: BTreeSet<IpAddr>,
     /// The addresses that every round evaluates, because their choice depends on the load.
     pub(super) load_dependent: BTreeSet<IpAddr>,
-    /// The nodes that have just joined, and that the recently placed addresses have been compared with. See
-    /// `spreading`.
-    pub(super) compared_with: BTreeSet<Node>,
-    /// The recently placed addresses for which that comparison is outstanding, or depends on the load.
-    pub(super) uncompared: BTreeSet<IpAddr>,
+    /// The nodes that have just joined, and that have already been considered as owners of the recently placed
+    /// addresses. See `spreading`.
+    pub(super) compared_newcomers: BTreeSet<Node>,
+    /// The recently placed addresses for which those nodes have not been considered yet, or only the load has spoken
+    /// against them.
+    pub(super) spread_candidates: BTreeSet<IpAddr>,
 
-    /// The inputs of the last round. `None` makes the next round evaluate all addresses.
+    /// The global inputs of the last round. `None` makes the next round evaluate all addresses.
     pub(super) context: Option<Context>,
+    /// The stored plan from which the last round started.
     plan: Plan,
+    /// The members as the last round saw them.
     members: BTreeMap<Node, MemberView>,
+    /// The owners that the last round did not know to be alive.
     statuses: BTreeMap<Node, OwnerStatus>,
+    /// The end of the grace period as the last round saw it.
     grace_until: Option<Instant>,
 }
 
@@ -57,7 +64,9 @@ pub(super) struct Context {
     subnets: BTreeSet<(IpAddr, u8)>,
     /// Whether older releases cannot read the plan, and so get no addresses.
     is_oversized: bool,
+    /// The AS prepend count of a route while routers have no stale one.
     full_prepend: u8,
+    /// How long routers may keep the route of a failed owner.
     stale_route_lifetime: Duration,
     /// Whether a node serves addresses in place of their owner. That ends soon after an API outage.
     has_substitutes: bool,
@@ -88,7 +97,9 @@ impl MemberView {
 /// What has changed since the last round.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
+    /// The addresses that the round has to evaluate.
     pub(super) addresses: BTreeSet<IpAddr>,
+    /// Whether a member has joined, left, or changed in more than its progress.
     has_changed_members: bool,
 }
 
@@ -115,7 +126,7 @@ impl Planner {
     /// Records the other inputs of the round, and adds what their changes affect.
     pub(super) fn compare_inputs(&mut self, round: &mut Round<'_>, changes: &mut Changes) {
         let inputs = round.inputs;
-        let context = self.context(round);
+        let context = self.global_context(round);
         let cache = &mut self.cache;
 
         // After a global change, every address is evaluated for which the planner has any state.
@@ -137,7 +148,7 @@ impl Planner {
 
         cache.compare_members(inputs, changes);
         // The grace period decides which faults count as shared when an owner is compared with other members.
-        let grace_until = Some(inputs.grace.until());
+        let grace_until = inputs.grace.until();
         if changes.has_changed_members || grace_until != cache.grace_until {
             changes.addresses.extend(&cache.member_dependent);
         }
@@ -147,16 +158,16 @@ impl Planner {
         changes.addresses.extend(cache.wakeups.due(inputs.at.now));
     }
 
-    fn context(&self, round: &Round<'_>) -> Context {
+    fn global_context(&self, round: &Round<'_>) -> Context {
         let inputs = round.inputs;
-        let alive = || inputs.candidates().map(|(_, member)| &member.report);
+        let reports: Vec<_> = inputs.candidates().map(|(_, member)| &member.report).collect();
         Context {
-            lowest_penalty: alive().map(|report| report.profile.penalty()).min(),
+            lowest_penalty: reports.iter().map(|report| report.profile.penalty()).min(),
             subnets: inputs.links().flat_map(|link| &link.subnets).copied().collect(),
             is_oversized: inputs.compatibility == Compatibility::Oversized,
             full_prepend: round.fence.full_prepend,
             stale_route_lifetime: self.stale_route_lifetime(inputs.roster),
-            has_substitutes: alive().any(|report| !report.progress.replaces.is_empty()),
+            has_substitutes: reports.iter().any(|report| !report.progress.replaces.is_empty()),
         }
     }
 }
@@ -167,20 +178,20 @@ impl Cache {
         self.wakeups.put(address, None);
         self.member_dependent.remove(&address);
         self.load_dependent.remove(&address);
-        self.uncompared.remove(&address);
+        self.spread_candidates.remove(&address);
     }
 
     fn addresses_of(&self, node: &str) -> impl Iterator<Item = IpAddr> {
-        self.ledger.accounts().get(node).into_iter().flat_map(|account| &account.addresses).copied()
+        self.ledger.usage_by_node().get(node).into_iter().flat_map(|usage| &usage.addresses).copied()
     }
 
     /// Records the members, and adds the addresses that their changes affect.
     fn compare_members(&mut self, inputs: PlannerInputs<'_>, changes: &mut Changes) {
-        let mut earlier = std::mem::take(&mut self.members);
+        let mut previous_views = std::mem::take(&mut self.members);
         for (node, member) in inputs.roster.iter() {
             let is_alive = member.is_alive(inputs.at.now);
             let labels = inputs.inventory.get(&**node).map(|node| &node.labels);
-            let view = match earlier.remove(node) {
+            let view = match previous_views.remove(node) {
                 Some(mut view) if view.is_equivalent(member, is_alive, labels) => {
                     if view.member.version != member.version {
                         self.compare_progress(node, &view.member.report.progress, &member.report.progress, changes);
@@ -189,9 +200,9 @@ impl Cache {
                     view
                 }
                 // The member is new, or has changed in more than its progress.
-                view => {
-                    if let Some(view) = view {
-                        changes.addresses.extend(&view.member.report.progress.failed);
+                outdated_view => {
+                    if let Some(outdated_view) = outdated_view {
+                        changes.addresses.extend(&outdated_view.member.report.progress.failed);
                     }
                     self.mark_member_changed(node, member, changes);
                     MemberView { member: member.clone(), is_alive, labels: labels.cloned() }
@@ -201,7 +212,7 @@ impl Cache {
         }
 
         // The remaining members have left.
-        for (node, view) in earlier {
+        for (node, view) in previous_views {
             self.mark_member_changed(&node, &view.member, changes);
         }
     }
@@ -211,7 +222,7 @@ impl Cache {
         changes.has_changed_members = true;
         changes.addresses.extend(self.addresses_of(node));
         changes.addresses.extend(&member.report.progress.failed);
-        self.compared_with.remove(node);
+        self.compared_newcomers.remove(node);
     }
 
     /// Adds the addresses about which a member reports something else than before.
@@ -222,11 +233,11 @@ impl Cache {
             changes.addresses.extend(&new.failed);
         }
 
-        let Some(account) = self.ledger.accounts().get(node) else { return };
+        let Some(usage) = self.ledger.usage_by_node().get(node) else { return };
         // All addresses from `pending_from` on count as pending, so those between the two bounds have changed.
         match (old.pending_from, new.pending_from) {
-            (Some(old), Some(new)) => changes.addresses.extend(account.addresses.range(old.min(new)..old.max(new))),
-            (Some(first), None) | (None, Some(first)) => changes.addresses.extend(account.addresses.range(first..)),
+            (Some(old), Some(new)) => changes.addresses.extend(usage.addresses.range(old.min(new)..old.max(new))),
+            (Some(first), None) | (None, Some(first)) => changes.addresses.extend(usage.addresses.range(first..)),
             (None, None) => {}
         }
 
@@ -234,7 +245,7 @@ impl Cache {
         if old.applied != new.applied {
             let first = old.applied.min(new.applied) + 1;
             let last = old.applied.max(new.applied);
-            changes.addresses.extend(account.awaited.between(first, last));
+            changes.addresses.extend(usage.awaited_revisions.between(first, last));
         }
     }
 }

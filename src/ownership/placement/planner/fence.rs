@@ -56,7 +56,7 @@ impl Planner {
 
             let since = vacant_since.unwrap_or(now);
             self.vacant_since.insert(address, since);
-            let has_route_expired = self.is_due_or_wake(now, address, since + lifetime);
+            let has_route_expired = self.poll_address_deadline(now, address, since + lifetime);
             if has_route_expired {
                 continue;
             }
@@ -69,8 +69,8 @@ impl Planner {
 
     /// How long routers may keep the route of a failed owner.
     pub(super) fn stale_route_lifetime(&self, roster: &Roster) -> Duration {
-        let longest = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
-        let seconds = longest.unwrap_or_default().min(MAX_STALE_SECONDS.into());
+        let longest_seconds = roster.iter().map(|(_, member)| member.report.profile.stale_seconds).max();
+        let seconds = longest_seconds.unwrap_or_default().min(MAX_STALE_SECONDS.into());
         self.config.duration + Duration::from_secs(seconds)
     }
 
@@ -78,19 +78,19 @@ impl Planner {
     pub(super) fn restore_fence(&mut self, round: &mut Round<'_>) {
         let full_prepend = round.fence.full_prepend;
         if !self.cache.ledger.has_short_route(full_prepend) {
-            self.stale_until = None;
+            self.stale_routes_until = None;
             return;
         }
 
         let entries = self.cache.ledger.entries().clone();
-        let until = match self.stale_until {
+        let expires_at = match self.stale_routes_until {
             Some(until) if !self.has_new_short_route(round) => until,
             // Each new owner may leave another stale route.
             Some(_) | None => round.inputs.at.now + self.stale_route_lifetime(round.inputs.roster),
         };
-        self.stale_until = Some(until);
+        self.stale_routes_until = Some(expires_at);
 
-        let have_routes_expired = round.is_due_or_wake(until);
+        let have_routes_expired = round.poll_deadline(expires_at);
         if have_routes_expired {
             for (address, entry) in entries.iter().filter(|(_, entry)| is_shortened(entry, full_prepend)) {
                 self.cache.ledger.put(*address, Some(Entry { prepend: full_prepend, ..entry.clone() }));

@@ -58,31 +58,33 @@ impl Sizes {
     }
 }
 
-/// The entries that name one node.
+/// The totals over the entries that name one node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Account {
-    /// The addresses that it owns, is offered or hands over.
+pub(super) struct NodeUsage {
+    /// The addresses that the node owns, is offered or hands over.
     pub(super) addresses: BTreeSet<IpAddr>,
     /// The revision that it has to acknowledge for each address that it owns.
-    pub(super) awaited: Schedule<u64>,
+    pub(super) awaited_revisions: Schedule<u64>,
     /// How many entries name it as the owner.
-    pub(super) owned: usize,
+    pub(super) owned_count: usize,
     /// How many addresses it announces without a change in progress.
-    pub(super) settled: usize,
+    pub(super) settled_count: usize,
     /// How many addresses it owns once all changes are complete.
     pub(super) load: usize,
     /// How many of its addresses are being handed over or released, apart from vacant ones.
-    pub(super) changing: usize,
+    pub(super) changing_count: usize,
 }
 
+/// The entries of the next plan, with totals that every change of an entry keeps up to date.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ledger {
     entries: Map<IpAddr, Entry>,
     /// The addresses whose entry is vacant.
     vacant: BTreeSet<IpAddr>,
-    accounts: BTreeMap<Node, Account>,
+    /// The totals of every node that an entry names.
+    usage_by_node: BTreeMap<Node, NodeUsage>,
     /// The number of entries that are not settled, apart from vacant ones and those that no node has announced yet.
-    moving: usize,
+    moving_count: usize,
     /// The number of addresses with each prepend count, apart from released ones.
     prepends: BTreeMap<u8, usize>,
     sizes: Sizes,
@@ -93,13 +95,13 @@ impl Ledger {
         &self.entries
     }
 
-    /// Every node that an entry names.
-    pub(super) const fn accounts(&self) -> &BTreeMap<Node, Account> {
-        &self.accounts
+    /// The totals of every node that an entry names.
+    pub(super) const fn usage_by_node(&self) -> &BTreeMap<Node, NodeUsage> {
+        &self.usage_by_node
     }
 
     /// The number of entries that are not vacant.
-    pub(super) fn occupied(&self) -> usize {
+    pub(super) fn occupied_count(&self) -> usize {
         self.entries.len() - self.vacant.len()
     }
 
@@ -107,9 +109,9 @@ impl Ledger {
         &self.sizes
     }
 
-    /// Whether an address that has been served is changing.
+    /// Whether a change is in progress for any address that a node has already announced.
     pub(super) const fn has_moves(&self) -> bool {
-        self.moving > 0
+        self.moving_count > 0
     }
 
     /// Whether a route has fewer prepends than `full_prepend`.
@@ -154,26 +156,26 @@ impl Ledger {
     fn tally(&mut self, address: IpAddr, entry: &Entry, tally: Tally) {
         self.sizes.tally(address, tally);
         if let Some(destination) = entry.destination() {
-            tally.apply(&mut self.account(destination).load, 1);
+            tally.apply(&mut self.usage_mut(destination).load, 1);
             tally.apply(self.prepends.entry(entry.prepend).or_default(), 1);
         }
 
-        let owner = self.account(&entry.owner);
-        tally.apply(&mut owner.owned, 1);
+        let owner = self.usage_mut(&entry.owner);
+        tally.apply(&mut owner.owned_count, 1);
         if entry.phase == Phase::Settled {
-            tally.apply(&mut owner.settled, 1);
+            tally.apply(&mut owner.settled_count, 1);
         }
         match tally {
             Tally::Add => {
-                owner.awaited.put(address, entry.phase.since());
+                owner.awaited_revisions.put(address, entry.phase.since());
                 for node in entry.nodes() {
-                    self.account(node).addresses.insert(address);
+                    self.usage_mut(node).addresses.insert(address);
                 }
             }
             Tally::Remove => {
-                owner.awaited.put(address, None);
+                owner.awaited_revisions.put(address, None);
                 for node in entry.nodes() {
-                    self.unlist(node, address);
+                    self.remove_node_address(node, address);
                 }
             }
         }
@@ -182,25 +184,25 @@ impl Ledger {
     /// Updates the totals that leave out vacant entries.
     fn tally_activity(&mut self, entry: &Entry, tally: Tally) {
         if entry.phase != Phase::Settled && !entry.needs_probe {
-            tally.apply(&mut self.moving, 1);
+            tally.apply(&mut self.moving_count, 1);
         }
         if !matches!(entry.phase, Phase::Settled | Phase::Starting { .. }) {
             for node in entry.nodes() {
-                tally.apply(&mut self.account(node).changing, 1);
+                tally.apply(&mut self.usage_mut(node).changing_count, 1);
             }
         }
     }
 
-    fn account(&mut self, node: &Node) -> &mut Account {
-        self.accounts.entry(node.clone()).or_default()
+    fn usage_mut(&mut self, node: &Node) -> &mut NodeUsage {
+        self.usage_by_node.entry(node.clone()).or_default()
     }
 
-    /// Removes an address from the node's account, and the account with its last address.
-    fn unlist(&mut self, node: &Node, address: IpAddr) {
-        let account = self.account(node);
-        account.addresses.remove(&address);
-        if account.addresses.is_empty() {
-            self.accounts.remove(node);
+    /// Removes an address from the node's totals, and forgets a node that has no address left.
+    fn remove_node_address(&mut self, node: &Node, address: IpAddr) {
+        let usage = self.usage_mut(node);
+        usage.addresses.remove(&address);
+        if usage.addresses.is_empty() {
+            self.usage_by_node.remove(node);
         }
     }
 }

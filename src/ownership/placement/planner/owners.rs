@@ -17,6 +17,7 @@ use crate::ownership::election::elector::Moment;
 /// What the coordinator concludes about an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OwnerStatus {
+    /// It renews its member Lease on time.
     Alive,
     /// It may have failed, and may still serve its addresses.
     Suspect,
@@ -29,8 +30,8 @@ pub(super) enum OwnerStatus {
 impl Planner {
     /// Finds the owners that have failed, and those whose epoch has ended.
     pub(super) fn check_owners(&mut self, round: &mut Round<'_>) {
-        let accounts = self.cache.ledger.accounts().iter().filter(|(_, account)| account.owned > 0);
-        let owners: Vec<Node> = accounts.map(|(node, _)| node.clone()).collect();
+        let owner_usage = self.cache.ledger.usage_by_node().iter().filter(|(_, usage)| usage.owned_count > 0);
+        let owners: Vec<Node> = owner_usage.map(|(node, _)| node.clone()).collect();
 
         // A timer continues only if the checks below find its cause again and put it back.
         let now = round.inputs.at.now;
@@ -45,7 +46,7 @@ impl Planner {
                 // addresses of its predecessor stay bound for up to a lease duration.
                 let since = uninformed_before.get(&node).copied().unwrap_or(now);
                 self.uninformed_since.insert(node.clone(), since);
-                let have_addresses_expired = round.is_due_or_wake(since + self.config.duration);
+                let have_addresses_expired = round.poll_deadline(since + self.config.duration);
                 if !have_addresses_expired {
                     status = OwnerStatus::Uninformed;
                 }
@@ -63,8 +64,10 @@ impl Planner {
         let Some(member) = roster.get(node) else {
             // Its Lease was deleted, but its last renewal still entitles it for up to a lease duration.
             self.silent_since.insert(node.clone(), silent_since);
-            let gone_at = (silent_since + self.config.duration).max(grace.end_for(silent_since));
-            return suspect_until(round, gone_at, OwnerStatus::Gone);
+            let expires_at = silent_since + self.config.duration;
+            let gone_at = grace.end_for(silent_since).map_or(expires_at, |grace_end| grace_end.max(expires_at));
+            let is_gone = round.poll_deadline(gone_at);
+            return if is_gone { OwnerStatus::Gone } else { OwnerStatus::Suspect };
         };
         let report = &member.report;
 
@@ -75,20 +78,21 @@ impl Planner {
             }
             // After an API outage, its successors need time to report that they serve its ARP addresses. That they have
             // renewed proves nothing, because the write may date from before their takeover.
-            return suspect_until(round, grace.end_for(member.changed_at), OwnerStatus::Gone);
+            return status_after_grace(round, member.changed_at, OwnerStatus::Gone);
         }
 
         if report.progress.is_absent && member.is_alive(now) {
-            // It has returned from a failure. After an API outage, its successors need time to report.
+            // It has returned from a failure, and serves nothing until it knows whether a successor has taken its
+            // addresses. After an API outage, its successors need time to report that.
             self.silent_since.insert(node.clone(), silent_since);
-            return suspect_until(round, grace.end_for(silent_since), OwnerStatus::Alive);
+            return status_after_grace(round, silent_since, OwnerStatus::Alive);
         }
 
         let is_unacknowledged = report.progress.applied < self.awaited_revision(node);
         let has_failed = if report.state == MemberState::Idle && is_unacknowledged {
             // An idle member renews rarely, so its failure shows first in a missing acknowledgement.
             self.silent_since.insert(node.clone(), silent_since);
-            round.is_due_or_wake(silent_since + self.config.retry_period)
+            round.poll_deadline(silent_since + self.config.retry_period)
         } else {
             now >= member.expires_at()
         };
@@ -100,8 +104,8 @@ impl Planner {
 
     /// The last revision that the owner has to acknowledge, or zero.
     fn awaited_revision(&self, owner: &Node) -> u64 {
-        let account = self.cache.ledger.accounts().get(owner);
-        account.and_then(|account| account.awaited.last()).unwrap_or_default()
+        let usage = self.cache.ledger.usage_by_node().get(owner);
+        usage.and_then(|usage| usage.awaited_revisions.last()).unwrap_or_default()
     }
 
     /// Returns whether every node that may be serving addresses follows this plan, and revokes those that never will.
@@ -111,12 +115,12 @@ impl Planner {
     pub(super) fn check_barrier(&mut self, round: &mut Round<'_>) -> bool {
         let inputs = round.inputs;
         let barrier = round.barrier;
-        let mut behind = BTreeSet::new();
+        let mut lagging_members = BTreeSet::new();
         for (node, member) in inputs.roster.iter() {
             if member.report.state != MemberState::Active || member.report.progress.applied >= barrier {
                 continue;
             }
-            behind.insert(node.clone());
+            lagging_members.insert(node.clone());
             // A failed member never acknowledges the barrier, so only a revocation ends the wait for it.
             if inputs.at.now >= member.expires_at() {
                 revoke_after_grace(round, node, member);
@@ -127,13 +131,13 @@ impl Planner {
         if self.behind_barrier.iter().any(|node| inputs.roster.get(node).is_none()) {
             self.await_missing_owner(inputs.at.now);
         }
-        self.behind_barrier = behind;
-        let has_missing_expired = match self.missing_until {
-            Some(until) if barrier > 0 => round.is_due_or_wake(until),
+        self.behind_barrier = lagging_members;
+        let have_missing_members_expired = match self.missing_member_until {
+            Some(until) if barrier > 0 => round.poll_deadline(until),
             Some(_) | None => true,
         };
 
-        let has_passed = self.behind_barrier.is_empty() && has_missing_expired;
+        let has_passed = self.behind_barrier.is_empty() && have_missing_members_expired;
         // A barrier that this round has raised is stored first. A later round clears it.
         if has_passed && barrier < round.revision {
             round.barrier = 0;
@@ -148,15 +152,24 @@ fn cannot_read_plan(inputs: PlannerInputs<'_>, node: &Node) -> bool {
     inputs.form == Form::Sharded && !report.profile.reads_shards && report.state != MemberState::Revoked
 }
 
-/// The status of an owner that is suspect until `end`, and has the status `afterwards` from then on.
-fn suspect_until(round: &mut Round<'_>, end: Instant, afterwards: OwnerStatus) -> OwnerStatus {
-    let is_over = round.is_due_or_wake(end);
+/// Returns whether a member that has been silent since this time has no grace period left. If it has, schedules a
+/// round for the end of that period.
+fn poll_grace(round: &mut Round<'_>, silent_since: Instant) -> bool {
+    match round.inputs.grace.end_for(silent_since) {
+        Some(end) => round.poll_deadline(end),
+        None => true,
+    }
+}
+
+/// The status of an owner that is suspect during its grace period, and has the status `afterwards` from then on.
+fn status_after_grace(round: &mut Round<'_>, silent_since: Instant, afterwards: OwnerStatus) -> OwnerStatus {
+    let is_over = poll_grace(round, silent_since);
     if is_over { afterwards } else { OwnerStatus::Suspect }
 }
 
 /// Revokes the epoch of a failed member, unless it may only have been kept from renewing by an API outage.
 fn revoke_after_grace(round: &mut Round<'_>, node: &Node, member: &Member) {
-    let is_grace_over = round.is_due_or_wake(round.inputs.grace.end_for(member.changed_at));
+    let is_grace_over = poll_grace(round, member.changed_at);
     if is_grace_over {
         round.revoke.push(node.clone());
     }

@@ -12,23 +12,25 @@ use crate::base::time::Instant;
 use crate::base::vip::ObjectName;
 use crate::ownership::election::record::LAST_TERM;
 
-/// The state of one round. The entries that it makes are in the ledger.
+/// The state of one round of planning. The entries of the plan that it makes are in the planner's ledger.
 pub(super) struct Round<'a> {
     pub(super) inputs: PlannerInputs<'a>,
-    /// The plan that it starts from.
+    /// The stored plan from which the round starts.
     pub(super) stored: Plan,
     /// The revision of the plan that it makes.
     pub(super) revision: u64,
+    /// The AS prepend counts that apply in this round.
     pub(super) fence: Fence,
     /// The owners that are not known to be alive.
     pub(super) statuses: BTreeMap<Node, OwnerStatus>,
-    /// The addresses that it evaluates.
+    /// The addresses that the round evaluates. All others keep their entry.
     pub(super) visited: BTreeSet<IpAddr>,
     /// The entries that have lost their owner: those of revoked owners, and released ones for which routers may still
     /// have an earlier owner's route. The next owner continues their term and prepend count.
     pub(super) orphans: BTreeMap<IpAddr, Entry>,
-    /// The Services that it evaluates, and why some of them are not served.
+    /// The Services that the round evaluates.
     pub(super) services: BTreeSet<ObjectName>,
+    /// Why some of those Services are not served.
     pub(super) unserved: BTreeMap<ObjectName, String>,
     /// The [`Plan::barrier`] of the plan that it makes.
     pub(super) barrier: u64,
@@ -41,7 +43,8 @@ pub(super) struct Round<'a> {
 impl<'a> Round<'a> {
     pub(super) fn new(current: Option<&Plan>, inputs: PlannerInputs<'a>, fence: Fence) -> Self {
         let revision = next_revision(current, inputs.roster);
-        // Without a stored plan, nodes may still follow a lost one, unless none has ever applied a plan.
+        // If the stored plan is missing, nodes may still follow it, so its replacement gets a barrier that they must
+        // acknowledge first. Revision 1 means that no node has ever applied a plan.
         let barrier = if revision > 1 { revision } else { 0 };
         let stored = current.cloned().unwrap_or_else(|| Plan { barrier, ..Plan::default() });
         Self {
@@ -75,11 +78,12 @@ impl<'a> Round<'a> {
         let since = self.revision;
         let Some(Member { report, .. }) = inputs.roster.get(&entry.owner) else { return Some(entry) };
 
-        let is_informed = self.status_of(&entry.owner) != OwnerStatus::Uninformed;
-        let is_restarted = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
+        let can_read_plan = self.status_of(&entry.owner) != OwnerStatus::Uninformed;
+        let has_new_epoch = self.stored.epochs.get(&entry.owner) != Some(&report.epoch);
         // The owner first acknowledges the revision, and lists the address as pending until it has carried that out.
-        let is_applied = is_informed && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
-        let is_done = is_applied && !report.progress.is_pending(address);
+        let is_acknowledged =
+            can_read_plan && entry.phase.since().is_some_and(|since| report.progress.applied >= since);
+        let is_done = is_acknowledged && !report.progress.is_pending(address);
         Some(match &entry.phase {
             Phase::Releasing { .. } if is_done => {
                 // If routers may have a stale route, the next owner must know the prepend count.
@@ -89,14 +93,14 @@ impl<'a> Round<'a> {
                 return None;
             }
             // The owner has agreed to yield. If its successor has failed meanwhile, it keeps the address.
-            Phase::Offered { to, .. } if is_applied => match inputs.roster.get(to) {
+            Phase::Offered { to, .. } if is_acknowledged => match inputs.roster.get(to) {
                 Some(member) if member.is_alive(inputs.at.now) => {
                     self.reassign(&entry, to.clone(), Phase::Moving { since, from: entry.owner.clone() })
                 }
                 Some(_) | None => self.restart(&entry),
             },
             // A new epoch starts without addresses, so the owner has to announce this one again.
-            Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if is_restarted => self.restart(&entry),
+            Phase::Starting { .. } | Phase::Settled | Phase::Moving { .. } if has_new_epoch => self.restart(&entry),
             Phase::Starting { .. } | Phase::Moving { .. } if is_done => {
                 Entry { needs_probe: false, phase: Phase::Settled, ..entry }
             }
@@ -114,8 +118,8 @@ impl<'a> Round<'a> {
         self.reassign(entry, entry.owner.clone(), Phase::Starting { since: self.revision })
     }
 
-    /// Whether `at` has passed. If not, schedules a round for it.
-    pub(super) fn is_due_or_wake(&mut self, at: Instant) -> bool {
+    /// Returns whether `at` has passed. If not, schedules a round for that time.
+    pub(super) fn poll_deadline(&mut self, at: Instant) -> bool {
         if self.inputs.at.now >= at {
             return true;
         }
@@ -124,7 +128,7 @@ impl<'a> Round<'a> {
     }
 
     /// A term that follows `previous`. Terms are roughly Unix seconds, like those of leases.
-    pub(super) fn term(&self, previous: u64) -> u64 {
+    pub(super) fn next_term(&self, previous: u64) -> u64 {
         let lowest = self.inputs.term.max(previous + 1);
         let term = self.inputs.at.wall.seconds().max(lowest);
         term.min(LAST_TERM)
@@ -135,6 +139,6 @@ impl<'a> Round<'a> {
         // A new owner needs a shorter AS path, because routers may still have its predecessor's route.
         let prepend =
             if owner == previous.owner { previous.prepend } else { self.fence.step.shorten(previous.prepend) };
-        Entry { owner, term: self.term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
+        Entry { owner, term: self.next_term(previous.term), prepend, needs_probe: previous.needs_probe, phase }
     }
 }

@@ -19,7 +19,7 @@ impl Planner {
             return;
         }
         for node in newcomers {
-            let has_served = self.cache.ledger.accounts().get(&node).is_some_and(|account| account.settled > 0);
+            let has_served = self.cache.ledger.usage_by_node().get(&node).is_some_and(|usage| usage.settled_count > 0);
             // An impaired node gets only the addresses that no other node can serve, which are not its share.
             if has_served && chooser.is_among_healthiest(&node) {
                 self.established_nodes.insert(node);
@@ -38,22 +38,22 @@ impl Planner {
     }
 
     /// The recent addresses that may have to move to one of the `newcomers`.
-    pub(super) fn take_uncompared(&mut self, round: &Round<'_>, newcomers: &BTreeSet<Node>) -> BTreeSet<IpAddr> {
+    pub(super) fn take_spread_candidates(&mut self, round: &Round<'_>, newcomers: &BTreeSet<Node>) -> BTreeSet<IpAddr> {
         let expired: Vec<IpAddr> = self.spread_until.due(round.inputs.at.now).collect();
         for address in expired {
             self.spread_until.put(address, None);
-            self.cache.uncompared.remove(&address);
+            self.cache.spread_candidates.remove(&address);
         }
         if newcomers.is_empty() {
             return BTreeSet::new();
         }
 
         // A newcomer that the last comparison did not include affects all recent addresses.
-        let mut addresses = std::mem::take(&mut self.cache.uncompared);
-        if !newcomers.is_subset(&self.cache.compared_with) {
+        let mut addresses = std::mem::take(&mut self.cache.spread_candidates);
+        if !newcomers.is_subset(&self.cache.compared_newcomers) {
             addresses.extend(self.spread_until.addresses());
         }
-        self.cache.compared_with.clone_from(newcomers);
+        self.cache.compared_newcomers.clone_from(newcomers);
         addresses
     }
 }

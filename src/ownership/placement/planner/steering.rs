@@ -1,4 +1,7 @@
 //! Starts the changes that lead each address to its target: a first assignment, an offer to another node, or a release.
+//!
+//! `targets` has chosen the target, the node that should own the address. Each change is a new phase of the address's
+//! entry, which the owner has to acknowledge.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,14 +12,15 @@ use super::super::plan::{Entry, Node, Phase};
 use super::targets::{NoTarget, Target, Targets};
 use super::{Planner, Round, SPREAD_WINDOW};
 
-/// How long an address stays on a node that is no longer eligible if there is no other. Reports may be under way.
+/// How long an address stays on a node that is no longer eligible if there is no other. The report of a node that has
+/// become eligible may still be on its way.
 const INELIGIBLE_GRACE: Duration = Duration::from_secs(1);
 /// Lower than any term.
 const NO_PREVIOUS_TERM: u64 = 0;
 
 impl Planner {
     /// Releases the addresses that have no target.
-    pub(super) fn release(&mut self, round: &Round<'_>, targets: &Targets<'_>) {
+    pub(super) fn release_untargeted(&mut self, round: &Round<'_>, targets: &Targets<'_>) {
         let now = round.inputs.at.now;
         for &address in &round.visited {
             // The timer is reset unless the address still has no eligible node.
@@ -26,17 +30,17 @@ impl Planner {
             }
             let Some(entry) = self.cache.ledger.entries().get(&address).cloned() else { continue };
 
-            let is_due = match targets.without_node.get(&address) {
+            let should_release = match targets.without_node.get(&address) {
                 Some(NoTarget::Pinned) => false,
                 Some(NoTarget::Ineligible) => {
                     let since = ineligible_since.unwrap_or(now);
                     self.ineligible_since.insert(address, since);
-                    self.is_due_or_wake(now, address, since + INELIGIBLE_GRACE)
+                    self.poll_address_deadline(now, address, since + INELIGIBLE_GRACE)
                 }
                 // No Service requests it any more.
                 None => true,
             };
-            if is_due && entry.destination().is_some() {
+            if should_release && entry.destination().is_some() {
                 let phase = Phase::Releasing { since: round.revision };
                 self.cache.ledger.put(address, Some(Entry { phase, ..entry }));
             }
@@ -53,8 +57,9 @@ impl Planner {
         }
 
         for (address, Target { node, demand }) in targets {
-            let is_counted = self.cache.ledger.entries().contains_key(&address) || round.orphans.contains_key(&address);
-            if !is_counted {
+            let has_reserved_room =
+                self.cache.ledger.entries().contains_key(&address) || round.orphans.contains_key(&address);
+            if !has_reserved_room {
                 if !sizes.has_room(address, round.inputs.compatibility) {
                     let reason = format!("{address} waits for room in the placement plan; release other addresses");
                     round.unserved.insert(demand.service.clone(), reason);
@@ -99,16 +104,22 @@ impl Planner {
         let now = round.inputs.at.now;
         self.spread_until.put(address, Some(now + SPREAD_WINDOW));
 
-        // Another program's routes are not prepended, and a longer path would lose to them.
-        let inherits = self.inherits_until.is_some_and(|until| now < until);
-        let prepend = if inherits { 0 } else { round.fence.full_prepend };
-        if !inherits && prepend == 0 {
+        // The routes of kube-vip or an older vipcast are not prepended, and a longer path would lose to them.
+        let may_have_legacy_owner = self.legacy_owners_until.is_some_and(|until| now < until);
+        let prepend = if may_have_legacy_owner { 0 } else { round.fence.full_prepend };
+        if !may_have_legacy_owner && prepend == 0 {
             self.unfenced.insert(address);
         }
 
         // An address that may be in use by the cluster is not probed, because its previous owner would answer.
-        let is_new = demand.history == History::New || (demand.history == History::Unknown && !inherits);
+        let is_new = demand.history == History::New || (demand.history == History::Unknown && !may_have_legacy_owner);
         let phase = Phase::Starting { since: round.revision };
-        Entry { owner: node, term: round.term(NO_PREVIOUS_TERM), prepend, needs_probe: self.uses_arp && is_new, phase }
+        Entry {
+            owner: node,
+            term: round.next_term(NO_PREVIOUS_TERM),
+            prepend,
+            needs_probe: self.uses_arp && is_new,
+            phase,
+        }
     }
 }

@@ -15,7 +15,7 @@ use super::super::roster::Member;
 use super::{Planner, Round};
 
 /// Why an address that is requested has no target node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoTarget {
     /// Its owner is suspect or has no carrier, and keeps it.
     Pinned,
@@ -33,15 +33,19 @@ pub(super) struct Target<'a> {
 /// Where the requested addresses should go.
 #[derive(Default)]
 pub(super) struct Targets<'a> {
+    /// The addresses for which a node was chosen.
     pub(super) nodes: BTreeMap<IpAddr, Target<'a>>,
+    /// The other requested addresses, each with the reason.
     pub(super) without_node: BTreeMap<IpAddr, NoTarget>,
 }
 
 impl Targets<'_> {
-    /// If the demands for an address differ, ineligibility takes precedence.
+    /// Records why an address has no target. If its demands differ in that, ineligibility takes precedence.
     fn set_no_target(&mut self, address: IpAddr, reason: NoTarget) {
-        let known = self.without_node.entry(address).or_insert(reason);
-        *known = reason.max(*known);
+        let recorded_reason = self.without_node.entry(address).or_insert(reason);
+        if reason == NoTarget::Ineligible {
+            *recorded_reason = NoTarget::Ineligible;
+        }
     }
 }
 
@@ -58,7 +62,7 @@ impl Planner {
     pub(super) fn place(&mut self, round: &mut Round<'_>) {
         let inputs = round.inputs;
         let newcomers = self.newcomers(round);
-        for address in self.take_uncompared(round, &newcomers) {
+        for address in self.take_spread_candidates(round, &newcomers) {
             self.visit(round, address);
         }
 
@@ -70,15 +74,15 @@ impl Planner {
         }
 
         let ledger = &self.cache.ledger;
-        let by_node = ledger.accounts().iter().map(|(node, account)| (node.clone(), account.load)).collect();
-        let load = Load { by_node, total: ledger.occupied() };
+        let by_node = ledger.usage_by_node().iter().map(|(node, usage)| (node.clone(), usage.load)).collect();
+        let load = Load { by_node, total: ledger.occupied_count() };
         let chooser = Chooser::new(self.strategy, self.node.clone(), load, inputs);
         let mut choices = Choices { chooser, newcomers, targets: Targets::default() };
         for unit in &units {
             self.choose(round, &mut choices, unit);
         }
 
-        self.release(round, &choices.targets);
+        self.release_untargeted(round, &choices.targets);
         self.steer_all(round, choices.targets.nodes);
         self.record_established_nodes(&choices.chooser, choices.newcomers);
     }
@@ -97,13 +101,13 @@ impl Planner {
 
         // If a successor took the unit during an API outage, clients already use that node. Leaving the unit there
         // avoids a second move.
-        let substitute = unit.iter().find_map(|demand| self.substitute(round, demand));
+        let substitute = unit.iter().find_map(|demand| self.find_substitute(round, demand));
         let current = substitute.or_else(|| entries().find_map(Entry::destination)).cloned();
 
         // Only a recently placed unit may move to a node that has just joined.
         let is_recent = addresses().all(|address| self.spread_until.get(address).is_some());
-        let is_compared = is_recent && !choices.newcomers.is_empty();
-        let newcomers = is_compared.then_some(&choices.newcomers);
+        let considers_newcomers = is_recent && !choices.newcomers.is_empty();
+        let newcomers = if considers_newcomers { Some(&choices.newcomers) } else { None };
         let choice = choices.chooser.choose(unit, current.as_ref(), newcomers);
 
         // A later round evaluates the unit again only for the causes that are recorded here.
@@ -115,12 +119,12 @@ impl Planner {
         if choice.depends_on_all_members {
             self.cache.member_dependent.extend(addresses());
         }
-        if is_recent && (!is_compared || choice.depends_on_load) {
-            self.cache.uncompared.extend(addresses());
+        if is_recent && (!considers_newcomers || choice.depends_on_load) {
+            self.cache.spread_candidates.extend(addresses());
         }
         if let Some(deadline) = choice.deadline {
             for address in addresses() {
-                self.wake(address, deadline);
+                self.schedule_evaluation(address, deadline);
             }
         }
 
@@ -147,8 +151,9 @@ impl Planner {
 
         for (demand, reason) in choice.unserved {
             // If no node has carrier, the owner is as likely as any other to get it back.
-            let served = self.cache.ledger.entries().get(&demand.address).filter(|entry| !entry.needs_probe);
-            let awaits_carrier = served.is_some_and(|entry| choices.chooser.lacks_carrier(&entry.owner, demand));
+            let announced_entry = self.cache.ledger.entries().get(&demand.address).filter(|entry| !entry.needs_probe);
+            let awaits_carrier =
+                announced_entry.is_some_and(|entry| choices.chooser.lacks_carrier(&entry.owner, demand));
             let no_target = if awaits_carrier { NoTarget::Pinned } else { NoTarget::Ineligible };
             choices.targets.set_no_target(demand.address, no_target);
             round.unserved.entry(demand.service.clone()).or_insert(reason);
@@ -156,7 +161,7 @@ impl Planner {
     }
 
     /// The successor that took the demand's address during an API outage, while its owner still does not serve it.
-    fn substitute<'a>(&self, round: &Round<'a>, demand: &Demand) -> Option<&'a Node> {
+    fn find_substitute<'a>(&self, round: &Round<'a>, demand: &Demand) -> Option<&'a Node> {
         let roster = round.inputs.roster;
         // The owner has either returned and keeps silent, or its epoch has just been revoked.
         let owner = match self.cache.ledger.entries().get(&demand.address) {

@@ -74,7 +74,7 @@ impl Coordinator {
         let round = self.planner.run_round(Some(&self.plan), inputs);
         let visited = round.visited.len();
         let revision = round.revision;
-        let plan = self.planner.conclude(round).plan;
+        let plan = self.planner.make_decision(round).plan;
         if plan != self.plan {
             self.plan = Plan { revision, ..plan };
         }

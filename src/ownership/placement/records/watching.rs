@@ -23,7 +23,7 @@ impl Records {
     /// The label selector of a watch. That of a cell also matches what all nodes watch.
     pub(super) fn selector(&self, scope: WatchScope) -> String {
         let label = scope.label();
-        let value = label_value(&self.base);
+        let value = label_value(&self.name_prefix);
         if let WatchScope::Cell(cell) = scope {
             return format!("{label} in ({value},{})", self.cell_value(cell));
         }
@@ -43,7 +43,7 @@ impl Records {
         updates.filter_map(move |update| std::future::ready(records.event(scope, update))).boxed()
     }
 
-    /// `None` for a change of a Lease that is no valid placement record.
+    /// Decodes a watch update. Returns `None` for a change of a Lease that is no valid placement record.
     pub(super) fn event(&self, scope: WatchScope, update: WatchUpdate<Lease>) -> Option<WatchEvent> {
         let plan_name = self.plan();
         Some(match update {
@@ -79,16 +79,16 @@ impl Records {
         Some((slot, Stored { version: PlanVersion::of(lease).encode(), value }))
     }
 
-    /// `None` for a Lease that is not the member Lease of the node that it names.
+    /// Decodes a member Lease. Returns `None` for a Lease that is not the member Lease of the node that it names.
     fn observed_lease(&self, lease: &Lease) -> Option<ObservedLease> {
         let report = decode_report(lease)?;
         if !is_named(lease, &self.member(&report.node)) {
             return None;
         }
-        let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
+        let renew_time = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
         Some(ObservedLease {
             report: with_version(lease, report),
-            renewed: renewed.map(|time| MicroTime(time.0.as_microsecond())),
+            renewed: renew_time.map(|time| MicroTime(time.0.as_microsecond())),
         })
     }
 }

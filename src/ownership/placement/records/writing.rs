@@ -20,11 +20,12 @@ use crate::ownership::election::record::Version;
 use crate::ownership::election::store::LeaseStore;
 
 impl Records {
-    /// Sends a request for this node's member Lease. `last` is the stored Lease, whose foreign metadata is preserved.
+    /// Sends a request for this node's member Lease. `stored_lease` holds the Lease as last read or written, so that a
+    /// write preserves the metadata that others have added.
     pub(crate) async fn send(
         &self,
         store: &mut dyn LeaseStore,
-        last: &mut Option<Lease>,
+        stored_lease: &mut Option<Lease>,
         node: &str,
         is_coordinator: bool,
         request: Request,
@@ -32,22 +33,23 @@ impl Records {
         match request {
             Request::Read => match store.get(self.member(node), self.timeout).await {
                 Ok(lease) => {
-                    *last = lease;
-                    let member = last.as_ref().map(|lease| with_version(lease, decode_report(lease).map(Box::new)));
+                    *stored_lease = lease;
+                    let member =
+                        stored_lease.as_ref().map(|lease| with_version(lease, decode_report(lease).map(Box::new)));
                     Response::Read(member)
                 }
-                Err(error) => Response::Failed(failure(error)),
+                Err(error) => Response::Failed(classify_error(error)),
             },
             Request::Write { version, report } => {
-                let previous = last.clone().unwrap_or_default();
+                let previous = stored_lease.clone().unwrap_or_default();
                 let lease = self.member_lease(previous, version, &report, is_coordinator);
                 match self.put(store, lease).await {
                     Ok(written) => {
                         let version = resource_version(&written);
-                        *last = Some(written);
+                        *stored_lease = Some(written);
                         Response::Wrote(version)
                     }
-                    Err(error) => Response::Failed(failure(error)),
+                    Err(error) => Response::Failed(classify_error(error)),
                 }
             }
         }
@@ -59,7 +61,7 @@ impl Records {
             Command::Plan(write) => self.write_plan(store, *write).await,
             Command::Revoke { version, report } => {
                 // The Lease is read for its owner reference; the write still requires the version that expired.
-                let lease = store.get(self.member(&report.node), self.timeout).await.map_err(failure)?;
+                let lease = store.get(self.member(&report.node), self.timeout).await.map_err(classify_error)?;
                 let lease = lease.ok_or(RequestFailure::Conflict)?;
                 let is_coordinator = false;
                 let lease = self.member_lease(lease, Some(version), &report, is_coordinator);
@@ -79,14 +81,15 @@ impl Records {
         self.put_or_relabel(store, lease, self.plan()).await
     }
 
-    /// Writes a Lease. A conflict may mean that the watch does not show `name`, because it has lost its labels.
+    /// Writes a Lease. A conflict may mean that the watch does not show the Lease `name`, because that has lost its
+    /// labels, so they are restored.
     async fn put_or_relabel(
         &self,
         store: &mut dyn LeaseStore,
         lease: Lease,
         name: ObjectName,
     ) -> Result<(), RequestFailure> {
-        match self.put(store, lease).await.map_err(failure) {
+        match self.put(store, lease).await.map_err(classify_error) {
             Err(RequestFailure::Conflict) => {
                 self.relabel(store, name).await?;
                 Err(RequestFailure::Conflict)
@@ -106,14 +109,14 @@ impl Records {
 
     /// Restores the labels by which all nodes watch the head or a shard.
     async fn relabel(&self, store: &mut dyn LeaseStore, name: ObjectName) -> Result<(), RequestFailure> {
-        let Some(mut lease) = store.get(name, self.timeout).await.map_err(failure)? else { return Ok(()) };
+        let Some(mut lease) = store.get(name, self.timeout).await.map_err(classify_error)? else { return Ok(()) };
         let labels = lease.metadata.labels.get_or_insert_default();
-        let before = labels.clone();
+        let previous_labels = labels.clone();
         for scope in [WatchScope::All, WatchScope::Broadcast] {
-            labels.insert(scope.label().to_owned(), label_value(&self.base));
+            labels.insert(scope.label().to_owned(), label_value(&self.name_prefix));
         }
-        if *labels != before {
-            store.put(lease, self.timeout).await.map_err(failure)?;
+        if *labels != previous_labels {
+            store.put(lease, self.timeout).await.map_err(classify_error)?;
         }
         Ok(())
     }
@@ -169,7 +172,7 @@ impl Records {
         let labels: &mut BTreeMap<String, String> = metadata.labels.get_or_insert_default();
         for scope in WatchScope::LABELED {
             if is_in_scope(scope) {
-                labels.insert(scope.label().to_owned(), label_value(&self.base));
+                labels.insert(scope.label().to_owned(), label_value(&self.name_prefix));
             } else {
                 labels.remove(scope.label());
             }
@@ -182,7 +185,7 @@ impl Records {
 }
 
 /// A Lease that was created, changed or deleted meanwhile is a conflict. Any other rejection is a denial.
-fn failure(error: CallError) -> RequestFailure {
+fn classify_error(error: CallError) -> RequestFailure {
     match error {
         CallError::Answer(
             Rejection::Conflict | Rejection::AlreadyExists | Rejection::Doubled | Rejection::NotFound(_),

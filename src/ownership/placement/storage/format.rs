@@ -23,12 +23,12 @@ pub(crate) fn shard_of(address: IpAddr) -> usize {
         IpAddr::V4(address) => fnv(&address.octets()),
         IpAddr::V6(address) => fnv(&address.octets()),
     };
-    // The low bits of the hash depend only on the low bits of each byte.
+    // The low bits of the hash depend only on the low bits of each byte, so all its bytes are folded into one.
     let folded = hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte);
     usize::from(folded) % SHARDS
 }
 
-/// FNV-1a.
+/// The 64-bit FNV-1a hash.
 fn fnv(bytes: &[u8]) -> u64 {
     const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0100_0000_01b3;
@@ -54,7 +54,7 @@ pub(crate) struct Shard {
     pub(super) entries: BTreeMap<IpAddr, Entry>,
 }
 
-/// The lines have the same form as in the head, and refer to the shard's own list of nodes.
+/// The JSON of a shard. Its lines have the same form as in the head, and refer to the shard's own list of nodes.
 #[derive(Serialize, Deserialize)]
 struct ShardDocument {
     revision: u64,
@@ -79,8 +79,7 @@ impl Shard {
     pub(crate) fn decode(text: &str) -> Option<Self> {
         let document: ShardDocument = serde_json::from_str(text).ok()?;
         let nodes: Vec<Node> = document.nodes.into_iter().map(Node::from).collect();
-        let node = |index: &str| nodes.get(index.parse::<usize>().ok()?).cloned();
-        let entries = document.addresses.iter().map(|line| Entry::decode(line, node)).collect::<Option<_>>()?;
+        let entries = document.addresses.iter().map(|line| Entry::decode(line, &nodes)).collect::<Option<_>>()?;
         Some(Self { digest: Digest::of(text), revision: document.revision, entries })
     }
 }
@@ -99,10 +98,11 @@ pub(crate) struct Head {
 pub(super) struct Sharding {
     /// The addresses whose entry in a shard no longer applies.
     pub(super) removed: BTreeSet<IpAddr>,
-    /// `None` for an empty shard.
+    /// The digest of each shard, by its index. `None` for an empty shard.
     pub(super) shards: [Option<Digest>; SHARDS],
 }
 
+/// The JSON of the head.
 #[derive(Serialize, Deserialize)]
 struct HeadDocument {
     /// What older releases read: the whole plan, or a placeholder.
@@ -112,6 +112,8 @@ struct HeadDocument {
     sharded: Option<ShardedDocument>,
 }
 
+/// The part of a sharded head that older releases ignore: the recently changed entries, and the references to the
+/// shards.
 #[derive(Serialize, Deserialize)]
 struct ShardedDocument {
     #[serde(flatten)]
@@ -145,22 +147,23 @@ impl Head {
 
     /// The shards that are not empty, each with its index.
     pub(super) fn digests(&self) -> impl Iterator<Item = (usize, Digest)> {
-        let all = self.sharding.iter().flat_map(|sharding| sharding.shards).enumerate();
-        all.filter_map(|(index, digest)| Some((index, digest?)))
+        let digests = self.sharding.iter().flat_map(|sharding| sharding.shards);
+        digests.enumerate().filter_map(|(index, digest)| Some((index, digest?)))
     }
 
     /// The entries that take precedence over the shards. `None` removes an entry.
     pub(super) fn recent(&self) -> BTreeMap<IpAddr, Option<Entry>> {
         let removed = self.sharding.iter().flat_map(|sharding| &sharding.removed).map(|address| (*address, None));
-        removed.chain(self.plan.entries.iter().map(|(address, entry)| (*address, Some(entry.clone())))).collect()
+        let changed = self.plan.entries.iter().map(|(address, entry)| (*address, Some(entry.clone())));
+        removed.chain(changed).collect()
     }
 
     pub(crate) fn encode(&self) -> String {
-        let own = Document::of(&self.plan);
+        let plan_document = Document::of(&self.plan);
         let document = match self.sharding.clone() {
-            None => HeadDocument { whole: own, sharded: None },
+            None => HeadDocument { whole: plan_document, sharded: None },
             Some(sharding) => {
-                let sharded = Some(ShardedDocument { recent: own, sharding });
+                let sharded = Some(ShardedDocument { recent: plan_document, sharding });
                 HeadDocument { whole: Document::of(&self.placeholder()), sharded }
             }
         };

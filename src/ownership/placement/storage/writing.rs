@@ -40,6 +40,7 @@ pub(crate) struct PlanWrite {
     pub(crate) version: Option<Version>,
 }
 
+/// The write of one shard into the Lease of a free slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ShardWrite {
     pub(crate) slot: usize,
@@ -65,8 +66,8 @@ impl PlanStore {
 
     /// Whether the Leases hold `plan` in this form, and need no maintenance.
     pub(crate) fn holds(&self, plan: &Plan, form: Form) -> bool {
-        let is_intact = self.head.as_ref().is_some_and(|lease| lease.is_valid) && self.lost.is_empty();
-        let is_current = self.incomplete.is_none() && self.form() == form && self.plan.as_ref() == Some(plan);
+        let is_intact = self.head.as_ref().is_some_and(|lease| lease.is_valid) && self.lost_shards.is_empty();
+        let is_current = self.incomplete_head.is_none() && self.form() == form && self.plan.as_ref() == Some(plan);
         is_intact && is_current && !self.is_head_full
     }
 
@@ -76,7 +77,8 @@ impl PlanStore {
         let mut plan = Plan { revision, ..plan.clone() };
         let version = self.version().cloned();
         if form == Form::Whole {
-            // An older release has acknowledged the placeholders without carrying anything out.
+            // While the plan was sharded, an older release saw only an empty placeholder. It has acknowledged those
+            // revisions without carrying anything out, so the changes in progress need a new acknowledgement.
             if self.form() == Form::Sharded {
                 plan.reissue();
             }
@@ -86,11 +88,11 @@ impl PlanStore {
         // Move some differences into new shards. The head carries the rest.
         let mut differences = self.differences(&plan);
         let mut digests: [Option<Digest>; SHARDS] = std::array::from_fn(|index| self.layout.digest(index));
-        let rewritten = self.shards_to_write(&differences, is_unchanged);
+        let rewritten_indexes = self.shards_to_write(&differences, is_unchanged);
         let mut texts = Vec::new();
-        for (index, digest) in digests.iter_mut().enumerate().filter(|(index, _)| rewritten.contains(index)) {
-            let differing = differences.remove(&index).unwrap_or_default();
-            let entries = shard_entries(&self.layout, index, &differing, &plan);
+        for (index, digest) in digests.iter_mut().enumerate().filter(|(index, _)| rewritten_indexes.contains(index)) {
+            let outdated_addresses = differences.remove(&index).unwrap_or_default();
+            let entries = shard_entries(&self.layout, index, &outdated_addresses, &plan);
             if entries.is_empty() {
                 *digest = None;
                 continue;
@@ -122,27 +124,28 @@ impl PlanStore {
 
     /// The indexes of the shards to write. A change of the plan waits only for those that it cannot do without.
     fn shards_to_write(&self, differences: &Differences, is_unchanged: bool) -> BTreeSet<usize> {
-        let mut chosen: BTreeSet<usize> = self.lost.iter().copied().collect();
-        let mut others: Vec<_> = differences.iter().filter(|(index, _)| !chosen.contains(*index)).collect();
-        others.sort_by_key(|(_, addresses)| Reverse(addresses.len()));
+        let mut chosen_indexes: BTreeSet<usize> = self.lost_shards.iter().copied().collect();
+        let mut other_shards: Vec<_> =
+            differences.iter().filter(|(index, _)| !chosen_indexes.contains(*index)).collect();
+        other_shards.sort_by_key(|(_, addresses)| Reverse(addresses.len()));
 
         // The shards that relieve the head most are written until it fits its budget. If the plan is unchanged and the
         // head is full, a batch of further shards is written to compact it.
-        let size_of = |addresses: &BTreeSet<IpAddr>| addresses.iter().map(entry_size).sum::<usize>();
-        let mut head_bytes: usize = others.iter().map(|(_, addresses)| size_of(addresses)).sum();
-        let mut head_entries: usize = others.iter().map(|(_, addresses)| addresses.len()).sum();
+        let mut head_bytes: usize = other_shards.iter().map(|(_, addresses)| entries_size(addresses)).sum();
+        let mut head_entries: usize = other_shards.iter().map(|(_, addresses)| addresses.len()).sum();
         let may_compact = is_unchanged && self.is_head_full;
         let compacted_entries = self.limits.recent / 2;
-        for (index, addresses) in others {
-            let is_compacting = may_compact && chosen.len() < COMPACTION_BATCH && head_entries > compacted_entries;
+        for (index, addresses) in other_shards {
+            let is_compacting =
+                may_compact && chosen_indexes.len() < COMPACTION_BATCH && head_entries > compacted_entries;
             if head_bytes <= self.limits.budget && !is_compacting {
                 break;
             }
-            chosen.insert(*index);
-            head_bytes -= size_of(addresses);
+            chosen_indexes.insert(*index);
+            head_bytes -= entries_size(addresses);
             head_entries -= addresses.len();
         }
-        chosen
+        chosen_indexes
     }
 
     /// The slots whose shard the plan does not use, best first. A shard that was written for a later revision may be
@@ -151,12 +154,12 @@ impl PlanStore {
         let revision = self.base().map_or(0, |plan| plan.revision);
 
         // Failed attempts leave copies of a shard. Only the first is kept, so that every shard always has a free slot.
-        let used: BTreeSet<usize> =
+        let used_slots: BTreeSet<usize> =
             self.layout.shards.values().filter_map(|shard| self.first_slot_with(shard.digest)).collect();
 
-        let mut free: Vec<usize> = (0..SLOTS).filter(|slot| !used.contains(slot)).collect();
-        free.sort_by_key(|slot| self.shard_in(*slot).is_some_and(|shard| shard.revision > revision));
-        free
+        let mut free_slots: Vec<usize> = (0..SLOTS).filter(|slot| !used_slots.contains(slot)).collect();
+        free_slots.sort_by_key(|slot| self.shard_in(*slot).is_some_and(|shard| shard.revision > revision));
+        free_slots
     }
 
     fn first_slot_with(&self, digest: Digest) -> Option<usize> {
@@ -168,15 +171,21 @@ impl PlanStore {
     }
 }
 
-/// The entries of `plan` that belong in a shard. `differing` are the addresses in which the stored shard is outdated.
+/// The longest stored form of the entries for `addresses`, in bytes.
+fn entries_size(addresses: &BTreeSet<IpAddr>) -> usize {
+    addresses.iter().map(entry_size).sum()
+}
+
+/// The entries of `plan` that belong in the shard with this index. `outdated_addresses` are those in which the stored
+/// shard differs from the plan.
 fn shard_entries<'a>(
     layout: &Layout,
     index: usize,
-    differing: &BTreeSet<IpAddr>,
+    outdated_addresses: &BTreeSet<IpAddr>,
     plan: &'a Plan,
 ) -> BTreeMap<IpAddr, &'a Entry> {
     let stored = layout.shards.get(&index).into_iter().flat_map(|shard| shard.entries.keys());
-    stored.chain(differing).filter_map(|address| Some((*address, plan.entries.get(address)?))).collect()
+    stored.chain(outdated_addresses).filter_map(|address| Some((*address, plan.entries.get(address)?))).collect()
 }
 
 /// The head that names `shards`, and lists the entries in which `plan` differs from them.

@@ -8,15 +8,16 @@ use super::super::report::{MemberState, Penalty, Profile};
 use super::super::roster::Member;
 use crate::ownership::liveness::Contact;
 
-/// Orders the candidates for successors; lower is better.
+/// Orders the candidates for successors; lower is better. The fields are compared in the order of their declaration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Whether its Lease may be that of a process which has long stopped.
-    is_implausible: bool,
+    may_have_stopped: bool,
     /// How many of the owner's addresses the candidate can serve.
     servable: Reverse<usize>,
     penalty: Penalty,
-    /// Starting with the names after the owner's spreads the heartbeats over the cluster.
+    /// Whether the candidate's name sorts before the owner's. Preferring the names after it spreads the heartbeats over
+    /// the cluster.
     precedes_owner: bool,
 }
 
@@ -39,7 +40,7 @@ pub(crate) fn rank_candidates<'a>(
         }
 
         let rank = Rank {
-            is_implausible: !member.is_plausible,
+            may_have_stopped: !member.was_running,
             servable: Reverse(count_servable(name, &report.profile)),
             penalty: report.profile.penalty(),
             precedes_owner: **name < *node,

@@ -83,7 +83,8 @@ type MembersBySubnet<'a> = BTreeMap<Option<Subnet>, Vec<CellMember<'a>>>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Assigner {
     /// The moves that their members have not reported yet.
-    pending: BTreeMap<String, Cell>,
+    pending_moves: BTreeMap<String, Cell>,
+    /// When the cells are next reviewed. `None` before the first review.
     next_review_at: Option<Instant>,
 }
 
@@ -100,15 +101,15 @@ impl Assigner {
 
         // A member that returns must not find itself in a new cell with the number of its old one.
         let reported = roster.iter().filter_map(|(_, member)| member.report.cell());
-        let mut used: BTreeSet<Cell> = reported.chain(self.pending.values().copied()).collect();
+        let mut used_numbers: BTreeSet<Cell> = reported.chain(self.pending_moves.values().copied()).collect();
 
-        self.pending.clear();
+        self.pending_moves.clear();
         for nodes in by_subnet.values() {
-            for (cell, members) in divide(nodes, &mut used) {
+            for (cell, members) in divide_into_cells(nodes, &mut used_numbers) {
                 for assigned in members {
                     let current = roster.get(assigned.node).and_then(|member| member.report.cell());
                     if current != Some(cell) {
-                        self.pending.insert(assigned.node.to_owned(), cell);
+                        self.pending_moves.insert(assigned.node.to_owned(), cell);
                     }
                 }
             }
@@ -123,7 +124,7 @@ impl Assigner {
             if let Some(contact) = &report.contact
                 && is_assignable(report)
             {
-                let cell = self.pending.get(&**node).copied().or(report.cell());
+                let cell = self.pending_moves.get(&**node).copied().or(report.cell());
                 let members = by_subnet.entry(heartbeat_subnet(report, contact)).or_default();
                 members.push(CellMember { node, contact, cell });
             }
@@ -132,13 +133,13 @@ impl Assigner {
     }
 
     /// The cell that `node` is asked to join.
-    pub(crate) fn move_of(&self, node: &str) -> Option<Cell> {
-        self.pending.get(node).copied()
+    pub(crate) fn requested_cell_of(&self, node: &str) -> Option<Cell> {
+        self.pending_moves.get(node).copied()
     }
 
     /// The moves to publish.
     pub(crate) fn moves(&self) -> BTreeMap<String, Cell> {
-        self.pending.iter().take(MAX_MOVES).map(|(node, cell)| (node.clone(), *cell)).collect()
+        self.pending_moves.iter().take(MAX_MOVES).map(|(node, cell)| (node.clone(), *cell)).collect()
     }
 }
 
@@ -175,7 +176,10 @@ fn separate_subnets(by_subnet: &mut MembersBySubnet<'_>) {
 }
 
 /// The cells of the members of one subnet. It moves as few as it can, because a move changes successors.
-fn divide<'a>(nodes: &[CellMember<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<Cell, Vec<CellMember<'a>>> {
+fn divide_into_cells<'a>(
+    nodes: &[CellMember<'a>],
+    used_numbers: &mut BTreeSet<Cell>,
+) -> BTreeMap<Cell, Vec<CellMember<'a>>> {
     let mut cells: BTreeMap<Cell, Vec<CellMember<'a>>> = BTreeMap::new();
     let mut unassigned = Vec::new();
     for member in nodes {
@@ -193,21 +197,21 @@ fn divide<'a>(nodes: &[CellMember<'a>], used: &mut BTreeSet<Cell>) -> BTreeMap<C
 
     for member in unassigned {
         let smallest = cells.iter().min_by_key(|(_, members)| members.len()).map(|(cell, _)| *cell);
-        let cell = smallest.unwrap_or_else(|| allocate(used));
+        let cell = smallest.unwrap_or_else(|| allocate_cell(used_numbers));
         cells.entry(cell).or_default().push(member);
     }
 
-    split_oversized(&mut cells, used);
+    split_oversized(&mut cells, used_numbers);
     cells
 }
 
 /// Splits the cells with more than [`MAX_SIZE`] members. The first part of each keeps its number.
-fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used: &mut BTreeSet<Cell>) {
+fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used_numbers: &mut BTreeSet<Cell>) {
     let oversized: Vec<_> = cells.extract_if(.., |_, members| members.len() > MAX_SIZE).collect();
     for (cell, mut members) in oversized {
         let mut parts = vec![cell];
         while parts.len() < members.len().div_ceil(SPLIT_SIZE) {
-            parts.push(allocate(used));
+            parts.push(allocate_cell(used_numbers));
         }
 
         // A rack fails as a whole, so its nodes are dealt out over the parts.
@@ -218,10 +222,10 @@ fn split_oversized(cells: &mut BTreeMap<Cell, Vec<CellMember<'_>>>, used: &mut B
     }
 }
 
-/// The lowest number that no cell has.
-fn allocate(used: &mut BTreeSet<Cell>) -> Cell {
+/// Reserves and returns the lowest number that no cell has.
+fn allocate_cell(used_numbers: &mut BTreeSet<Cell>) -> Cell {
     let mut cell = Cell(1);
-    while !used.insert(cell) {
+    while !used_numbers.insert(cell) {
         cell.0 += 1;
     }
     cell

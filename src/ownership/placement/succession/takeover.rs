@@ -17,7 +17,7 @@ use crate::base::keyed::Map;
 
 /// The inputs that are kept by address.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Addresses {
+pub(crate) struct AddressInputs {
     /// Empty unless the plan is in force.
     pub(crate) entries: Map<IpAddr, Entry>,
     pub(crate) demands: Demands,
@@ -32,9 +32,19 @@ pub(super) struct Successor {
     pub(super) labels: Option<BTreeMap<String, String>>,
 }
 
+impl Successor {
+    /// Whether the node can serve `demand` in place of `owner`.
+    fn can_serve(&self, demand: &Demand, owner: &VacantOwner) -> bool {
+        let candidate = Candidate { name: &self.name, profile: &self.profile, labels: self.labels.as_ref() };
+        let is_on_a_lan = || owner.links.iter().any(|link| link.contains(demand.address));
+        candidate.obstacle(demand, is_on_a_lan).is_none()
+    }
+}
+
 /// What this node knows about a vacant owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct VacantOwner {
+    /// The owner's interfaces, which tell whether an address is on a LAN.
     pub(super) links: Vec<Attachment>,
     /// The live successor that ranks before this node.
     pub(super) preceding_successor: Option<Successor>,
@@ -49,16 +59,20 @@ pub(super) struct ClusterView {
     pub(super) own: Successor,
     /// Whether this node can carry out its duties.
     pub(super) is_entitled: bool,
+    /// The owners that have failed while none of their successors reaches the API.
     pub(super) vacant: BTreeMap<Node, VacantOwner>,
     /// The replaced owners that serve again.
     pub(super) resumed: BTreeSet<Node>,
 }
 
+/// Derives the interim addresses from the plan and the vacant owners.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Takeover {
-    /// The inputs of the last update.
+    // The inputs of the last update, against which changes are detected.
     view: Option<ClusterView>,
-    addresses: Addresses,
+    addresses: AddressInputs,
+
+    /// The addresses that this node serves in place of their owners.
     interim: Map<IpAddr, Interim>,
 }
 
@@ -67,8 +81,8 @@ impl Takeover {
         &self.interim
     }
 
-    pub(super) fn update(&mut self, view: ClusterView, addresses: Addresses) {
-        for address in self.affected(&view, &addresses) {
+    pub(super) fn update(&mut self, view: ClusterView, addresses: AddressInputs) {
+        for address in self.affected_addresses(&view, &addresses) {
             let mut interim = view.take_over(address, &addresses);
             if interim.is_none()
                 && let Some(previous) = self.interim.get(&address)
@@ -82,7 +96,7 @@ impl Takeover {
     }
 
     /// The addresses whose result may differ from that of the last update.
-    fn affected(&self, view: &ClusterView, addresses: &Addresses) -> BTreeSet<IpAddr> {
+    fn affected_addresses(&self, view: &ClusterView, addresses: &AddressInputs) -> BTreeSet<IpAddr> {
         if self.view.as_ref() != Some(view) {
             return addresses.entries.keys().chain(self.interim.keys()).copied().collect();
         }
@@ -95,7 +109,7 @@ impl Takeover {
 
 impl ClusterView {
     /// Takes the address if its owner is vacant, and this node is the first live successor that can serve it.
-    fn take_over(&self, address: IpAddr, addresses: &Addresses) -> Option<Interim> {
+    fn take_over(&self, address: IpAddr, addresses: &AddressInputs) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
         let owner = self.vacant.get(&entry.owner)?;
         // An address that no node has served yet may belong to another host.
@@ -110,19 +124,14 @@ impl ClusterView {
 
     /// Whether this node can serve `demand`, and the successor that ranks before it cannot.
     fn is_first_eligible(&self, demand: &Demand, owner: &VacantOwner) -> bool {
-        let is_on_a_lan = || owner.links.iter().any(|link| link.contains(demand.address));
-        let can_serve = |successor: &Successor| {
-            let candidate =
-                Candidate { name: &successor.name, profile: &successor.profile, labels: successor.labels.as_ref() };
-            candidate.obstacle(demand, is_on_a_lan).is_none()
-        };
-        demand.local_problem.is_none()
-            && can_serve(&self.own)
-            && !owner.preceding_successor.as_ref().is_some_and(can_serve)
+        if demand.local_problem.is_some() || !self.own.can_serve(demand, owner) {
+            return false;
+        }
+        owner.preceding_successor.as_ref().is_none_or(|successor| !successor.can_serve(demand, owner))
     }
 
     /// Keeps an address whose owner is no longer vacant, until some node serves it under the plan.
-    fn keep_until_served(&self, address: IpAddr, interim: &Interim, addresses: &Addresses) -> Option<Interim> {
+    fn keep_until_served(&self, address: IpAddr, interim: &Interim, addresses: &AddressInputs) -> Option<Interim> {
         let entry = addresses.entries.get(&address)?;
         if self.vacant.contains_key(&interim.owner) || entry.destination().is_none() {
             return None;

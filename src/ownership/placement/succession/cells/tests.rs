@@ -13,7 +13,7 @@ fn review(members: &mut BTreeMap<String, Option<Cell>>) -> usize {
     let contact = Contact::new(String::new(), "10.0.0.1:7470".parse().unwrap(), Key([0; 32]));
     let before = members.clone();
     let nodes: Vec<_> = before.iter().map(|(node, cell)| CellMember { node, contact: &contact, cell: *cell }).collect();
-    for (cell, nodes) in divide(&nodes, &mut before.values().flatten().copied().collect()) {
+    for (cell, nodes) in divide_into_cells(&nodes, &mut before.values().flatten().copied().collect()) {
         assert!((MIN_SIZE.min(before.len())..=MAX_SIZE).contains(&nodes.len()), "{nodes:?}");
         members.extend(nodes.iter().map(|member| (member.node.to_owned(), Some(cell))));
     }

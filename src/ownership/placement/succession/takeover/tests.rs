@@ -20,8 +20,8 @@ fn entry(owner: &str, phase: Phase) -> Entry {
     Entry { owner: owner.into(), term: 1, prepend: 0, needs_probe: false, phase }
 }
 
-fn owned_by_n1(count: usize) -> Addresses {
-    Addresses {
+fn owned_by_n1(count: usize) -> AddressInputs {
+    AddressInputs {
         entries: (0..count).map(|index| (address(index), entry("n1", Phase::Settled))).collect(),
         demands: (0..count).map(|index| (address(index), Arc::from([demand(index)]))).collect(),
         duties: Map::new(),
@@ -34,10 +34,10 @@ fn one_change_among_thousands_of_addresses_affects_one() {
     let mut takeover = Takeover::default();
     takeover.update(view(&["n1"]), addresses.clone());
     assert_eq!(takeover.interim().len(), 2000);
-    assert_eq!(takeover.affected(&view(&["n1"]), &addresses).len(), 0);
+    assert_eq!(takeover.affected_addresses(&view(&["n1"]), &addresses).len(), 0);
 
     addresses.demands.remove(&address(7));
-    assert_eq!(takeover.affected(&view(&["n1"]), &addresses), [address(7)].into());
+    assert_eq!(takeover.affected_addresses(&view(&["n1"]), &addresses), [address(7)].into());
 }
 
 #[test]
