@@ -15,36 +15,39 @@ use super::message::Message;
 const MAGIC: &[u8; 4] = b"vhb1";
 const TAG_LENGTH: usize = 32;
 
+/// This process's key pair, and the HMAC keys that it has derived for its peers.
 pub(super) struct Keyring {
     secret: StaticSecret,
     public: Key,
-    /// `None` for a public key of low order, which anybody could impersonate.
-    shared: BTreeMap<Key, Option<hmac::Key>>,
+    /// The HMAC key for each peer. It is `None` for a public key of low order, which anybody could impersonate.
+    shared_keys: BTreeMap<Key, Option<hmac::Key>>,
 }
 
 impl Keyring {
     /// Generates a key pair, which exists only in this process's memory.
     pub(super) fn generate() -> Self {
         let secret = StaticSecret::from(rand::random::<[u8; 32]>());
-        Self { public: Key(PublicKey::from(&secret).to_bytes()), secret, shared: BTreeMap::new() }
+        Self { public: Key(PublicKey::from(&secret).to_bytes()), secret, shared_keys: BTreeMap::new() }
     }
 
     pub(super) const fn public(&self) -> Key {
         self.public
     }
 
-    /// Forgets the keys for other processes.
+    /// Forgets the HMAC keys of the processes that are no longer known.
     pub(super) fn retain(&mut self, is_known: impl Fn(Key) -> bool) {
-        self.shared.retain(|key, _| is_known(*key));
+        self.shared_keys.retain(|key, _| is_known(*key));
     }
 
-    fn shared(&mut self, peer: Key) -> Option<&hmac::Key> {
-        self.shared.entry(peer).or_insert_with(|| derive_key(&self.secret, self.public, peer)).as_ref()
+    /// The HMAC key for `peer`, which is derived on first use.
+    fn shared_key(&mut self, peer: Key) -> Option<&hmac::Key> {
+        self.shared_keys.entry(peer).or_insert_with(|| derive_key(&self.secret, self.public, peer)).as_ref()
     }
 
+    /// Builds the authenticated packet for the process `to`. Returns `None` if its public key is of low order.
     pub(super) fn seal(&mut self, to: Key, message: &Message) -> Option<Vec<u8>> {
         let mut packet = [&MAGIC[..], &self.public.0, &message.encode()].concat();
-        let tag = hmac::sign(self.shared(to)?, &packet);
+        let tag = hmac::sign(self.shared_key(to)?, &packet);
         packet.extend_from_slice(tag.as_ref());
         Some(packet)
     }
@@ -58,15 +61,15 @@ impl Keyring {
             return None;
         }
 
-        hmac::verify(self.shared(sender)?, signed, tag).ok()?;
+        hmac::verify(self.shared_key(sender)?, signed, tag).ok()?;
         Some((sender, Message::decode(message)?))
     }
 }
 
 /// The HMAC key between the process with the key pair `secret` and `public`, and `peer`.
 fn derive_key(secret: &StaticSecret, public: Key, peer: Key) -> Option<hmac::Key> {
-    let shared = secret.diffie_hellman(&peer.0.into());
-    if !shared.was_contributory() {
+    let shared_secret = secret.diffie_hellman(&peer.0.into());
+    if !shared_secret.was_contributory() {
         return None;
     }
 
@@ -74,7 +77,7 @@ fn derive_key(secret: &StaticSecret, public: Key, peer: Key) -> Option<hmac::Key
     let low = public.min(peer);
     let high = public.max(peer);
     let info = [&low.0[..], &high.0[..]];
-    let material = hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC).extract(shared.as_bytes());
+    let material = hkdf::Salt::new(hkdf::HKDF_SHA256, MAGIC).extract(shared_secret.as_bytes());
     material.expand(&info, hmac::HMAC_SHA256).ok().map(hmac::Key::from)
 }
 

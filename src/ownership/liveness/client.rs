@@ -18,9 +18,13 @@ pub(super) type Interests = BTreeMap<u64, Interest>;
 /// Something that the status counts and that becomes a Kubernetes Event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Incident {
+    /// This node has taken over before the silent owner's lease expired.
     EarlyTakeover,
+    /// This node has stopped using a lease, because no successor acknowledges its heartbeats.
     SelfFenced,
+    /// This node keeps serving although it cannot renew its lease.
     Holdover,
+    /// This node serves a failed owner's addresses while the API is unreachable.
     OutageTakeover,
 }
 
@@ -80,11 +84,12 @@ impl Default for Liveness {
 }
 
 impl Liveness {
-    /// `problem` says why there are no heartbeats until it runs.
+    /// Creates the handle and the detector's ends of its channels. Until the detector runs, the status shows `problem`
+    /// as the reason why there are no heartbeats.
     pub(super) fn new(problem: &str, fenced: Sender<Option<Until>>) -> (Self, DetectorEnds) {
         let (interests, interests_rx) = channel(Interests::new());
-        let first = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
-        let (evidence_tx, evidence) = channel(first);
+        let initial_evidence = Evidence { problem: Some(problem.to_owned()), ..Evidence::default() };
+        let (evidence_tx, evidence) = channel(initial_evidence);
         let liveness = Self { interests, evidence, summary: Sender::default(), fenced };
         (liveness, DetectorEnds { interests: interests_rx, evidence: evidence_tx })
     }
@@ -116,12 +121,14 @@ impl Liveness {
 pub(crate) struct Client {
     pub(crate) liveness: Liveness,
     id: u64,
+    /// The name of the client's lease in the status and the log.
     lease: String,
-    /// As last reported.
+    /// The protection that was last reported. `None` while the lease is not held.
     protection: Option<Protection>,
 }
 
 impl Client {
+    /// Tells the detector with which processes this client needs to exchange heartbeats.
     pub(crate) fn set_interest(&self, interest: Interest) {
         // Callers repeat their interest at every step, and an edit copies all interests while the detector reads them.
         if self.liveness.interests.get().get(&self.id) == Some(&interest) {
@@ -144,9 +151,9 @@ impl Client {
             Incident::OutageTakeover => tracing::warn!(lease, event = "outage_takeover", "{text}"),
         }
         self.liveness.summary.update(|summary| {
-            let (count, last) = summary.incidents.entry(incident).or_default();
+            let (count, last_lease) = summary.incidents.entry(incident).or_default();
             *count += 1;
-            lease.clone_into(last);
+            lease.clone_into(last_lease);
         });
     }
 

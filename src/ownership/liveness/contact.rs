@@ -47,9 +47,10 @@ pub(crate) struct Contact {
     /// The further addresses of a node with several links or an address on `lo`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) other_addresses: Vec<SocketAddr>,
+    /// Where the node is attached to the fabric, so that leaders can choose successors in other racks.
     #[serde(default, skip_serializing_if = "Rack::is_unknown")]
     pub(super) rack: Rack,
-    /// Set only while some rack may have lost its uplink.
+    /// The process's report about the uplink of a rack. It is set only while some rack may have lost its uplink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) uplink: Option<Uplink>,
     /// Whether the process reaches neither its gateway nor another node.
@@ -106,7 +107,8 @@ pub(super) enum Uplink {
 pub(super) struct LossId(u64);
 
 impl LossId {
-    /// Clocks start at boot, so the same microsecond on two nodes is unlikely.
+    /// Identifies a loss by the time at which it began. Clocks start at boot, so the same microsecond on two nodes is
+    /// unlikely.
     pub(super) fn new(began: Instant) -> Self {
         Self(u64::try_from(began.since_boot().as_micros()).unwrap_or(u64::MAX))
     }

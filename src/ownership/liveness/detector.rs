@@ -5,7 +5,7 @@
 //!
 //! - A [`Sender`] per successor sends the heartbeats, and knows which promise this process has.
 //! - A [`Watcher`] per leader gives the promises, and queries the other successor when heartbeats stop.
-//! - [`Probing`] tests by ARP or NDP whether the fault is in this node's own *path* to the network.
+//! - [`Prober`] tests by ARP or NDP whether the fault is in this node's own *path* to the network.
 //! - The [`UplinkMonitor`] tests whether it is in the uplink of this node's rack.
 //!
 //! It performs no I/O. Early or repeated calls are harmless.
@@ -26,7 +26,7 @@ use crate::base::time::Instant;
 #[cfg(feature = "daemon")]
 pub(crate) use probing::Reachability;
 pub(crate) use probing::{Probe, ProbeResult};
-use probing::{Probing, Schedule};
+use probing::{Prober, Schedule};
 use sender::Sender;
 use uplink::UplinkMonitor;
 use watcher::Watcher;
@@ -63,28 +63,33 @@ pub(crate) struct Request {
 #[derive(Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) requests: Vec<Request>,
+    /// The hosts to probe by ARP or NDP. The result goes to [`Detector::handle_probe`].
     pub(crate) probe: Option<Probe>,
+    /// When to poll again.
     pub(crate) deadline: Option<Instant>,
 }
 
+/// Exchanges heartbeats and queries with other processes, and derives the [`Evidence`] from their responses.
 #[derive(Debug)]
 pub(crate) struct Detector {
+    /// This process's public key, which identifies it.
     key: Key,
     /// The heartbeat interval.
     interval: Duration,
     /// This process, or why it cannot receive heartbeats.
     own: Result<Contact, Unreachable>,
-    /// Since when it has been unable to, after it once could.
+    /// Since when this process has had no address for heartbeats, after it once had one.
     address_lost_at: Option<Instant>,
+    /// The processes to send heartbeats to, and the leaders to monitor.
     interest: Interest,
     /// The addresses of the other processes in `interest`.
     addresses: BTreeMap<Key, Vec<SocketAddr>>,
 
-    /// By successor.
+    /// The heartbeats that this process sends, by successor.
     senders: BTreeMap<Key, Sender>,
-    /// By leader.
+    /// The heartbeats that this process receives, by leader.
     watchers: BTreeMap<Key, Watcher>,
-    probing: Probing,
+    prober: Prober,
     uplink: UplinkMonitor,
 
     // The causes for testing the path or the uplink. Only the onset of one starts a test.
@@ -117,7 +122,7 @@ impl Detector {
             watchers: BTreeMap::new(),
             was_acknowledged: false,
             were_other_racks_silent: false,
-            probing: Probing::new(interval),
+            prober: Prober::new(interval),
             uplink: UplinkMonitor::new(interval),
             recovery_ends_at: None,
             path_died_at: None,
@@ -167,14 +172,14 @@ impl Detector {
     /// Tests this node's path when another process reports the loss of its own. The fault may affect all nodes, and one
     /// that exchanges no heartbeats would otherwise look healthy and get the addresses.
     fn check_reported_losses(&mut self, now: Instant, peers: &[Contact]) {
-        let affected = peers.iter().filter(|peer| peer.is_path_lost);
-        let lost: BTreeSet<Key> = affected.map(|peer| peer.key).collect();
-        let has_new_loss = !lost.is_subset(&self.peers_without_path);
-        self.peers_without_path = lost;
+        let peers_reporting_loss = peers.iter().filter(|peer| peer.is_path_lost);
+        let reporting_keys: BTreeSet<Key> = peers_reporting_loss.map(|peer| peer.key).collect();
+        let has_new_loss = !reporting_keys.is_subset(&self.peers_without_path);
+        self.peers_without_path = reporting_keys;
 
         let is_idle = self.senders.is_empty() && !self.watchers.values().any(Watcher::is_monitoring);
-        if has_new_loss && is_idle && self.probing.path() == Path::Works {
-            self.probing.suspect_path(now);
+        if has_new_loss && is_idle && self.prober.path() == Path::Works {
+            self.prober.suspect_path(now);
         }
     }
 
@@ -220,13 +225,13 @@ impl Detector {
             // A response echoes this process's clock. One from the future would extend a promise.
             Body::Acknowledgement { .. } | Body::Answer { .. } if message.stamp > now => return None,
             Body::Acknowledgement { is_replaced } => {
-                self.probing.record_answer(message.stamp);
+                self.prober.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
                 self.senders.get_mut(&from)?.handle_acknowledgement(now, &message, is_replaced);
                 return None;
             }
             Body::Answer { leader, is_silent } => {
-                self.probing.record_answer(message.stamp);
+                self.prober.record_answer(message.stamp);
                 self.uplink.record_answer(from, message.stamp);
                 self.watchers.get_mut(&leader)?.handle_answer(from, &message, is_silent);
                 return None;
@@ -241,7 +246,7 @@ impl Detector {
     }
 
     pub(crate) fn handle_probe(&mut self, result: &ProbeResult) {
-        self.probing.finish(result);
+        self.prober.finish(result);
     }
 
     /// Runs the timers, and returns the requests and the probe that are due.
@@ -261,11 +266,17 @@ impl Detector {
             Schedule::Idle => {}
         }
 
-        let own_deadlines =
-            [probe_at, self.unaddressed_at(), self.unhealthy_at(), self.recovery_ends_at, self.uplink.deadline(now)];
+        let own_deadlines = [
+            probe_at,
+            self.address_loss_deadline(),
+            self.path_loss_deadline(),
+            self.recovery_ends_at,
+            self.uplink.deadline(now),
+        ];
         let senders = self.senders.values().flat_map(Sender::deadlines);
         let watchers = self.watchers.values().flat_map(Watcher::deadlines);
-        let deadline = senders.chain(watchers).chain(own_deadlines).flatten().filter(|at| now < *at).min();
+        let deadlines = senders.chain(watchers).chain(own_deadlines).flatten();
+        let deadline = deadlines.filter(|at| now < *at).min();
         Actions { requests, probe, deadline }
     }
 
@@ -286,7 +297,7 @@ impl Detector {
     fn check_acknowledgements(&mut self, now: Instant) {
         let is_acknowledged = self.senders.values().any(|sender| sender.is_recent(now));
         if self.was_acknowledged && !is_acknowledged && !self.senders.is_empty() {
-            self.probing.suspect_path(now);
+            self.prober.suspect_path(now);
         }
         self.was_acknowledged = is_acknowledged;
     }
@@ -298,7 +309,7 @@ impl Detector {
             let is_newly_suspected = watcher.poll_suspicion(now);
             if is_newly_suspected {
                 // The fault may be in this node's own path.
-                self.probing.suspect_path(now);
+                self.prober.suspect_path(now);
                 // A successor without an uplink must not become the next leader.
                 if self.uplink.is_remote(*leader) {
                     self.uplink.suspect(now);
@@ -314,9 +325,9 @@ impl Detector {
 
     /// Suspects the uplink when no node in another rack acknowledges heartbeats, and queries those racks.
     fn check_uplink(&mut self, now: Instant, requests: &mut Vec<Request>) {
-        let mut remote = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
-        let has_remote = remote.peek().is_some();
-        let is_acknowledged = remote.any(|(_, sender)| sender.is_recent(now));
+        let mut remote_senders = self.senders.iter().filter(|(key, _)| self.uplink.is_remote(**key)).peekable();
+        let has_remote = remote_senders.peek().is_some();
+        let is_acknowledged = remote_senders.any(|(_, sender)| sender.is_recent(now));
         let are_other_racks_silent = has_remote && !is_acknowledged;
         if are_other_racks_silent && !self.were_other_racks_silent {
             self.uplink.suspect(now);
@@ -332,7 +343,7 @@ impl Detector {
 
     /// Notes when this node's own path dies. When it recovers, discards what was observed meanwhile.
     fn track_path_failure(&mut self, now: Instant) {
-        let is_dead = self.probing.path() == Path::Dead;
+        let is_dead = self.prober.path() == Path::Dead;
         if is_dead && self.path_died_at.is_none() {
             self.path_died_at = Some(now);
             // This cannot be decided later, because a leader stops sending heartbeats while no other node is healthy.
@@ -348,7 +359,7 @@ impl Detector {
     /// Restarts all suspicions, and returns from when a leader may count as silent again.
     fn discard_observations(&mut self, now: Instant) -> Instant {
         let recovery_ends_at = now + PATH_RECOVERY_TIME.max(self.interval * PROMISE_INTERVALS);
-        self.probing.forget_misses();
+        self.prober.forget_misses();
         for watcher in self.watchers.values_mut() {
             watcher.postpone(now, recovery_ends_at);
         }
@@ -356,12 +367,12 @@ impl Detector {
     }
 
     /// When a dead path makes this node unhealthy. An owner is fenced by then, so a shorter blip starts no handover.
-    fn unhealthy_at(&self) -> Option<Instant> {
+    fn path_loss_deadline(&self) -> Option<Instant> {
         self.path_died_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
     /// When the loss of this node's address counts. Network managers remove and add addresses when they reload.
-    fn unaddressed_at(&self) -> Option<Instant> {
+    fn address_loss_deadline(&self) -> Option<Instant> {
         self.address_lost_at.map(|at| at + self.interval * SUSPICION_INTERVALS)
     }
 
@@ -372,34 +383,34 @@ impl Detector {
         }
 
         // A suspected leader's host matters only in ARP mode, in which its kernel may still answer for the VIP.
-        let suspected = self.interest.groups.iter().filter(|group| {
+        let suspected_groups = self.interest.groups.iter().filter(|group| {
             let watcher = self.watchers.get(&group.leader.key);
             watcher.is_some_and(Watcher::is_suspected)
         });
-        let in_arp_mode = suspected.clone().filter(|group| group.arp);
+        let in_arp_mode = suspected_groups.clone().filter(|group| group.arp);
         let leaders = in_arp_mode.map(|group| group.leader.address.ip()).collect();
 
         // The processes on which a decision depends come first.
-        let other_successors = suspected.filter_map(|group| group.other(self.key));
+        let other_successors = suspected_groups.filter_map(|group| group.other(self.key));
         let contacts = self.interest.targets.iter().chain(other_successors).chain(self.interest.contacts());
         let peers = contacts.filter(|contact| contact.key != self.key).map(|contact| contact.address.ip());
-        self.probing.poll(now, leaders, peers.take(PROBED_PEERS))
+        self.prober.poll(now, leaders, peers.take(PROBED_PEERS))
     }
 
     /// What is known at `now`. Call it after [`Self::poll`].
     pub(crate) fn evidence(&self, now: Instant) -> Evidence {
         let is_follower = !self.was_leader_when_path_died && self.senders.is_empty();
-        let is_unaddressed = self.unaddressed_at().is_some_and(|at| now >= at);
+        let is_unaddressed = self.address_loss_deadline().is_some_and(|at| now >= at);
         // A leader that is also a successor may find its path dead up to one interval before the promises to it end,
         // because it misses the other leader's heartbeats first. It must not count as unhealthy before it is fenced.
         let has_promise = self.senders.values().any(|sender| sender.promise(now).is_some());
-        let is_path_lost = !has_promise && self.unhealthy_at().is_some_and(|at| now >= at);
+        let is_path_lost = !has_promise && self.path_loss_deadline().is_some_and(|at| now >= at);
         let is_in_recovery = self.recovery_ends_at.is_some_and(|at| now < at);
 
         let own = self.own.as_ref().ok().map(|own| Contact {
             uplink: self.uplink.state(now),
             // Without a gateway or router that answers probes, a dead path cannot be told from failed peers.
-            is_path_lost: is_path_lost && self.probing.has_witness(),
+            is_path_lost: is_path_lost && self.prober.has_witness(),
             ..own.clone()
         });
         Evidence {
@@ -407,9 +418,9 @@ impl Detector {
             problem: self.own.as_ref().err().map(ToString::to_string),
             interval: self.interval,
             promises: self.senders.iter().filter_map(|(key, sender)| Some((*key, sender.promise(now)?))).collect(),
-            path: if is_unaddressed { Path::Unaddressed } else { self.probing.path() },
+            path: if is_unaddressed { Path::Unaddressed } else { self.prober.path() },
             is_path_lost,
-            has_witness: self.probing.has_witness(),
+            has_witness: self.prober.has_witness(),
             is_recovering: is_follower && is_in_recovery,
             is_isolated: self.uplink.is_isolated(now),
             is_sole_successor: self.interest.groups.iter().any(|group| self.is_sole_successor(group)),
@@ -428,7 +439,7 @@ impl Detector {
         let mut silent = BTreeMap::new();
         for (leader, watcher) in &self.watchers {
             let address = self.addresses(*leader).and_then(<[SocketAddr]>::first);
-            let is_host_silent = address.is_some_and(|address| self.probing.is_silent(address.ip()));
+            let is_host_silent = address.is_some_and(|address| self.prober.is_silent(address.ip()));
             if let Some(silence) = watcher.silence(now, is_host_silent) {
                 silent.insert(*leader, silence);
             }

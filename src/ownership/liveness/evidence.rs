@@ -49,7 +49,7 @@ impl Interest {
 pub(crate) struct Evidence {
     /// This process, if it can receive heartbeats.
     pub(crate) own: Option<Contact>,
-    /// Why it cannot.
+    /// Why this process cannot receive heartbeats, if that is so.
     pub(crate) problem: Option<String>,
     /// The heartbeat interval.
     pub(crate) interval: Duration,
@@ -76,6 +76,7 @@ pub(crate) struct Evidence {
 /// An uninterrupted series of promises from one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Promise {
+    /// When the first acknowledgement of the series arrived.
     pub(crate) since: Instant,
     pub(crate) quality: Quality,
     /// Whether the process reports that its requests to the lease store fail.
@@ -89,6 +90,7 @@ pub(crate) struct Promise {
 pub(crate) enum Quality {
     /// Acknowledgements have only just started or resumed.
     New,
+    /// Acknowledgements have arrived on time for the length of a promise.
     Steady,
     /// The promise is about to expire.
     Overdue,

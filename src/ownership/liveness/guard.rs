@@ -18,13 +18,14 @@ use crate::base::time::Instant;
 /// A fenced leader whose path is dead leaves the Lease to its successors for this many intervals. If none has taken it
 /// by then, they have failed too, and the leader falls back to the lease timer.
 const TAKEOVER_INTERVALS: u32 = 20;
-/// A time that has always passed.
+/// The deadline of a write that must not wait. Every time compares as at or after it, so the write is always due.
 const AT_ONCE: Instant = Instant::from_boot(Duration::ZERO);
 
 /// A write that is or may be the stored record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PossibleRecord {
     sent: Instant,
+    /// The leader and the successors that the record names, if it names any.
     group: Option<Group>,
 }
 
@@ -39,9 +40,11 @@ impl PossibleRecord {
 pub(crate) struct Protection {
     /// The successors in the stored record.
     pub(crate) successors: Vec<String>,
-    /// Why there are none.
+    /// Why the stored record names no successors.
     pub(crate) reason: Option<String>,
+    /// Whether the leader has stopped relying on the Lease, because no successor acknowledges its heartbeats.
     pub(crate) is_fenced: bool,
+    /// Whether the leader keeps serving although the Lease no longer protects it.
     pub(crate) is_holding_over: bool,
 }
 
@@ -54,6 +57,7 @@ pub(crate) struct Guard {
     candidates: Vec<Contact>,
     /// The last confirmed write, followed by those with an unknown outcome.
     records: Vec<PossibleRecord>,
+    /// Since when some record has not been covered. `None` while the leader may rely on the Lease.
     fenced_at: Option<Instant>,
     /// Whether a successor may have taken over without this node noticing, which suspends holdover.
     is_cut_off: bool,
@@ -105,19 +109,19 @@ impl Guard {
     }
 
     /// The successors in any record that may be stored.
-    fn named(&self) -> impl Iterator<Item = &Contact> + Clone {
+    fn named_successors(&self) -> impl Iterator<Item = &Contact> + Clone {
         self.records.iter().flat_map(PossibleRecord::successors)
     }
 
-    /// Whether each record that may be stored is safe from an early takeover, by a promise that passes `test`.
-    fn is_covered(&self, test: impl Fn(&Promise) -> bool) -> bool {
+    /// Whether each record that may be stored is safe from an early takeover, by an acceptable promise.
+    fn is_covered(&self, is_acceptable: impl Fn(&Promise) -> bool) -> bool {
         self.records.iter().all(|record| {
             // Without successors, only the lease timer applies.
             let Some(group) = &record.group else { return true };
             // A promise that began after the write was sent leaves a gap, in which a successor may have seen the record
             // with no promise in force.
             let mut promises = group.successors.iter().filter_map(|successor| self.promise(successor));
-            promises.any(|promise| promise.since <= record.sent && test(promise))
+            promises.any(|promise| promise.since <= record.sent && is_acceptable(promise))
         })
     }
 
@@ -140,7 +144,7 @@ impl Guard {
     /// Whether all successors report that they have neither the lease store nor this node's addresses.
     fn are_successors_unable_to_take_over(&self) -> bool {
         let is_unable = |promise: &Promise| promise.is_store_failing && !promise.is_replaced;
-        self.named().all(|successor| self.promise(successor).is_some_and(is_unable))
+        self.named_successors().all(|successor| self.promise(successor).is_some_and(is_unable))
     }
 
     /// Whether a successor may be entitled to take over. Only a confirmed write ends this state.
@@ -173,15 +177,15 @@ impl Guard {
     }
 
     fn is_named(&self, contact: &Contact) -> bool {
-        self.named().any(|named| named.key == contact.key)
+        self.named_successors().any(|named| named.key == contact.key)
     }
 
     /// When to write next, if a renewal is due at `renew_at`.
     pub(crate) fn write_at(&self, renew_at: Instant) -> Instant {
         // Successors that are shutting down must be removed from the record before they exit.
-        let has_successors = self.named().next().is_some();
-        let is_any_running = self.candidates.iter().any(|contact| self.is_named(contact));
-        let are_successors_leaving = has_successors && !is_any_running;
+        let has_successors = self.named_successors().next().is_some();
+        let is_any_successor_running = self.candidates.iter().any(|contact| self.is_named(contact));
+        let are_successors_leaving = has_successors && !is_any_successor_running;
         if !self.is_threatened() && !are_successors_leaving {
             return renew_at;
         }
@@ -196,9 +200,9 @@ impl Guard {
 
     /// The successors and the fence, for the status.
     pub(crate) fn protection(&self, is_holding_over: bool) -> Protection {
-        let stored = self.records.first().into_iter().flat_map(PossibleRecord::successors);
-        let successors: Vec<String> = stored.map(|contact| contact.node.clone()).collect();
-        let reason = successors.is_empty().then(|| self.explain_missing_successors());
+        let stored_successors = self.records.first().into_iter().flat_map(PossibleRecord::successors);
+        let successors: Vec<String> = stored_successors.map(|contact| contact.node.clone()).collect();
+        let reason = if successors.is_empty() { Some(self.explain_missing_successors()) } else { None };
         Protection { successors, reason, is_fenced: self.is_fenced(), is_holding_over }
     }
 }

@@ -21,6 +21,7 @@ const EXTENSION_LEAD: Duration = Duration::from_millis(2500);
 pub(crate) struct Extension {
     /// When it began or was last prolonged.
     pub(crate) since: Instant,
+    /// When it ends, unless it is prolonged.
     pub(crate) until: Instant,
     /// Whether the Lease no longer protects the owner, which must then yield to any successor.
     pub(crate) is_unleased: bool,
@@ -59,8 +60,8 @@ impl Holdover {
         Some(self.extended_until.map_or(leased, |extended| extended.max(leased)))
     }
 
-    /// Extends the ownership if it is about to end because the store fails. Once it has ended, for example in a frozen
-    /// process, it stays so.
+    /// Extends the ownership if it is about to end because the store fails. Ownership that has already ended, for
+    /// example in a frozen process, is not revived.
     pub(crate) fn extend(&mut self, now: Instant, store: &StoreHealth) {
         let Some(end) = self.end() else { return };
         let is_about_to_end = now < end && end <= now + EXTENSION_LEAD;

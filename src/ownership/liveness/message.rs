@@ -22,6 +22,7 @@ const BODY_FLAG: u8 = 2;
 /// Timestamps are rounded down to this.
 pub(super) const STAMP_RESOLUTION: Duration = Duration::from_micros(1);
 
+/// A heartbeat, a query, or the response to either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Message {
     pub(super) body: Body,

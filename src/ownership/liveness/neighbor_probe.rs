@@ -10,7 +10,7 @@ use super::detector::{Probe, ProbeResult, Reachability};
 use super::path::DataPath;
 use crate::host::net::neighbors::{self, NextHop};
 
-/// Probes the next hops towards the hosts and the witnesses. Blocks.
+/// Probes the next hops towards the hosts and the witnesses. It blocks for up to the timeout of the probe.
 pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
     let mut hops: BTreeMap<IpAddr, NextHop> = BTreeMap::new();
     for address in probe.hosts.iter().chain(&path.witnesses) {
@@ -20,19 +20,20 @@ pub(super) fn run_probe(probe: &Probe, path: &DataPath) -> ProbeResult {
             hops.insert(*address, hop);
         }
     }
-    let answers =
-        neighbors::probe(hops.values().copied().collect(), probe.timeout, probe.is_urgent).unwrap_or_default();
+    let targets = hops.values().copied().collect();
+    // A probe that cannot be sent has no answers, which leaves every host unknown.
+    let answers = neighbors::probe(targets, probe.timeout, probe.is_urgent).unwrap_or_default();
 
     let mut hosts = BTreeMap::new();
     for host in &probe.hosts {
         // A router's answer says nothing about a host behind it.
         let direct_hop = hops.get(host).filter(|hop| hop.address == *host);
-        let reach = match direct_hop.and_then(|hop| answers.get(hop)) {
+        let reachability = match direct_hop.and_then(|hop| answers.get(hop)) {
             Some(true) => Reachability::Answered,
             Some(false) => Reachability::Silent,
             None => Reachability::Unknown,
         };
-        hosts.insert(*host, reach);
+        hosts.insert(*host, reachability);
     }
 
     // A next hop that is not one of the probed hosts is a gateway or a router.

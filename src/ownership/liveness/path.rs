@@ -30,15 +30,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) type PeerStatuses = BTreeMap<PeerKey, PeerStatus>;
 
+/// This node's attachment to the network that clients use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DataPath {
     /// The addresses on which this node receives heartbeats, or why it has none.
     pub(super) addresses: Result<Vec<IpAddr>, Unreachable>,
-    /// Those that attach it to the data path, unlike an additional address on `lo`. If the last one disappears, the
-    /// node cannot carry traffic.
+    /// The addresses that attach the node to the data path, unlike an additional address on `lo`. If the last one
+    /// disappears, the node cannot carry traffic.
     anchors: Vec<IpAddr>,
     pub(super) rack: Rack,
-    /// The only interface that counts, in ARP mode.
+    /// In ARP mode, the index of the only interface on which probes count.
     pub(super) link: Option<u32>,
     /// Destinations whose next hop is a gateway or a router.
     pub(super) witnesses: BTreeSet<IpAddr>,
@@ -48,6 +49,7 @@ pub(super) struct DataPath {
 pub(super) struct PathFinder {
     /// The interface of the VIPs, in ARP mode.
     lan: Option<String>,
+    /// Whether the first VIP is IPv6. In ARP mode, heartbeats use its family if the node has such an address.
     prefers_v6: bool,
     vips: Vec<IpAddr>,
     links: Receiver<Links>,
@@ -66,43 +68,43 @@ impl PathFinder {
         }
     }
 
-    /// The current path. It keeps as much of the one `before` as it can, because other nodes know those addresses.
-    pub(super) fn find(&self, before: Option<&DataPath>) -> DataPath {
+    /// The current path. It keeps as much of the `previous` one as it can, because other nodes know those addresses.
+    pub(super) fn find(&self, previous: Option<&DataPath>) -> DataPath {
         if let Some(name) = &self.lan {
-            return lan_path(&self.links.get(), name, self.prefers_v6, before);
+            return lan_path(&self.links.get(), name, self.prefers_v6, previous);
         }
         let default_source = Identity::find(&[], &BTreeSet::new(), &self.vips);
-        bgp_path(&self.links.get(), &self.peers.get(), default_source, before)
+        bgp_path(&self.links.get(), &self.peers.get(), default_source, previous)
     }
 
     pub(super) async fn run(mut self, path: Sender<DataPath>) {
         loop {
-            let before = path.get();
+            let previous = path.get();
             tokio::select! {
-                () = tokio::time::sleep(RETRY_INTERVAL), if before.addresses.is_err() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if previous.addresses.is_err() => {}
                 Ok(()) = self.links.changed() => {}
                 Ok(()) = self.peers.changed() => {}
                 else => return,
             }
-            path.set(self.find(Some(&before)));
+            path.set(self.find(Some(&previous)));
         }
     }
 }
 
 /// In ARP mode, the node's address on the VIPs' interface. The family never changes, so that losing the address counts
 /// as a failure.
-fn lan_path(links: &Links, name: &str, prefers_v6: bool, before: Option<&DataPath>) -> DataPath {
+fn lan_path(links: &Links, name: &str, prefers_v6: bool, previous: Option<&DataPath>) -> DataPath {
     let link = links.iter().find(|(_, link)| link.is_named(name));
     let networks = link.into_iter().flat_map(|(_, link)| link.subnet_addresses());
-    let own: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
+    let own_addresses: Vec<IpAddr> = networks.map(|network| network.ip()).collect();
 
     // The witnesses remember the family while the node has no address.
-    let was_v6 = before.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
-    let previous = before.and_then(|path| path.anchors.first().copied());
-    let address = match (previous, was_v6) {
-        (Some(previous), _) if own.contains(&previous) => Some(previous),
-        (_, Some(was_v6)) => first_of_family(&own, was_v6),
-        (_, None) => first_of_family(&own, prefers_v6).or(own.first().copied()),
+    let was_v6 = previous.and_then(|path| path.witnesses.first()).map(IpAddr::is_ipv6);
+    let previous_address = previous.and_then(|path| path.anchors.first().copied());
+    let address = match (previous_address, was_v6) {
+        (Some(previous_address), _) if own_addresses.contains(&previous_address) => Some(previous_address),
+        (_, Some(was_v6)) => first_of_family(&own_addresses, was_v6),
+        (_, None) => first_of_family(&own_addresses, prefers_v6).or(own_addresses.first().copied()),
     };
 
     let is_v6 = address.map(|ip| ip.is_ipv6()).or(was_v6);
@@ -128,19 +130,19 @@ fn first_of_family(addresses: &[IpAddr], is_v6: bool) -> Option<IpAddr> {
 ///
 /// All are of one family, IPv4 if any peer has it, so that all nodes choose alike. `default_source` is the source
 /// address of the default route.
-fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, before: Option<&DataPath>) -> DataPath {
+fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, previous: Option<&DataPath>) -> DataPath {
     let established: Vec<(&PeerKey, &PeerStatus)> = peers.iter().filter(|(_, peer)| peer.established()).collect();
     let sockets = established.iter().filter_map(|(_, peer)| peer.local);
-    let locals: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
+    let session_addresses: Vec<IpAddr> = sockets.map(|local| local.ip().to_canonical()).collect();
 
     let sources = [default_source.v4.map(IpAddr::V4), default_source.v6.map(IpAddr::V6)];
     let sources: Vec<IpAddr> = sources.into_iter().flatten().collect();
-    let node_addresses = node_addresses(links, &sources);
+    let node_addresses = find_node_addresses(links, &sources);
 
-    let mut anchors = session_anchors(links, peers, &locals, before);
+    let mut anchors = session_anchors(links, peers, &session_addresses, previous);
     // An unnumbered session, or one with a daemon on this host, has no address that other nodes could reach.
-    if anchors.is_empty() && locals.iter().any(|ip| !is_routable(ip)) {
-        let has_local_router = locals.iter().any(IpAddr::is_loopback);
+    if anchors.is_empty() && session_addresses.iter().any(|ip| !is_routable(ip)) {
+        let has_local_router = session_addresses.iter().any(IpAddr::is_loopback);
         let fallback = if has_local_router { sources.first() } else { None };
         anchors.extend(node_addresses.first().or(fallback));
     }
@@ -155,26 +157,30 @@ fn bgp_path(links: &Links, peers: &PeerStatuses, default_source: Identity, befor
     }
     let addresses = distinct_of_one_family(addresses);
 
-    let witnesses = witnesses(&established, before);
-    let rack = rack(links, peers, &addresses);
+    let witnesses = select_witnesses(&established, previous);
+    let rack = identify_rack(links, peers, &addresses);
     let addresses = if addresses.is_empty() { Err(Unreachable::NoRoutableAddress) } else { Ok(addresses) };
     DataPath { addresses, anchors, link: None, witnesses, rack }
 }
 
-/// The previous anchors and the routable ones among `locals`, the local addresses of the established sessions, as long
-/// as a link has them.
-fn session_anchors(links: &Links, peers: &PeerStatuses, locals: &[IpAddr], before: Option<&DataPath>) -> Vec<IpAddr> {
+/// The previous anchors and the routable local addresses of the established sessions, as long as a link has them.
+fn session_anchors(
+    links: &Links,
+    peers: &PeerStatuses,
+    session_addresses: &[IpAddr],
+    previous: Option<&DataPath>,
+) -> Vec<IpAddr> {
     let routers = peers.keys().filter_map(|key| key.host.address());
     let has_v4_router = routers.filter(|ip| !ip.is_loopback()).any(|ip| ip.is_ipv4());
 
-    let mut anchors: Vec<IpAddr> = before.map(|path| path.anchors.clone()).unwrap_or_default();
-    anchors.extend(locals.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
+    let mut anchors: Vec<IpAddr> = previous.map(|path| path.anchors.clone()).unwrap_or_default();
+    anchors.extend(session_addresses.iter().filter(|ip| is_routable(ip) && (ip.is_ipv4() || !has_v4_router)));
     anchors.retain(|ip| links.values().any(|link| link.has(*ip)));
     anchors
 }
 
 /// The addresses that only routing can reach: those on `lo`, and a default source that belongs to no subnet.
-fn node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
+fn find_node_addresses(links: &Links, sources: &[IpAddr]) -> Vec<IpAddr> {
     let mut candidates = sources.to_vec();
     candidates.retain(|ip| {
         let host_prefix = IpNetwork::from(*ip);
@@ -208,29 +214,29 @@ fn distinct_of_one_family(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 }
 
 /// The routers, or the gateway in place of a router on this host. They stay when the last session goes down.
-fn witnesses(established: &[(&PeerKey, &PeerStatus)], before: Option<&DataPath>) -> BTreeSet<IpAddr> {
-    let mut all = BTreeSet::new();
+fn select_witnesses(established: &[(&PeerKey, &PeerStatus)], previous: Option<&DataPath>) -> BTreeSet<IpAddr> {
+    let mut witnesses = BTreeSet::new();
     for router in established.iter().filter_map(|(key, _)| key.host.address()).take(MAX_ROUTERS) {
         if router.is_loopback() {
-            all.extend(BEYOND_THE_GATEWAY);
+            witnesses.extend(BEYOND_THE_GATEWAY);
         } else {
-            all.insert(router);
+            witnesses.insert(router);
         }
     }
-    match before {
-        Some(before) if all.is_empty() => before.witnesses.clone(),
-        Some(_) | None => all,
+    match previous {
+        Some(previous) if witnesses.is_empty() => previous.witnesses.clone(),
+        Some(_) | None => witnesses,
     }
 }
 
 /// Identifies this node's rack by the ASes of its routers and the subnets that it shares with other nodes.
-fn rack(links: &Links, peers: &PeerStatuses, addresses: &[IpAddr]) -> Rack {
-    let external = peers.iter().filter(|(key, _)| !key.host.is_loopback());
-    let router_as = external.filter_map(|(_, peer)| peer.remote_as()).collect();
+fn identify_rack(links: &Links, peers: &PeerStatuses, addresses: &[IpAddr]) -> Rack {
+    let external_peers = peers.iter().filter(|(key, _)| !key.host.is_loopback());
+    let router_as = external_peers.filter_map(|(_, peer)| peer.remote_as()).collect();
 
     let networks = links.values().flat_map(Link::subnet_addresses).filter(|net| addresses.contains(&net.ip()));
-    let shared = networks.filter(|net| !is_point_to_point(*net));
-    let subnets = shared.map(|net| (net.network(), net.prefix())).collect();
+    let shared_networks = networks.filter(|net| !is_point_to_point(*net));
+    let subnets = shared_networks.map(|net| (net.network(), net.prefix())).collect();
     Rack { router_as, subnets }
 }
 

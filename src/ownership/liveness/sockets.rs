@@ -37,25 +37,27 @@ pub(super) struct BindError {
     pub(super) cause: io::Error,
 }
 
+/// This node's heartbeat sockets, and the path that last worked to each other process.
 #[derive(Default)]
 pub(super) struct Sockets {
-    /// In order of preference.
-    open: Vec<Socket>,
-    working: BTreeMap<Key, Pair>,
+    /// The bound sockets, in order of preference.
+    sockets: Vec<Socket>,
+    /// The path on which each process's last response arrived.
+    working_paths: BTreeMap<Key, Pair>,
 }
 
 impl Sockets {
     /// Opens a socket on each of `addresses` that has none, and closes the others. Returns the first failure.
     pub(super) fn bind(&mut self, addresses: &[IpAddr], port: u16) -> Result<(), BindError> {
-        let mut before = std::mem::take(&mut self.open);
+        let mut previous_sockets = std::mem::take(&mut self.sockets);
         let mut result = Ok(());
         for &ip in addresses {
-            let socket = match before.iter().position(|socket| socket.address.ip() == ip) {
-                Some(index) => Ok(before.swap_remove(index)),
-                None => open(ip, port),
+            let socket = match previous_sockets.iter().position(|socket| socket.address.ip() == ip) {
+                Some(index) => Ok(previous_sockets.swap_remove(index)),
+                None => open_socket(ip, port),
             };
             match socket {
-                Ok(socket) => self.open.push(socket),
+                Ok(socket) => self.sockets.push(socket),
                 Err(cause) => result = result.and(Err(BindError { ip, cause })),
             }
         }
@@ -63,18 +65,18 @@ impl Sockets {
     }
 
     pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.open.iter().map(|socket| socket.address)
+        self.sockets.iter().map(|socket| socket.address)
     }
 
-    /// Forgets the paths to other processes.
+    /// Forgets the paths to the processes that are no longer known.
     pub(super) fn retain(&mut self, is_known: impl Fn(Key) -> bool) {
-        self.working.retain(|key, _| is_known(*key));
+        self.working_paths.retain(|key, _| is_known(*key));
     }
 
     /// Waits until a packet may have arrived. Cancel-safe.
     pub(super) async fn readable(&self) {
         std::future::poll_fn(|context| {
-            let is_ready = self.open.iter().any(|socket| socket.udp.poll_recv_ready(context).is_ready());
+            let is_ready = self.sockets.iter().any(|socket| socket.udp.poll_recv_ready(context).is_ready());
             if is_ready { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
@@ -82,7 +84,7 @@ impl Sockets {
 
     /// Reads a waiting packet, and returns its length and the path on which it arrived.
     pub(super) fn receive(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
-        self.open.iter().find_map(|socket| {
+        self.sockets.iter().find_map(|socket| {
             let (length, remote) = socket.udp.try_recv_from(buffer).ok()?;
             Some((length, Pair { local: socket.address, remote }))
         })
@@ -90,51 +92,53 @@ impl Sockets {
 
     /// Like [`Self::receive`], but also finds a packet that the runtime has not reported yet.
     pub(super) fn receive_unreported(&self, buffer: &mut [u8]) -> Option<(usize, Pair)> {
-        self.open.iter().find_map(|socket| {
+        self.sockets.iter().find_map(|socket| {
             let (length, _, source) = recvfrom(&socket.udp, &mut *buffer, RecvFlags::DONTWAIT).ok()?;
             let remote = SocketAddr::try_from(source?).ok()?;
             Some((length, Pair { local: socket.address, remote }))
         })
     }
 
-    /// Records that a response from `key`, which has the addresses `published`, has arrived on `pair`.
-    pub(super) fn confirm(&mut self, key: Key, published: &[SocketAddr], pair: Pair) {
-        if published.contains(&pair.remote) {
-            self.working.insert(key, pair);
+    /// Records that a response from the process `key` has arrived on `pair`. The path is remembered only if it leads to
+    /// one of `peer_addresses`, those that the process has published.
+    pub(super) fn confirm(&mut self, key: Key, peer_addresses: &[SocketAddr], pair: Pair) {
+        if peer_addresses.contains(&pair.remote) {
+            self.working_paths.insert(key, pair);
         }
     }
 
-    /// Sends a request to `key`, which has the addresses `published`.
-    pub(super) fn request(&self, key: Key, published: &[SocketAddr], paths: Paths, packet: &[u8]) {
-        let working = self.working.get(&key).filter(|pair| published.contains(&pair.remote));
+    /// Sends a request to the process `key`, which has published `peer_addresses`.
+    pub(super) fn request(&self, key: Key, peer_addresses: &[SocketAddr], paths: Paths, packet: &[u8]) {
+        let working_path = self.working_paths.get(&key).filter(|pair| peer_addresses.contains(&pair.remote));
         if paths == Paths::Working
-            && let Some(pair) = working
+            && let Some(pair) = working_path
         {
             self.send(*pair, packet);
             return;
         }
 
         for local in self.addresses() {
-            for &remote in published.iter().filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
+            for &remote in peer_addresses.iter().filter(|remote| remote.is_ipv4() == local.is_ipv4()) {
                 self.send(Pair { local, remote }, packet);
             }
         }
     }
 
-    /// Responds to a request that has arrived on `pair`. Its source may be forged, or translated by NAT.
-    pub(super) fn respond(&self, published: &[SocketAddr], pair: Pair, packet: &[u8]) {
-        if published.contains(&pair.remote) {
+    /// Responds to a request that has arrived on `pair`. Its source may be forged, or translated by NAT, so unless that
+    /// is one of `peer_addresses` the response goes to all of them instead.
+    pub(super) fn respond(&self, peer_addresses: &[SocketAddr], pair: Pair, packet: &[u8]) {
+        if peer_addresses.contains(&pair.remote) {
             self.send(pair, packet);
             return;
         }
-        for &remote in published {
+        for &remote in peer_addresses {
             self.send(Pair { remote, ..pair }, packet);
         }
     }
 
-    /// An error is the same as a lost packet.
+    /// Sends one packet. An error is ignored, because it has the same effect as a lost packet.
     fn send(&self, pair: Pair, packet: &[u8]) {
-        if let Some(socket) = self.open.iter().find(|socket| socket.address == pair.local) {
+        if let Some(socket) = self.sockets.iter().find(|socket| socket.address == pair.local) {
             let _ = socket2::SockRef::from(&socket.udp).send_to(packet, &pair.remote.into());
         }
     }
@@ -152,7 +156,7 @@ fn bind_free_port(ip: IpAddr, first: u16) -> io::Result<std::net::UdpSocket> {
     std::net::UdpSocket::bind((ip, last))
 }
 
-fn open(ip: IpAddr, first_port: u16) -> io::Result<Socket> {
+fn open_socket(ip: IpAddr, first_port: u16) -> io::Result<Socket> {
     let socket = bind_free_port(ip, first_port)?;
     socket.set_nonblocking(true)?;
     let options = socket2::SockRef::from(&socket);

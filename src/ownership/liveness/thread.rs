@@ -36,12 +36,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Larger than any packet.
 const BUFFER_SIZE: usize = 512;
 
+/// The fixed settings of the thread.
 pub(super) struct HeartbeatSettings {
     pub(super) node: String,
+    /// The first UDP port to try.
     pub(super) port: u16,
     pub(super) interval: Duration,
 }
 
+/// The thread's connections to the rest of the daemon.
 pub(super) struct Channels {
     pub(super) path: Receiver<DataPath>,
     pub(super) interests: Receiver<Interests>,
@@ -50,7 +53,7 @@ pub(super) struct Channels {
 
 /// Starts the thread and waits until it ends. Without it no leader could fence itself, so the daemon must then stop.
 pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::Result<()> {
-    let (ended, result) = oneshot::channel();
+    let (outcome_tx, outcome_rx) = oneshot::channel();
     std::thread::Builder::new().name("heartbeat".to_owned()).spawn(move || {
         // A thread that mostly sleeps is scheduled promptly even without this.
         let _ = set_realtime_priority();
@@ -68,11 +71,12 @@ pub(super) async fn run(settings: HeartbeatSettings, channels: Channels) -> io::
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
         let outcome = runtime.and_then(|runtime| runtime.block_on(thread.run()));
-        let _ = ended.send(outcome);
+        let _ = outcome_tx.send(outcome);
     })?;
-    result.await.map_err(io::Error::other)?
+    outcome_rx.await.map_err(io::Error::other)?
 }
 
+/// Connects the detector to its sockets, its timer and the neighbor probes.
 struct HeartbeatThread {
     settings: HeartbeatSettings,
     channels: Channels,
@@ -88,6 +92,7 @@ struct HeartbeatThread {
 impl HeartbeatThread {
     async fn run(mut self) -> io::Result<()> {
         let mut timer = Timer::new()?;
+        // When to bind the sockets again: at the start, after a change of the path, and after a failure.
         let mut bind_at = Some(now());
         loop {
             if bind_at.is_some_and(|at| now() >= at) {
@@ -143,14 +148,14 @@ impl HeartbeatThread {
     /// be set for the case that they are lost.
     fn collect_acknowledgements(&mut self, heartbeats: &[Request]) {
         // A single acknowledgement wakes the thread once either way.
-        let missing = self.receive_acknowledgements(heartbeats);
-        if missing <= 1 {
+        let unacknowledged = self.receive_acknowledgements(heartbeats);
+        if unacknowledged <= 1 {
             return;
         }
 
         std::thread::sleep(COLLECTION_TIME);
-        let still_missing = self.receive_acknowledgements(heartbeats);
-        if still_missing > 0 {
+        let still_unacknowledged = self.receive_acknowledgements(heartbeats);
+        if still_unacknowledged > 0 {
             // On a slow path the pause only adds a wakeup.
             self.collection_paused_until = now() + COLLECTION_BACKOFF;
         }
@@ -173,6 +178,8 @@ impl HeartbeatThread {
         heartbeats.iter().filter(|heartbeat| self.detector.awaits_acknowledgement(heartbeat.to)).count()
     }
 
+    /// Passes the combined interests of all clients to the detector, and forgets the processes that they no longer
+    /// name.
     fn apply_interests(&mut self) {
         let merged = self.channels.interests.get().values().fold(Interest::default(), Interest::merge);
         self.detector.set_interest(now(), merged);
@@ -183,15 +190,15 @@ impl HeartbeatThread {
     /// Binds a socket to each of the node's addresses on the data path. Returns `false` if that should be tried again.
     fn bind(&mut self) -> bool {
         let path = self.channels.path.get();
-        let wanted = path.addresses.as_deref().unwrap_or_default();
-        let result = self.sockets.bind(wanted, self.settings.port);
+        let desired_addresses = path.addresses.as_deref().unwrap_or_default();
+        let result = self.sockets.bind(desired_addresses, self.settings.port);
 
         // One socket is enough to receive heartbeats, even if others have failed.
-        let mut bound = self.sockets.addresses();
-        let own = match (bound.next(), &result) {
+        let mut bound_addresses = self.sockets.addresses();
+        let own = match (bound_addresses.next(), &result) {
             (Some(first), _) => {
                 let contact = Contact::new(self.settings.node.clone(), first, self.keyring.public());
-                Ok(Contact { other_addresses: bound.collect(), rack: path.rack.clone(), ..contact })
+                Ok(Contact { other_addresses: bound_addresses.collect(), rack: path.rack.clone(), ..contact })
             }
             (None, Err(BindError { ip, cause })) => Err(Unreachable::Bind { ip: *ip, cause: cause.to_string() }),
             (None, Ok(())) => Err(path.addresses.clone().err().unwrap_or(Unreachable::NoRoutableAddress)),
@@ -201,6 +208,7 @@ impl HeartbeatThread {
         result.is_ok()
     }
 
+    /// Handles the waiting packets, up to one batch.
     fn receive(&mut self) {
         let mut buffer = [0; BUFFER_SIZE];
         for _ in 0..MAX_READ_BATCH {
@@ -215,19 +223,19 @@ impl HeartbeatThread {
         let Some((from, message)) = self.keyring.open(packet, is_known) else { return };
 
         let response = self.detector.handle(now(), from, message);
-        let published = self.detector.addresses(from).unwrap_or_default();
+        let peer_addresses = self.detector.addresses(from).unwrap_or_default();
         if message.is_response() {
-            self.sockets.confirm(from, published, pair);
+            self.sockets.confirm(from, peer_addresses, pair);
         }
         if let Some(packet) = response.and_then(|response| self.keyring.seal(from, &response)) {
-            self.sockets.respond(published, pair, &packet);
+            self.sockets.respond(peer_addresses, pair, &packet);
         }
     }
 
     fn send(&mut self, request: &Request) {
-        let Some(published) = self.detector.addresses(request.to) else { return };
+        let Some(peer_addresses) = self.detector.addresses(request.to) else { return };
         if let Some(packet) = self.keyring.seal(request.to, &request.message) {
-            self.sockets.request(request.to, published, request.paths, &packet);
+            self.sockets.request(request.to, peer_addresses, request.paths, &packet);
         }
     }
 }

@@ -36,6 +36,7 @@ pub(crate) struct Probe {
     pub(crate) is_urgent: bool,
 }
 
+/// Whether a probed host has answered ARP or NDP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reachability {
     Answered,
@@ -70,27 +71,30 @@ struct PathSuspicion {
     failures: u8,
 }
 
+/// Schedules the neighbor probes, and counts their misses against this node's path, its witness and leaders' hosts.
 #[derive(Debug)]
-pub(super) struct Probing {
+pub(super) struct Prober {
     /// The heartbeat interval.
     interval: Duration,
+    /// `None` while nothing suggests that this node's own path is dead.
     suspicion: Option<PathSuspicion>,
     /// The number of consecutive probes that each suspected leader's host has missed.
     misses: BTreeMap<IpAddr, u8>,
     /// Whether a gateway or router answers, so that this node can test its path without its peers.
     has_witness: bool,
-    /// Whether one has ever answered.
+    /// Whether a gateway or router has ever answered.
     had_witness: bool,
     /// The number of consecutive probes that a peer answered and the witness did not.
     witness_misses: u8,
     /// When the last probe started.
     last_started: Option<Instant>,
+    /// Whether the result of the last probe is outstanding.
     is_running: bool,
     /// The number of quick probes that are left.
     quick_probes_left: u8,
 }
 
-impl Probing {
+impl Prober {
     pub(super) const fn new(interval: Duration) -> Self {
         Self {
             interval,
@@ -105,6 +109,7 @@ impl Probing {
         }
     }
 
+    /// Starts a series of quick probes of this node's own path. An existing suspicion keeps its start and its count.
     pub(super) fn suspect_path(&mut self, now: Instant) {
         self.suspicion.get_or_insert(PathSuspicion { since: now, failures: 0 });
         self.quick_probes_left = QUICK_PROBES;
@@ -134,10 +139,10 @@ impl Probing {
         if self.is_running {
             return Schedule::Idle;
         }
-        if let Some(due) = self.last_started.map(|started| started + self.probe_interval())
-            && now < due
+        if let Some(next_probe_at) = self.last_started.map(|started| started + self.probe_interval())
+            && now < next_probe_at
         {
-            return Schedule::At(due);
+            return Schedule::At(next_probe_at);
         }
 
         let is_urgent = self.quick_probes_left > 0;
@@ -172,7 +177,7 @@ impl Probing {
         self.last_started = Some(result.started);
         self.is_running = false;
 
-        let is_answered = result.hosts.values().any(|reach| *reach == Reachability::Answered);
+        let is_answered = result.hosts.values().any(|reachability| *reachability == Reachability::Answered);
         self.update_witness(result.is_witnessed, is_answered);
         for (host, misses) in &mut self.misses {
             match result.hosts.get(host) {
@@ -218,6 +223,7 @@ impl Probing {
         self.misses.clear();
     }
 
+    /// The state of this node's own path according to the probes.
     pub(super) const fn path(&self) -> Path {
         match self.suspicion {
             None => Path::Works,
@@ -241,14 +247,14 @@ mod tests {
     use super::*;
 
     /// Runs the probes of a LAN on which a peer always answers, and returns the seconds at which they start.
-    fn probe_times(probing: &mut Probing, seconds: std::ops::Range<u64>, is_witnessed: bool) -> Vec<u64> {
+    fn probe_times(prober: &mut Prober, seconds: std::ops::Range<u64>, is_witnessed: bool) -> Vec<u64> {
         let peer = IpAddr::from([10, 0, 0, 2]);
         let mut times = Vec::new();
         for second in seconds {
             let now = Instant::from_boot(Duration::from_secs(second));
-            if let Schedule::Start(probe) = probing.poll(now, BTreeSet::new(), std::iter::once(peer)) {
+            if let Schedule::Start(probe) = prober.poll(now, BTreeSet::new(), std::iter::once(peer)) {
                 let hosts = BTreeMap::from([(peer, Reachability::Answered)]);
-                probing.finish(&ProbeResult { started: probe.started, hosts, is_witnessed });
+                prober.finish(&ProbeResult { started: probe.started, hosts, is_witnessed });
                 times.push(second);
             }
         }
@@ -257,18 +263,18 @@ mod tests {
 
     #[test]
     fn a_gateway_that_restarts_is_a_witness_again_within_a_second() {
-        let mut probing = Probing::new(Duration::from_millis(100));
-        assert_eq!(probe_times(&mut probing, 0..30, true), [0]);
-        probe_times(&mut probing, 30..42, false);
-        assert!(!probing.has_witness());
+        let mut prober = Prober::new(Duration::from_millis(100));
+        assert_eq!(probe_times(&mut prober, 0..30, true), [0]);
+        probe_times(&mut prober, 30..42, false);
+        assert!(!prober.has_witness());
 
-        assert_eq!(probe_times(&mut probing, 42..60, true), [42]);
-        assert!(probing.has_witness());
+        assert_eq!(probe_times(&mut prober, 42..60, true), [42]);
+        assert!(prober.has_witness());
     }
 
     #[test]
     fn a_lan_without_a_gateway_is_probed_rarely() {
-        let mut probing = Probing::new(Duration::from_millis(100));
-        assert_eq!(probe_times(&mut probing, 0..61, false), [0, 30, 60]);
+        let mut prober = Prober::new(Duration::from_millis(100));
+        assert_eq!(probe_times(&mut prober, 0..61, false), [0, 30, 60]);
     }
 }

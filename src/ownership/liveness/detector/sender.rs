@@ -24,30 +24,33 @@ const BURST_HEARTBEATS: u32 = 5;
 
 /// The newest heartbeat that was acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Acknowledged {
+struct AcknowledgedHeartbeat {
     sent: Instant,
     promise: Promise,
 }
 
+/// Schedules the heartbeats to one successor or candidate, and derives its promise from the acknowledgements.
 #[derive(Debug)]
 pub(super) struct Sender {
+    /// The heartbeat interval.
     interval: Duration,
-    created: Instant,
+    /// When the first heartbeat is due.
+    created_at: Instant,
     /// When the last heartbeat was sent.
-    sent: Option<Instant>,
-    acknowledged: Option<Acknowledged>,
+    last_sent: Option<Instant>,
+    last_acknowledged: Option<AcknowledgedHeartbeat>,
     /// When the promise counts as steady, unless it becomes overdue.
     steady_at: Instant,
 }
 
 impl Sender {
     pub(super) const fn new(now: Instant, interval: Duration) -> Self {
-        Self { interval, created: now, sent: None, acknowledged: None, steady_at: now }
+        Self { interval, created_at: now, last_sent: None, last_acknowledged: None, steady_at: now }
     }
 
     /// The time that is `intervals` after the last acknowledged heartbeat was sent.
     fn after_intervals(&self, intervals: u32) -> Option<Instant> {
-        self.acknowledged.map(|last| last.sent + self.interval * intervals)
+        self.last_acknowledged.map(|last| last.sent + self.interval * intervals)
     }
 
     /// Half an interval after the first heartbeat that is not acknowledged.
@@ -67,25 +70,27 @@ impl Sender {
         self.after_intervals(SELF_FENCE_INTERVALS)
     }
 
+    /// When the next heartbeat is due, either a regular one or one of a burst.
     fn send_at(&self) -> Instant {
-        let Some(sent) = self.sent else { return self.created };
+        let Some(sent) = self.last_sent else { return self.created_at };
         let tick = self.next_tick(sent);
         self.retry_at(sent).map_or(tick, |retry| retry.min(tick))
     }
 
     /// The regular heartbeat after the one at `sent`. All senders use the same ticks, so that one wakeup serves them.
     fn next_tick(&self, sent: Instant) -> Instant {
-        let is_absent = sent >= self.expires_at().unwrap_or(self.created) + ABSENT_AFTER;
+        let is_absent = sent >= self.expires_at().unwrap_or(self.created_at) + ABSENT_AFTER;
         let period = if is_absent { SLOW_INTERVAL.max(self.interval) } else { self.interval };
-        let phase = sent.since_boot().as_nanos() % period.as_nanos().max(1);
-        let phase = Duration::from_nanos(u64::try_from(phase).unwrap_or_default());
-        (sent + period).saturating_sub(phase)
+        let nanos_past_tick = sent.since_boot().as_nanos() % period.as_nanos().max(1);
+        let past_tick = Duration::from_nanos(u64::try_from(nanos_past_tick).unwrap_or_default());
+        (sent + period).saturating_sub(past_tick)
     }
 
     /// The next heartbeat of a burst, which starts half an interval after a miss and ends with the promise.
     fn retry_at(&self, sent: Instant) -> Option<Instant> {
         let retry_at = self.burst_at()?.max(sent + self.interval / BURST_HEARTBEATS);
-        (retry_at < self.expires_at()?).then_some(retry_at)
+        let expires_at = self.expires_at()?;
+        if retry_at < expires_at { Some(retry_at) } else { None }
     }
 
     /// If a heartbeat is due, records it as sent and returns the paths on which to send it.
@@ -96,33 +101,34 @@ impl Sender {
 
         // After a miss the working path may have failed, so all are tried before the successor suspects the leader.
         let paths = if self.is_acknowledged() { Paths::Working } else { Paths::All };
-        self.sent = Some(now);
+        self.last_sent = Some(now);
         Some(paths)
     }
 
     /// Whether the last heartbeat has been acknowledged.
     pub(super) fn is_acknowledged(&self) -> bool {
-        let Some(last) = self.acknowledged else { return false };
+        let Some(last) = self.last_acknowledged else { return false };
         // The echoed timestamp is rounded down.
-        self.sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent)
+        self.last_sent.is_none_or(|sent| last.sent + STAMP_RESOLUTION > sent)
     }
 
     pub(super) fn handle_acknowledgement(&mut self, now: Instant, message: &Message, is_replaced: bool) {
         // A duplicate or reordered acknowledgement extends nothing.
-        if self.acknowledged.is_some_and(|last| message.stamp <= last.sent) {
+        if self.last_acknowledged.is_some_and(|last| message.stamp <= last.sent) {
             return;
         }
 
         // A process that has just started or resumed to respond has to prove itself before it is named as a successor.
-        let before = self.promise(now);
-        if before.is_none_or(|promise| promise.quality == Quality::Overdue) {
+        let previous_promise = self.promise(now);
+        if previous_promise.is_none_or(|promise| promise.quality == Quality::Overdue) {
             self.steady_at = now + self.interval * PROMISE_INTERVALS;
         }
 
-        // After a gap a new series begins, which does not cover the records that were sent before it.
-        let since = before.map_or(now, |promise| promise.since);
+        // After a gap a new series of promises begins. It does not protect the Lease records that the leader wrote
+        // before it.
+        let since = previous_promise.map_or(now, |promise| promise.since);
         let promise = Promise { since, quality: Quality::New, is_store_failing: message.is_store_failing, is_replaced };
-        self.acknowledged = Some(Acknowledged { sent: message.stamp, promise });
+        self.last_acknowledged = Some(AcknowledgedHeartbeat { sent: message.stamp, promise });
     }
 
     /// Whether a heartbeat of the last [`SUSPICION_INTERVALS`] was acknowledged.
@@ -142,7 +148,7 @@ impl Sender {
         } else {
             Quality::New
         };
-        Some(Promise { quality, ..self.acknowledged?.promise })
+        Some(Promise { quality, ..self.last_acknowledged?.promise })
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {

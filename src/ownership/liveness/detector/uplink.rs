@@ -25,35 +25,41 @@ const OLD_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const MISSED_QUERIES: u32 = 4;
 /// How long a third rack must be reachable before a loss is confirmed. Routing converges within this time.
 const CONFIRM_DELAY: Duration = Duration::from_secs(2);
-/// The same if this node had lost the other racks too. After a spine's restart, the leaves return in any order.
+/// Replaces [`CONFIRM_DELAY`] if this node had lost the other racks too. After a spine's restart, the leaves return in
+/// any order.
 const SHARED_FAULT_DELAY: Duration = Duration::from_secs(30);
 
 /// A loss that another node has reported.
 #[derive(Debug)]
 struct LossReport {
+    /// The rack of the reporting node.
     rack: Rack,
+    /// When this node first saw the report.
     seen_at: Instant,
     /// When this node confirms it, if nothing changes.
     confirm_at: Option<Instant>,
 }
 
+/// Queries the nodes in other racks to detect the loss of this rack's uplink, and to confirm the losses that others
+/// report.
 #[derive(Debug)]
 pub(super) struct UplinkMonitor {
     /// The heartbeat interval.
     interval: Duration,
+    /// This node's own rack.
     rack: Rack,
     /// The processes in other racks.
-    remote: BTreeMap<Key, Rack>,
+    remote_peers: BTreeMap<Key, Rack>,
     /// The losses that other nodes report.
     reports: BTreeMap<LossId, LossReport>,
     /// The losses that other nodes have confirmed.
-    confirmed: BTreeSet<LossId>,
+    confirmed_losses: BTreeSet<LossId>,
     /// Whether a packet from another rack has ever arrived.
     was_uplink_seen_working: bool,
     /// Since when no other rack has answered this node, which had cause to check.
     lost_at: Option<Instant>,
     /// For each process in another rack, when the last request that it answered was sent.
-    answered: BTreeMap<Key, Instant>,
+    last_answered: BTreeMap<Key, Instant>,
     /// When the last round of queries was sent.
     queried_at: Option<Instant>,
     /// Until when a round is sent in every interval.
@@ -65,12 +71,12 @@ impl UplinkMonitor {
         Self {
             interval,
             rack: Rack::default(),
-            remote: BTreeMap::new(),
+            remote_peers: BTreeMap::new(),
             reports: BTreeMap::new(),
-            confirmed: BTreeSet::new(),
+            confirmed_losses: BTreeSet::new(),
             was_uplink_seen_working: false,
             lost_at: None,
-            answered: BTreeMap::new(),
+            last_answered: BTreeMap::new(),
             queried_at: None,
             quick_until: None,
         }
@@ -79,26 +85,26 @@ impl UplinkMonitor {
     /// Applies this node's rack and what the other processes have published.
     pub(super) fn update(&mut self, now: Instant, rack: &Rack, peers: &[Contact]) {
         self.rack = rack.clone();
-        let remote = peers.iter().filter(|peer| rack.is_apart(&peer.rack));
-        self.remote = remote.map(|peer| (peer.key, peer.rack.clone())).collect();
-        self.answered.retain(|key, _| self.remote.contains_key(key));
-        if self.remote.is_empty() {
+        let remote_peers = peers.iter().filter(|peer| rack.is_apart(&peer.rack));
+        self.remote_peers = remote_peers.map(|peer| (peer.key, peer.rack.clone())).collect();
+        self.last_answered.retain(|key, _| self.remote_peers.contains_key(key));
+        if self.remote_peers.is_empty() {
             self.lost_at = None;
         }
 
         // A report keeps its timers for as long as its node publishes it.
-        self.confirmed.clear();
-        let mut known = std::mem::take(&mut self.reports);
+        self.confirmed_losses.clear();
+        let mut previous_reports = std::mem::take(&mut self.reports);
         for peer in peers {
             match &peer.uplink {
                 Some(Uplink::Lost(id)) if !self.reports.contains_key(id) => {
-                    let report = match known.remove(id) {
+                    let report = match previous_reports.remove(id) {
                         Some(report) => report,
                         None => self.begin_report(now, &peer.rack),
                     };
                     self.reports.insert(*id, report);
                 }
-                Some(Uplink::Confirms(ids)) => self.confirmed.extend(ids),
+                Some(Uplink::Confirms(ids)) => self.confirmed_losses.extend(ids),
                 Some(Uplink::Lost(_)) | None => {}
             }
         }
@@ -114,10 +120,10 @@ impl UplinkMonitor {
     }
 
     pub(super) fn is_remote(&self, key: Key) -> bool {
-        self.remote.contains_key(&key)
+        self.remote_peers.contains_key(&key)
     }
 
-    /// Records an authentic packet.
+    /// Records an authentic packet. One from another rack shows that the uplink has worked.
     pub(super) fn record_contact(&mut self, from: Key) {
         if self.is_remote(from) {
             self.was_uplink_seen_working = true;
@@ -132,7 +138,7 @@ impl UplinkMonitor {
     }
 
     fn begin_loss(&mut self, now: Instant) {
-        if self.lost_at.is_none() && !self.remote.is_empty() {
+        if self.lost_at.is_none() && !self.remote_peers.is_empty() {
             self.lost_at = Some(now);
             self.start_quick_rounds(now);
         }
@@ -147,7 +153,7 @@ impl UplinkMonitor {
         if !self.is_remote(from) {
             return;
         }
-        let last = self.answered.entry(from).or_insert(sent);
+        let last = self.last_answered.entry(from).or_insert(sent);
         *last = sent.max(*last);
         // Only a request that was sent since the loss shows that the uplink works again.
         if self.lost_at.is_some_and(|at| sent + STAMP_RESOLUTION > at) {
@@ -171,7 +177,7 @@ impl UplinkMonitor {
     /// When the next queries are due.
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         let is_active = self.lost_at.is_some() || !self.reports.is_empty();
-        if !is_active || self.remote.is_empty() {
+        if !is_active || self.remote_peers.is_empty() {
             return None;
         }
         Some(self.queried_at.map_or(now, |at| at + self.period(now)))
@@ -189,7 +195,7 @@ impl UplinkMonitor {
             return Vec::new();
         }
         self.queried_at = Some(now);
-        self.remote.keys().copied().take(MAX_QUERIED).collect()
+        self.remote_peers.keys().copied().take(MAX_QUERIED).collect()
     }
 
     /// When to confirm `report`. `None` while this node's own queries do not support it.
@@ -214,8 +220,8 @@ impl UplinkMonitor {
         // An answer counts for a few rounds of queries, whose period varies.
         let oldest = now.saturating_sub(self.period(now) * MISSED_QUERIES);
         let mut has_third_rack = false;
-        for (key, peer_rack) in &self.remote {
-            if self.answered.get(key).is_none_or(|sent| *sent < oldest) {
+        for (key, peer_rack) in &self.remote_peers {
+            if self.last_answered.get(key).is_none_or(|sent| *sent < oldest) {
                 continue;
             }
             if !peer_rack.is_apart(rack) {
@@ -232,23 +238,27 @@ impl UplinkMonitor {
     /// This node's loss, once the other racks have had time to answer.
     fn loss(&self, now: Instant) -> Option<LossId> {
         let lost_at = self.lost_at?;
-        (now >= lost_at + self.interval * PROMISE_INTERVALS).then(|| LossId::new(lost_at))
+        if now < lost_at + self.interval * PROMISE_INTERVALS {
+            return None;
+        }
+        Some(LossId::new(lost_at))
     }
 
-    /// What this node publishes.
+    /// What this node publishes in its Lease: its own loss, or else the losses that it confirms.
     pub(super) fn state(&self, now: Instant) -> Option<Uplink> {
         if let Some(id) = self.loss(now) {
             return Some(Uplink::Lost(id));
         }
-        let due = self.reports.iter().filter(|(_, report)| report.confirm_at.is_some_and(|at| now >= at));
-        let ids: BTreeSet<LossId> = due.map(|(id, _)| *id).collect();
-        (!ids.is_empty()).then_some(Uplink::Confirms(ids))
+        let confirmable_reports =
+            self.reports.iter().filter(|(_, report)| report.confirm_at.is_some_and(|at| now >= at));
+        let ids: BTreeSet<LossId> = confirmable_reports.map(|(id, _)| *id).collect();
+        if ids.is_empty() { None } else { Some(Uplink::Confirms(ids)) }
     }
 
     /// Whether this node reaches no other rack, and another node has confirmed that the fault is in this rack.
     pub(super) fn is_isolated(&self, now: Instant) -> bool {
-        let Some(own) = self.loss(now) else { return false };
-        self.confirmed.iter().any(|id| *id == own || self.is_in_own_rack(id))
+        let Some(own_loss) = self.loss(now) else { return false };
+        self.confirmed_losses.iter().any(|id| *id == own_loss || self.is_in_own_rack(id))
     }
 
     fn is_in_own_rack(&self, id: &LossId) -> bool {

@@ -13,9 +13,11 @@ use crate::ownership::liveness::contact::Key;
 use crate::ownership::liveness::evidence::{Opinion, Silence};
 use crate::ownership::liveness::message::{Message, STAMP_RESOLUTION};
 
-/// The number of queries per interval just after a promise has expired, when those of the others are about to.
+/// The number of queries per interval just after this process's promise has expired, when those of the other successors
+/// are about to expire too.
 const BURST_QUERIES: u32 = 5;
 
+/// Tracks this process's promise to one leader, and collects the other successors' views once the leader is silent.
 #[derive(Debug)]
 pub(super) struct Watcher {
     /// The leader's interval.
@@ -24,11 +26,12 @@ pub(super) struct Watcher {
     promised_at: Instant,
     /// The last heartbeat. Older ones are replays.
     last_heartbeat: Option<Message>,
-    /// The other successors, if a record names this process as a successor.
-    others: Option<BTreeSet<Key>>,
+    /// The leader's other successors. `None` unless a Lease of the leader names this process as a successor.
+    other_successors: Option<BTreeSet<Key>>,
     suspicion: Option<Suspicion>,
 }
 
+/// The state of a leader whose heartbeats are overdue. Its next heartbeat ends the suspicion.
 #[derive(Debug)]
 struct Suspicion {
     /// Since when heartbeats could have arrived and did not.
@@ -47,6 +50,7 @@ impl Suspicion {
     }
 }
 
+/// Another successor's answer to the query that was sent at `queried_at`.
 #[derive(Clone, Copy, Debug)]
 struct Answer {
     queried_at: Instant,
@@ -55,20 +59,21 @@ struct Answer {
 
 impl Watcher {
     pub(super) const fn new(now: Instant, interval: Duration) -> Self {
-        Self { interval, promised_at: now, last_heartbeat: None, others: None, suspicion: None }
+        Self { interval, promised_at: now, last_heartbeat: None, other_successors: None, suspicion: None }
     }
 
-    /// `None` if no record of the leader names this process, which then only acknowledges heartbeats.
+    /// Applies the other successors. `others` is `None` if no Lease of the leader names this process, which then only
+    /// acknowledges heartbeats.
     pub(super) fn set_other_successors(&mut self, others: Option<BTreeSet<Key>>) {
         if others.is_none() {
             self.suspicion = None;
         }
-        self.others = others;
+        self.other_successors = others;
     }
 
-    /// Whether a record names this process as the leader's successor.
+    /// Whether a Lease of the leader names this process as a successor.
     pub(super) const fn is_monitoring(&self) -> bool {
-        self.others.is_some()
+        self.other_successors.is_some()
     }
 
     /// Whether a promise is in force.
@@ -144,7 +149,7 @@ impl Watcher {
         if let Some(suspicion) = &mut self.suspicion {
             suspicion.queried_at = Some(now);
         }
-        self.others.clone().unwrap_or_default()
+        self.other_successors.clone().unwrap_or_default()
     }
 
     /// Records another successor's answer to a query. `is_silent` is whether its promise had expired.
@@ -169,13 +174,14 @@ impl Watcher {
         suspicion.answers.insert(from, Answer { queried_at, opinion });
     }
 
-    /// `None` until the first query, which is sent only after this process's own promise has expired.
+    /// What is known about the leader's silence. `None` until the first query, which is sent only after this process's
+    /// own promise has expired.
     pub(super) fn silence(&self, now: Instant, is_host_silent: bool) -> Option<Silence> {
         let suspicion = self.suspicion.as_ref()?;
         let checked_at = suspicion.queried_at?;
 
         let mut opinions = BTreeMap::new();
-        for other in self.others.iter().flatten() {
+        for other in self.other_successors.iter().flatten() {
             let answer = suspicion.answers.get(other);
             let unanswered_since = answer.map_or(suspicion.silent_from, |answer| answer.queried_at);
             if now >= unanswered_since + self.interval * PROMISE_INTERVALS {

@@ -2,6 +2,9 @@
 //!
 //! A named successor that stops acknowledging heartbeats can force the leader to fence itself, so a candidate has to
 //! respond steadily before it is named.
+//!
+//! Each acknowledgement is a *promise* not to take over for a while. A leader without any promise from its successors
+//! *fences* itself, that is, it stops relying on its Lease.
 
 use super::super::contact::{Contact, Group, MAX_SUCCESSORS};
 use super::super::evidence::{Path, Promise, Quality};
@@ -16,7 +19,7 @@ const MIN_OBSERVERS: usize = 2;
 
 impl Guard {
     /// The candidates that acknowledge heartbeats, best first.
-    fn responsive(&self) -> impl Iterator<Item = &Contact> {
+    fn responsive_candidates(&self) -> impl Iterator<Item = &Contact> {
         let is_timely = |promise: &Promise| promise.quality != Quality::Overdue;
         self.candidates.iter().filter(move |candidate| self.promise(candidate).is_some_and(is_timely))
     }
@@ -24,16 +27,17 @@ impl Guard {
     /// Chooses up to `count` of `candidates` and keeps their order. A rack fails as a whole, so it prefers one node
     /// from each other rack, then more from those racks, and only then this node's own rack.
     fn choose_across_racks<'a>(&self, candidates: impl Iterator<Item = &'a Contact>, count: usize) -> Vec<&'a Contact> {
-        let mut left: Vec<(usize, &Contact)> = candidates.enumerate().collect();
+        // Each contact carries its rank among the candidates, so that their order can be restored.
+        let mut remaining: Vec<(usize, &Contact)> = candidates.enumerate().collect();
         let mut chosen: Vec<(usize, &Contact)> = Vec::new();
-        while chosen.len() < count && !left.is_empty() {
-            let in_new_rack = left.iter().position(|(_, contact)| {
+        while chosen.len() < count && !remaining.is_empty() {
+            let in_new_rack = remaining.iter().position(|(_, contact)| {
                 let is_new = chosen.iter().all(|(_, other)| other.rack.is_apart(&contact.rack));
                 is_new && self.is_in_other_rack(contact)
             });
-            let in_other_rack = left.iter().position(|(_, contact)| self.is_in_other_rack(contact));
+            let in_other_rack = remaining.iter().position(|(_, contact)| self.is_in_other_rack(contact));
             let index = in_new_rack.or(in_other_rack).unwrap_or(0);
-            let best = left.remove(index);
+            let best = remaining.remove(index);
             chosen.push(best);
         }
 
@@ -56,7 +60,8 @@ impl Guard {
         }
 
         // A named successor is eligible while it responds, whereas a new one must first have responded steadily.
-        let eligible = self.responsive().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
+        let eligible =
+            self.responsive_candidates().filter(|candidate| self.is_named(candidate) || self.is_steady(candidate));
         let chosen = self.choose_across_racks(eligible, MAX_SUCCESSORS);
         let successors: Vec<Contact> = chosen.into_iter().map(Contact::for_group).collect();
 
@@ -75,10 +80,10 @@ impl Guard {
     /// The processes to send heartbeats to while the Lease is held: the named successors, those that could be named
     /// next, and the best candidates even if they do not respond yet. One may be listed several times.
     pub(crate) fn targets(&self) -> Vec<Contact> {
-        let count = if self.responsive().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
-        let responsive = self.choose_across_racks(self.responsive(), MAX_SUCCESSORS);
+        let count = if self.responsive_candidates().count() < MAX_SUCCESSORS { MAX_TARGETS } else { MAX_SUCCESSORS };
+        let responsive = self.choose_across_racks(self.responsive_candidates(), MAX_SUCCESSORS);
         let preferred = self.choose_across_racks(self.candidates.iter(), count);
-        self.named().chain(responsive).chain(preferred).cloned().collect()
+        self.named_successors().chain(responsive).chain(preferred).cloned().collect()
     }
 
     /// Why the stored record names no successors.
@@ -89,7 +94,7 @@ impl Guard {
         let Some(Contact { node, address, .. }) = self.candidates.first() else {
             return "no other healthy node runs a vipcast with heartbeats on this network".to_owned();
         };
-        match self.responsive().count() {
+        match self.responsive_candidates().count() {
             0 => {
                 format!("no node acknowledges heartbeats; allow UDP to and from {address} ({node}) and the other nodes")
             }
