@@ -20,7 +20,7 @@ use crate::protocols::bgp::{Advertised, PeerKey, PeerStatus};
 /// Follows the VIPs of one kind of owner that this node should advertise.
 pub(super) struct CoverageTracker {
     /// Selects the claims: those of the control plane, or those of Services.
-    owners: fn(&Owner) -> bool,
+    selects_owner: fn(&Owner) -> bool,
 
     // The inputs of the last update.
     facts: Facts,
@@ -29,7 +29,8 @@ pub(super) struct CoverageTracker {
 
     /// The addresses that depend on each grant. A grant is identified by the [`Nodes`] that may serve under it.
     vips_by_grant: BTreeMap<Nodes, BTreeSet<Vip>>,
-    active: ActiveGrants,
+    /// The grants that currently allow advertising.
+    active_grants: ActiveGrants,
     /// The addresses that have no error, or that clients reach despite one.
     served: BTreeSet<Vip>,
     /// The addresses that are yet to be bound.
@@ -41,19 +42,21 @@ pub(super) struct CoverageTracker {
 /// The routes of one established session.
 struct SessionRoutes {
     peer: PeerKey,
+    /// The routes that the peer has been sent.
     announced: Map<IpNetwork, Advertised>,
+    /// The routes that cannot be sent to the peer, each with the reason.
     unsendable: Map<IpNetwork, Unsendable>,
 }
 
 impl CoverageTracker {
-    pub(super) fn new(owners: fn(&Owner) -> bool) -> Self {
+    pub(super) fn new(selects_owner: fn(&Owner) -> bool) -> Self {
         Self {
-            owners,
+            selects_owner,
             facts: Facts::default(),
             announcer: AnnouncerState::default(),
             sessions: Vec::new(),
             vips_by_grant: BTreeMap::new(),
-            active: ActiveGrants::default(),
+            active_grants: ActiveGrants::default(),
             served: BTreeSet::new(),
             unbound: BTreeSet::new(),
             errors: BTreeMap::new(),
@@ -81,7 +84,7 @@ impl CoverageTracker {
         dirty.len()
     }
 
-    /// `None` while binding is in progress.
+    /// How many of its VIPs the node serves. `None` while binding is in progress.
     pub(super) fn coverage(&self) -> Option<Coverage> {
         match self.errors.values().next().cloned() {
             Some(error) if self.served.is_empty() => Some(Coverage::Failed(error)),
@@ -94,14 +97,14 @@ impl CoverageTracker {
 
     fn apply_claims(&mut self, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
         for vip in facts.changed_vips(&self.facts) {
-            for claim in owned_claims(&self.facts, self.owners, vip) {
+            for claim in owned_claims(&self.facts, self.selects_owner, vip) {
                 let Some(vips) = self.vips_by_grant.get_mut(&claim.nodes) else { continue };
                 vips.remove(&vip);
                 if vips.is_empty() {
                     self.vips_by_grant.remove(&claim.nodes);
                 }
             }
-            for claim in owned_claims(facts, self.owners, vip) {
+            for claim in owned_claims(facts, self.selects_owner, vip) {
                 self.vips_by_grant.entry(claim.nodes.clone()).or_default().insert(vip);
             }
             dirty.insert(vip);
@@ -110,15 +113,15 @@ impl CoverageTracker {
 
     /// Marks the addresses of the grants that have started or stopped to allow advertising.
     fn apply_grants(&mut self, now: Instant, facts: &Facts, dirty: &mut BTreeSet<Vip>) {
-        let mut changed = self.active.ended(now);
-        changed.extend(facts.grants.changed_keys(&self.facts.grants).cloned());
+        let mut changed_grants = self.active_grants.ended(now);
+        changed_grants.extend(facts.grants.changed_keys(&self.facts.grants).cloned());
         // A shutdown overrides every grant.
         if facts.is_leaving != self.facts.is_leaving {
-            changed.extend(facts.grants.keys().cloned());
+            changed_grants.extend(facts.grants.keys().cloned());
         }
 
-        for nodes in changed {
-            let has_toggled = self.active.set(now, &nodes, facts.grant(&nodes));
+        for nodes in changed_grants {
+            let has_toggled = self.active_grants.set(now, &nodes, facts.grant(&nodes));
             if has_toggled && let Some(vips) = self.vips_by_grant.get(&nodes) {
                 dirty.extend(vips);
             }
@@ -140,17 +143,17 @@ impl CoverageTracker {
             announced: status.announced.clone(),
             unsendable: status.unsendable.clone(),
         });
-        let before = std::mem::replace(&mut self.sessions, sessions.collect());
+        let old_sessions = std::mem::replace(&mut self.sessions, sessions.collect());
 
         // An error needs all sessions to agree, so one more or less affects every address.
-        let old_peers = before.iter().map(|session| &session.peer);
+        let old_peers = old_sessions.iter().map(|session| &session.peer);
         let new_peers = self.sessions.iter().map(|session| &session.peer);
         if !old_peers.eq(new_peers) {
             dirty.extend(self.served.iter().chain(self.errors.keys()));
             return;
         }
 
-        for (old, new) in before.iter().zip(&self.sessions) {
+        for (old, new) in old_sessions.iter().zip(&self.sessions) {
             let announced = new.announced.changed_keys(&old.announced);
             let unsendable = new.unsendable.changed_keys(&old.unsendable);
             dirty.extend(announced.chain(unsendable).map(|route| Vip::new(route.ip())));
@@ -163,8 +166,8 @@ impl CoverageTracker {
         self.unbound.remove(&vip);
         self.errors.remove(&vip);
 
-        let claims = owned_claims(&self.facts, self.owners, vip);
-        let mut claims = claims.filter(|claim| self.active.contains(&claim.nodes)).peekable();
+        let claims = owned_claims(&self.facts, self.selects_owner, vip);
+        let mut claims = claims.filter(|claim| self.active_grants.contains(&claim.nodes)).peekable();
         if claims.peek().is_none() {
             return;
         }
@@ -206,7 +209,10 @@ impl CoverageTracker {
         let first = self.sessions.first()?;
         let reason = first.unsendable.get(&route)?;
         let is_unanimous = self.sessions.iter().all(|session| session.unsendable.contains_key(&route));
-        is_unanimous.then(|| format!("advertise {route} to any peer; {}: {reason}", first.peer))
+        if !is_unanimous {
+            return None;
+        }
+        Some(format!("advertise {route} to any peer; {}: {reason}", first.peer))
     }
 
     fn is_advertised(&self, vip: Vip) -> bool {
@@ -216,11 +222,11 @@ impl CoverageTracker {
     }
 }
 
-/// The claims of `owners` for one address, apart from placed ones. Placement moves a failing address by itself, so that
-/// it does not affect the node's other addresses. Neither do the routes of an advertisement, which no other node
-/// could take over.
-fn owned_claims(facts: &Facts, owners: fn(&Owner) -> bool, vip: Vip) -> impl Iterator<Item = &Claim> {
-    let owned = facts.claims_of(vip).filter(move |claim| owners(&claim.owner));
+/// The claims for one address whose owner is selected, apart from placed ones. Placement moves a failing address by
+/// itself, so that it does not affect the node's other addresses. Neither do the routes of an advertisement, which no
+/// other node could take over.
+fn owned_claims(facts: &Facts, selects_owner: fn(&Owner) -> bool, vip: Vip) -> impl Iterator<Item = &Claim> {
+    let owned = facts.claims_of(vip).filter(move |claim| selects_owner(&claim.owner));
     owned.filter(|claim| !claim.nodes.is_placed() && !matches!(claim.via, Via::Routes(_)))
 }
 
@@ -230,6 +236,7 @@ fn owned_claims(facts: &Facts, owners: fn(&Owner) -> bool, vip: Vip) -> impl Ite
 struct ActiveGrants {
     /// When each ends, if ever.
     ends: BTreeMap<Nodes, Option<Instant>>,
+    /// The grants that have an end, ordered by it.
     by_end: BTreeSet<(Instant, Nodes)>,
 }
 
@@ -244,7 +251,7 @@ impl ActiveGrants {
         ended.map(|(_, nodes)| nodes.clone()).collect()
     }
 
-    /// Returns whether the grant has become active or inactive.
+    /// Applies the current `grant` for `nodes`. Returns whether it has become active or inactive.
     fn set(&mut self, now: Instant, nodes: &Nodes, grant: Grant) -> bool {
         let was_active = self.contains(nodes);
         let old_end = self.ends.remove(nodes).flatten();

@@ -158,9 +158,11 @@ impl Gate {
     }
 }
 
-/// `period` ± a tenth.
+/// Lengthens or shortens `period` by up to a tenth, as `random` decides.
 fn jittered(period: Duration, random: u64) -> Duration {
-    let per_mille = 900 + u32::try_from(random % 201).unwrap_or(0);
+    const JITTER_PER_MILLE: u32 = 100;
+    let offset = random % u64::from(2 * JITTER_PER_MILLE + 1);
+    let per_mille = 1000 - JITTER_PER_MILLE + u32::try_from(offset).unwrap_or(0);
     period * per_mille / 1000
 }
 

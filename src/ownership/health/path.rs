@@ -16,6 +16,7 @@ pub(super) struct PathTracker {
     /// The established sessions and their local addresses.
     established: BTreeMap<PeerKey, SocketAddr>,
     session_links: SessionLinks,
+    /// The result of the last update.
     state: PathState,
 }
 
@@ -42,11 +43,12 @@ impl PathTracker {
     }
 
     pub(super) fn set_peers(&mut self, peers: &BTreeMap<PeerKey, PeerStatus>, links: &Links) {
-        let up = peers.iter().filter(|(_, status)| status.established());
-        self.state.established_sessions = up.clone().count();
+        let established_peers = peers.iter().filter(|(_, status)| status.established());
+        self.state.established_sessions = established_peers.clone().count();
 
-        // A peer's status also changes with each route.
-        let established: BTreeMap<_, _> = up.filter_map(|(key, status)| Some((key.clone(), status.local?))).collect();
+        // A peer's status also changes with each route, so the links are searched only if the sessions have changed.
+        let established: BTreeMap<_, _> =
+            established_peers.filter_map(|(key, status)| Some((key.clone(), status.local?))).collect();
         if established != self.established {
             self.established = established;
             self.set_links(links);
@@ -67,6 +69,7 @@ fn interface_error(links: &Links, name: &str) -> Option<String> {
 #[derive(Debug, Default)]
 struct SessionLinks(BTreeMap<PeerKey, SessionLink>);
 
+/// The link that had a session's local address when it was last seen.
 #[derive(Debug)]
 struct SessionLink {
     local: SocketAddr,
@@ -75,13 +78,14 @@ struct SessionLink {
 }
 
 impl SessionLinks {
+    /// The combined state of the `established` sessions. One works unless its link is known to have no carrier.
     fn sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) -> Sessions {
-        self.locate(established, links);
+        self.locate_sessions(established, links);
 
         let mut link_down = BTreeSet::new();
         let mut has_working_session = false;
         for key in established.keys() {
-            match self.0.get(key).and_then(|known| without_carrier(links, known.index)) {
+            match self.0.get(key).and_then(|session_link| without_carrier(links, session_link.index)) {
                 Some(link) => {
                     link_down.insert(link);
                 }
@@ -101,8 +105,8 @@ impl SessionLinks {
     }
 
     /// Finds the link of each established session, and forgets the sessions that have ended.
-    fn locate(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) {
-        self.0.retain(|key, known| established.get(key) == Some(&known.local));
+    fn locate_sessions(&mut self, established: &BTreeMap<PeerKey, SocketAddr>, links: &Links) {
+        self.0.retain(|key, session_link| established.get(key) == Some(&session_link.local));
         for (key, local) in established {
             if !self.is_unchanged(key, links)
                 && let Some(index) = link_of(local, links)

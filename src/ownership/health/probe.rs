@@ -24,7 +24,7 @@ pub(crate) async fn probe(
     policy: CheckPolicy,
     timeout: Duration,
     mut check: impl HealthCheck,
-    tx: publish::Sender<Health>,
+    health_tx: publish::Sender<Health>,
     subject: Option<String>,
 ) -> io::Result<()> {
     let mut gate = Gate::new(policy, now());
@@ -50,22 +50,24 @@ pub(crate) async fn probe(
         let before = gate.health().state;
         gate.record(started, now(), outcome, rand::random());
         state_log.record(now(), before, gate.health(), is_misconfigured);
-        tx.set(gate.health().clone());
+        health_tx.set(gate.health().clone());
     }
 }
 
 /// Suppresses repeated log lines while the target stays unhealthy.
 #[derive(Debug, Default)]
 struct StateLog {
+    /// The backend that is checked. `None` for the node's own check.
     subject: Option<String>,
-    /// Configuration errors.
+    /// Rate-limits the log lines about configuration errors.
     config_errors: LogThrottle,
+    /// Rate-limits those about other failures, so that neither kind hides the other.
     failures: LogThrottle,
 }
 
 /// The kind of line to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Line {
+enum LogEvent {
     Good,
     Failed,
     Misconfigured,
@@ -75,17 +77,17 @@ impl StateLog {
     /// Logs each change of state or kind of failure, and rate-limits other changes of reason.
     fn record(&mut self, now: Instant, before: HealthState, after: &Health, is_misconfigured: bool) {
         let reason = after.last_error.as_ref().map(|failure| failure.text.as_str()).unwrap_or_default();
-        let Some(line) = self.line(now, before, after.state, is_misconfigured, reason) else { return };
+        let Some(line) = self.select_event(now, before, after.state, is_misconfigured, reason) else { return };
         match (&self.subject, line) {
-            (Some(subject), Line::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
-            (Some(subject), Line::Failed | Line::Misconfigured) => {
+            (Some(subject), LogEvent::Good) => tracing::info!(event = "backend_ready", "{subject}, is ready"),
+            (Some(subject), LogEvent::Failed | LogEvent::Misconfigured) => {
                 tracing::warn!(reason, event = "backend_not_ready", "{subject}, is not ready");
             }
-            (None, Line::Good) => tracing::info!(event = "healthy", "health check passed; node is healthy"),
-            (None, Line::Failed) => {
+            (None, LogEvent::Good) => tracing::info!(event = "healthy", "health check passed; node is healthy"),
+            (None, LogEvent::Failed) => {
                 tracing::warn!(reason, event = "unhealthy", "health check failed; node is unhealthy");
             }
-            (None, Line::Misconfigured) => {
+            (None, LogEvent::Misconfigured) => {
                 tracing::error!(
                     reason,
                     event = "health_check_invalid",
@@ -96,14 +98,14 @@ impl StateLog {
     }
 
     /// Updates the rate limits, and returns the line to log, if any.
-    fn line(
+    fn select_event(
         &mut self,
         now: Instant,
         before: HealthState,
         after: HealthState,
         is_misconfigured: bool,
         reason: &str,
-    ) -> Option<Line> {
+    ) -> Option<LogEvent> {
         if before != after {
             self.config_errors = LogThrottle::default();
             self.failures = LogThrottle::default();
@@ -111,11 +113,16 @@ impl StateLog {
 
         match (before, after) {
             (HealthState::Good, HealthState::Good) | (_, HealthState::Off | HealthState::Unknown) => None,
-            (_, HealthState::Good) => Some(Line::Good),
-            (_, HealthState::Bad) if is_misconfigured => {
-                self.config_errors.should_log(now, reason).then_some(Line::Misconfigured)
+            (_, HealthState::Good) => Some(LogEvent::Good),
+            (_, HealthState::Bad) => {
+                let (throttle, event) = if is_misconfigured {
+                    (&mut self.config_errors, LogEvent::Misconfigured)
+                } else {
+                    (&mut self.failures, LogEvent::Failed)
+                };
+                let should_log = throttle.should_log(now, reason);
+                if should_log { Some(event) } else { None }
             }
-            (_, HealthState::Bad) => self.failures.should_log(now, reason).then_some(Line::Failed),
         }
     }
 }
@@ -144,15 +151,15 @@ mod tests {
         let mut state_log = StateLog::default();
         let mut line = |seconds, before, after, is_misconfigured, reason: &str| {
             let now = Instant::from_boot(Duration::from_secs(seconds));
-            state_log.line(now, before, after, is_misconfigured, reason)
+            state_log.select_event(now, before, after, is_misconfigured, reason)
         };
-        assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(Line::Misconfigured));
+        assert_eq!(line(1, Unknown, Bad, true, "expired 1 seconds ago"), Some(LogEvent::Misconfigured));
         assert_eq!(line(2, Bad, Bad, true, "expired 2 seconds ago"), None);
-        assert_eq!(line(3, Bad, Bad, false, "500"), Some(Line::Failed));
+        assert_eq!(line(3, Bad, Bad, false, "500"), Some(LogEvent::Failed));
         assert_eq!(line(4, Bad, Bad, false, "no answer"), None);
-        assert_eq!(line(5, Bad, Good, false, "no answer"), Some(Line::Good));
+        assert_eq!(line(5, Bad, Good, false, "no answer"), Some(LogEvent::Good));
         assert_eq!(line(6, Good, Good, false, "no answer"), None);
-        assert_eq!(line(7, Good, Bad, false, "no answer"), Some(Line::Failed));
+        assert_eq!(line(7, Good, Bad, false, "no answer"), Some(LogEvent::Failed));
     }
 
     #[tokio::test]
@@ -160,8 +167,8 @@ mod tests {
         let policy = CheckPolicy { period: Duration::from_millis(20), fall: 2, rise: 2 };
         let script =
             [Some(CheckResult::Good), Some(CheckResult::Failed("500".to_owned())), None, Some(CheckResult::Good)];
-        let (tx, mut rx) = publish::channel(Health::OFF);
-        let _task = tokio::spawn(probe(policy, Duration::from_millis(10), Script(script.into()), tx, None));
+        let (health_tx, mut rx) = publish::channel(Health::OFF);
+        let _task = tokio::spawn(probe(policy, Duration::from_millis(10), Script(script.into()), health_tx, None));
         let mut states = Vec::new();
         for wanted in [HealthState::Good, HealthState::Bad] {
             let health = rx.wait_for(|health| health.state == wanted).await.unwrap();

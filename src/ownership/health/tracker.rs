@@ -27,7 +27,7 @@ pub(crate) struct Observation<'a> {
     /// Why the failure detector considers the data path dead.
     pub(crate) outage: Option<&'a str>,
     pub(crate) is_drained: bool,
-    /// `None` leaves the last one in effect.
+    /// How many of its VIPs the node serves. `None` leaves the last value in effect.
     pub(crate) coverage: Option<Coverage>,
 }
 
@@ -44,7 +44,7 @@ impl Observation<'_> {
     }
 }
 
-/// One condition of the node: that for the control plane, or that for Services.
+/// Debounces the observations into one condition of the node: that for the control plane, or that for Services.
 pub(crate) struct ConditionTracker {
     /// Whether another node may take over.
     is_elected: bool,
@@ -52,6 +52,7 @@ pub(crate) struct ConditionTracker {
     serving: ServingTracker,
     /// Rate-limits changes of the reason alone.
     reason_throttle: LogThrottle,
+    /// The condition as last published. It lags while a change of the reason is rate-limited.
     published: Condition,
     /// When to retry a change that was rate-limited.
     republish_at: Option<Instant>,
@@ -74,7 +75,7 @@ impl ConditionTracker {
         &self.published
     }
 
-    /// Returns whether [`Self::condition`] has changed.
+    /// Applies an observation. Returns whether [`Self::condition`] has changed.
     pub(crate) fn update(&mut self, now: Instant, observation: Observation<'_>) -> bool {
         self.connectivity.update(now, &observation.sessions());
         if let Some(coverage) = observation.coverage {
@@ -91,7 +92,7 @@ impl ConditionTracker {
 
         let is_published = should_publish(&mut self.reason_throttle, now, &self.published, &current);
         let is_delayed = !is_published && current != self.published;
-        self.republish_at = is_delayed.then(|| now + REPUBLISH_INTERVAL);
+        self.republish_at = if is_delayed { Some(now + REPUBLISH_INTERVAL) } else { None };
         if is_published {
             self.published = current;
         }

@@ -31,6 +31,7 @@ pub(crate) enum Reachability {
 #[derive(Debug)]
 pub(crate) struct VipPort {
     port: u16,
+    /// The configured address of the API server, which may answer the health check in place of loopback.
     kubernetes_addr: Option<BaseUrl>,
     vips: Vips,
 }
@@ -48,13 +49,14 @@ impl VipPort {
         Some(Self { port, kubernetes_addr: local::kubernetes_addr(config), vips })
     }
 
-    /// Call it after the health check has passed, so that the server is known to be running.
+    /// Tests the API port at the VIPs. Call it after the health check has passed, so that the server is known to be
+    /// running.
     pub(crate) async fn reachability(&self) -> Reachability {
         if let Some(first) = self.refused_address().await {
             return Reachability::LoopbackOnly(first);
         }
-        let closed = self.addresses().into_iter().find(|address| !is_open(*address));
-        closed.map_or(Reachability::Reachable, Reachability::NeedsForwarding)
+        let closed_address = self.addresses().into_iter().find(|address| !is_open(*address));
+        closed_address.map_or(Reachability::Reachable, Reachability::NeedsForwarding)
     }
 
     /// The address of the first VIP, if the server listens on loopback and at no VIP. It runs with every health check,
@@ -65,19 +67,19 @@ impl VipPort {
         if addresses.into_iter().any(is_open) {
             return None;
         }
-        self.is_checked_on_loopback().await.then_some(first)
+        if self.is_checked_on_loopback().await { Some(first) } else { None }
     }
 
     fn addresses(&self) -> Vec<SocketAddr> {
         let vips = self.vips.get();
-        let checked = vips.iter().take(MAX_CHECKED_VIPS);
-        checked.map(|vip| SocketAddr::new(*vip, self.port)).collect()
+        let checked_vips = vips.iter().take(MAX_CHECKED_VIPS);
+        checked_vips.map(|vip| SocketAddr::new(*vip, self.port)).collect()
     }
 
     /// Whether a listener on loopback answered the check, rather than `kubernetes_addr` or the target of a DNAT rule.
     async fn is_checked_on_loopback(&self) -> bool {
-        let checked = local::api_address(self.port, self.kubernetes_addr.as_ref(), &self.vips).await;
-        if !checked.ip().is_loopback() {
+        let checked_address = local::api_address(self.port, self.kubernetes_addr.as_ref(), &self.vips).await;
+        if !checked_address.ip().is_loopback() {
             return false;
         }
         let loopback: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
@@ -94,6 +96,7 @@ pub(crate) fn loopback_only(vip: SocketAddr) -> String {
     )
 }
 
+/// Whether vipcast's load balancer forwards clients to the API servers.
 fn serves_api(balancer: &BalancerConfig, api_port: u16) -> bool {
     let is_api_server = |server: &String| split_host_port(server).is_some_and(|(_, port)| port == api_port);
     // Without configured backends it forwards to the cluster's API servers.
@@ -124,6 +127,7 @@ fn has_listener(address: SocketAddr) -> io::Result<bool> {
 /// A health check that also fails if clients could not connect to the VIPs.
 pub(crate) struct VipCheck<A> {
     pub(crate) check: A,
+    /// `None` if the port does not have to be tested.
     pub(crate) vip_port: Option<VipPort>,
 }
 

@@ -9,12 +9,16 @@ use crate::base::publish;
 use crate::base::time::Instant;
 use crate::base::vip::{Condition, NodeHealth};
 
+/// Waits for changes of its inputs, and publishes the condition that follows from them.
 pub(super) struct Monitor {
+    /// The state of the health check, or of the initial list of Services.
     health: publish::Receiver<Health>,
     inputs: Subscriptions,
+    /// Whether the links and BGP sessions that advertise the VIPs work.
     path: PathTracker,
     /// How many of its VIPs the node serves. `None` if no other node could take them over.
     coverage: Option<CoverageTracker>,
+    /// Combines and debounces the observations.
     tracker: ConditionTracker,
     logs_changes: bool,
     condition: publish::Sender<Condition>,
@@ -27,11 +31,12 @@ impl Monitor {
         scope: MonitorScope,
         condition: publish::Sender<Condition>,
     ) -> Self {
+        let coverage = if scope.is_elected { Some(CoverageTracker::new(scope.owners)) } else { None };
         Self {
             health,
             inputs,
             path: scope.path,
-            coverage: scope.is_elected.then(|| CoverageTracker::new(scope.owners)),
+            coverage,
             tracker: ConditionTracker::new(now(), scope.is_elected),
             logs_changes: scope.logs_changes,
             condition,
@@ -54,6 +59,7 @@ impl Monitor {
                 Ok(()) = self.inputs.peers.changed() => self.update_peers(),
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.inputs.drained.changed() => {}
+                // Of the failure detector's evidence, only a change of the outage matters here.
                 true = async { evidence.wait_for(|evidence| evidence.outage() != outage).await.is_ok() } => {}
                 Ok(()) = self.inputs.facts.changed(), if is_elected => {}
                 Ok(()) = self.inputs.announcer.changed(), if is_elected => {}
