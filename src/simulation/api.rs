@@ -118,6 +118,7 @@ pub(super) enum ApiError {
 /// The Lease as read or written. `None` if a read finds none.
 pub(super) type Response = Result<Option<Lease>, ApiError>;
 
+/// What a watch delivers: first a list, and then each change.
 #[derive(Clone, Debug)]
 pub(super) enum WatchEvent {
     List { version: Version, leases: Vec<Lease> },
@@ -125,6 +126,7 @@ pub(super) enum WatchEvent {
     Deleted { name: LeaseName, version: Version },
 }
 
+/// The current Leases and the history of their changes, as etcd keeps them.
 #[derive(Default)]
 pub(super) struct Store {
     leases: BTreeMap<LeaseName, Lease>,

@@ -49,15 +49,19 @@ impl fmt::Display for Violation {
     }
 }
 
+/// What has been observed about one address so far.
 #[derive(Default)]
 struct AddressHistory {
     current: Observation,
     /// The node that served the address last.
     owner: Option<usize>,
+    /// Since when no node has served the address.
     unserved_since: Option<Duration>,
+    /// Since when more than one node has responded for it.
     duplicated_since: Option<Duration>,
 }
 
+/// Follows the observations of every address, and records the first violation of a property.
 pub(super) struct Checker {
     topology: Topology,
     /// The faults that have begun, in that order.

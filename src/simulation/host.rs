@@ -12,6 +12,7 @@ use crate::base::vip::Vip;
 /// The delays between the speaker's attempts to restore a session, in milliseconds.
 const RECONNECT_DELAYS: std::ops::Range<u64> = 375..500;
 
+/// The state that the kernel keeps for a node. It outlives the vipcast process.
 pub(super) struct Host {
     /// The bound addresses, each with the end of its lifetime, if it has one.
     pub(super) addresses: BTreeMap<Vip, Option<Instant>>,
@@ -34,9 +35,9 @@ impl Host {
 
     /// Removes the expired addresses. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Instant) -> bool {
-        let before = self.addresses.len();
+        let previous_count = self.addresses.len();
         self.addresses.retain(|_, expiry| expiry.is_none_or(|expiry| now < expiry));
-        self.addresses.len() != before
+        self.addresses.len() != previous_count
     }
 
     /// When [`Self::expire`] or [`Session::update`] next has something to do.
@@ -47,6 +48,7 @@ impl Host {
     }
 }
 
+/// The attributes of an advertised address by which the router chooses a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Route {
     pub(super) prepend: u8,
@@ -70,6 +72,7 @@ pub(super) struct SessionPath {
 pub(super) struct Session {
     /// The state at the node's end.
     pub(super) is_established: bool,
+    /// When the speaker next tries to connect. `None` while it is connected or no process runs.
     connect_at: Option<Instant>,
     /// The routes that the process wants to advertise.
     pub(super) sent: BTreeMap<Vip, Route>,

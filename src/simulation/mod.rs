@@ -64,7 +64,7 @@ fn run(seed: u64, omitted: Option<usize>, level: Level) -> Run {
 /// Starts a cluster and injects `faults`, which gets the time and the node of each address.
 fn simulate(seed: u64, topology: Topology, level: Level, faults: impl FnOnce(Duration, &[usize]) -> Vec<Fault>) -> Run {
     let mut world = World::new(seed, topology, level);
-    world.checker.accepts_known_faults = variable("SIMULATION_STRICT").is_none();
+    world.checker.accepts_known_faults = env_variable("SIMULATION_STRICT").is_none();
     world.run_for(WARM_UP);
 
     let faults = faults(world.now.since_boot(), &world.checker.owners());
@@ -99,13 +99,13 @@ fn summary(seed: u64, run: &Run) -> String {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test has no command line")]
-fn variable(name: &str) -> Option<String> {
+fn env_variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
 /// `SIMULATION_SEEDS=FIRST..END` selects other seeds than the default ones.
 fn seeds() -> Vec<u64> {
-    let Some(text) = variable("SIMULATION_SEEDS") else { return DEFAULT_SEEDS.chain(REGRESSION_SEEDS).collect() };
+    let Some(text) = env_variable("SIMULATION_SEEDS") else { return DEFAULT_SEEDS.chain(REGRESSION_SEEDS).collect() };
     let (first, end) = text.split_once("..").expect("SIMULATION_SEEDS is FIRST..END");
     (first.parse().unwrap()..end.parse().unwrap()).collect()
 }
@@ -131,7 +131,7 @@ fn clusters_keep_one_owner_recover_in_time_and_move_only_with_cause() {
 #[test]
 #[ignore = "prints the detailed trace of the seed in SIMULATION_SEED"]
 fn trace_one_seed() {
-    let seed = variable("SIMULATION_SEED").map_or(0, |text| text.parse().unwrap());
+    let seed = env_variable("SIMULATION_SEED").map_or(0, |text| text.parse().unwrap());
     let run = run(seed, None, Level::Details);
     println!("{}{}", run.trace, summary(seed, &run));
 }

@@ -24,6 +24,7 @@ pub(super) enum ApiState {
     },
 }
 
+/// The LAN and the paths to the API, as the faults in force leave them.
 pub(super) struct Network {
     topology: Topology,
     /// The faults in force.

@@ -45,6 +45,7 @@ pub(super) use settings::Settings;
 /// The wall clock at the simulation's time zero, in Unix microseconds.
 const EPOCH: i64 = 1_790_000_000_000_000;
 
+/// Identifies one run of the vipcast process on a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Identity {
     pub(super) node: usize,
@@ -74,6 +75,7 @@ pub(super) enum Caller {
     Coordinator,
 }
 
+/// What the world delivers to a process.
 pub(super) enum Input {
     Packet(Packet),
     GratuitousArp(Vip),
@@ -83,6 +85,7 @@ pub(super) enum Input {
     KernelChanged,
 }
 
+/// What a process asks the world to do.
 pub(super) enum Output {
     /// A heartbeat packet.
     Frame {
@@ -123,6 +126,7 @@ impl Context<'_> {
     }
 }
 
+/// The parts of one process. Each keeps the deadline at which it has to run next.
 pub(super) struct Process {
     pub(super) identity: Identity,
     heartbeats: Heartbeats,

@@ -37,6 +37,7 @@ pub(super) struct Topology {
     pub(super) expiry_delay: Duration,
 }
 
+/// The seeded generator of one run's topology and faults.
 pub(super) struct Scenario {
     pub(super) topology: Topology,
     seed: u64,

@@ -53,6 +53,7 @@ enum Event {
     },
 }
 
+/// A simulated machine, with its kernel and the vipcast process if that runs.
 struct Node {
     host: Host,
     process: Option<Process>,
@@ -63,13 +64,15 @@ struct Node {
     boots: u64,
 }
 
+/// The whole simulated cluster: its nodes, network and API server, and the checker that observes them.
 pub(super) struct World {
     pub(super) now: Instant,
     topology: Topology,
     settings: Rc<Settings>,
     random: StdRng,
-    /// By time, and then in the order of scheduling.
+    /// The scheduled events, ordered by time, and then by the order in which they were scheduled.
     events: BTreeMap<(Instant, u64), Event>,
+    /// The last ID given to an event, a call or a process.
     last_id: u64,
     nodes: Vec<Node>,
     network: Network,
@@ -308,9 +311,6 @@ impl World {
 }
 
 /// The earlier of two deadlines.
-pub(super) fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        _ => one.or(other),
-    }
+pub(super) fn earliest(first: Option<Instant>, second: Option<Instant>) -> Option<Instant> {
+    first.into_iter().chain(second).min()
 }

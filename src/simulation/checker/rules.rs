@@ -34,6 +34,7 @@ const MAX_FLAP: Duration = Duration::from_millis(300);
 const ONE_FAULT_REQUESTS: u32 = 8;
 const SEVERAL_FAULTS_REQUESTS: u32 = 12;
 
+/// Derives the deadlines and the permitted moves of one address from the faults so far.
 pub(super) struct Rules<'a> {
     pub(super) topology: &'a Topology,
     /// The faults that have begun.
@@ -59,9 +60,9 @@ impl Rules<'_> {
         self.faults.iter().map(latency).fold(self.topology.api_latency, Duration::max)
     }
 
-    /// When the last of the faults that pass `test` ends. Zero if there is none.
-    fn end_of(&self, test: impl Fn(FaultKind) -> bool) -> Duration {
-        self.faults.iter().filter(|fault| test(fault.kind)).map(Fault::end).max().unwrap_or_default()
+    /// When the last of the relevant faults ends. Zero if there is none.
+    fn last_fault_end(&self, is_relevant: impl Fn(FaultKind) -> bool) -> Duration {
+        self.faults.iter().filter(|fault| is_relevant(fault.kind)).map(Fault::end).max().unwrap_or_default()
     }
 
     /// Whether the fault keeps some node from the API.
@@ -73,7 +74,7 @@ impl Rules<'_> {
 
     /// After its Lease is deleted, leaders can overlap for a renew deadline, two retry periods and the watch lag.
     pub(super) fn allows_two_lease_holders(&self, now: Duration) -> bool {
-        let deleted_at = self.end_of(|kind| kind == FaultKind::Deletion(DeletedLease::ControlPlane));
+        let deleted_at = self.last_fault_end(|kind| kind == FaultKind::Deletion(DeletedLease::ControlPlane));
         self.is_control_plane() && now < deleted_at + RENEW_DEADLINE + RETRY_PERIOD * 2 + self.api_latency()
     }
 
@@ -81,12 +82,12 @@ impl Rules<'_> {
     pub(super) fn single_responder_deadline(&self, since: Duration, responders: &[usize]) -> Duration {
         if !self.is_arp() {
             // The old owner withdraws 0.75 s after the API has shown it the successor's confirmation.
-            let confirmed_from = since.max(self.end_of(|kind| self.blocks_api(kind)));
+            let confirmed_from = since.max(self.last_fault_end(|kind| self.blocks_api(kind)));
             return confirmed_from + ROUTE_OVERLAP + self.api_latency() * HANDOVER_REQUESTS;
         }
 
         // Two nodes that are partitioned from each other may both answer until the partition heals.
-        let healed_at = self.end_of(|kind| match kind {
+        let healed_at = self.last_fault_end(|kind| match kind {
             FaultKind::OneWayPartition { from, to } => responders.contains(&from) && responders.contains(&to),
             _ => false,
         });
@@ -109,9 +110,9 @@ impl Rules<'_> {
 
     /// docs/failover.md gives a bound for each single fault.
     fn deadline_for_one_fault(&self, since: Duration, owner: usize, fault: &Fault) -> Duration {
-        let requests = self.api_latency() * ONE_FAULT_REQUESTS;
-        let early_takeover = since + EARLY_TAKEOVER + requests;
-        let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + requests;
+        let request_time = self.api_latency() * ONE_FAULT_REQUESTS;
+        let early_takeover = since + EARLY_TAKEOVER + request_time;
+        let lease_expiry = fault.start + LEASE_DURATION + RETRY_PERIOD + request_time;
         match fault.kind {
             FaultKind::PowerLoss(node)
             | FaultKind::CarrierLoss(node)
@@ -123,7 +124,7 @@ impl Rules<'_> {
             }
             // The leader's heartbeats still arrive.
             FaultKind::InboundLoss(node) if node == owner && self.topology.is_api_in_band => lease_expiry,
-            FaultKind::InboundLoss(node) if node == owner => since + INBOUND_LOSS_FAILOVER + requests,
+            FaultKind::InboundLoss(node) if node == owner => since + INBOUND_LOSS_FAILOVER + request_time,
             // With ARP, the kernel keeps answering until the address expires.
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner && self.is_arp() => lease_expiry,
             FaultKind::Kill(node) | FaultKind::Pause(node) if node == owner => early_takeover,
@@ -134,9 +135,9 @@ impl Rules<'_> {
             }
             FaultKind::RouterRestart { .. } => fault.end() + RETRY_PERIOD,
             // An owner probes its path once a second, and waits two retry periods for a successor that does not answer.
-            FaultKind::AllLinksDead => fault.end() + RETRY_PERIOD * 3 + requests,
+            FaultKind::AllLinksDead => fault.end() + RETRY_PERIOD * 3 + request_time,
             // Only Services have holdover.
-            kind if kind.is_api_outage() && self.is_control_plane() => fault.end() + RETRY_PERIOD * 2 + requests,
+            kind if kind.is_api_outage() && self.is_control_plane() => fault.end() + RETRY_PERIOD * 2 + request_time,
             // No other single fault may interrupt the address.
             _ => since,
         }
@@ -152,7 +153,7 @@ impl Rules<'_> {
     fn deadline_for_any_faults(&self, since: Duration) -> Duration {
         let last_start = self.faults.iter().map(|fault| fault.start).fold(since, Duration::max);
         let stops_all = |kind| matches!(kind, FaultKind::AllLinksDead | FaultKind::RouterRestart { .. });
-        let possible_from = last_start.max(self.end_of(|kind| kind.is_api_outage() || stops_all(kind)));
+        let possible_from = last_start.max(self.last_fault_end(|kind| kind.is_api_outage() || stops_all(kind)));
 
         // The Services lease and then the owner's epoch expire, and each node gets two retry periods after an outage.
         // A slow API adds five renewals of the coordinator, and the requests of both takeovers.
@@ -174,10 +175,11 @@ impl Rules<'_> {
             self.faults.iter().any(|fault| directions.contains(&fault.kind))
         };
         let is_cut_from_two = (0..self.topology.nodes).filter(|other| is_cut_from(*other)).count() >= 2;
-        is_cut_from_two || self.faults.iter().any(|fault| self.is_cause(fault, from))
+        is_cut_from_two || self.faults.iter().any(|fault| self.causes_move(fault, from))
     }
 
-    fn is_cause(&self, fault: &Fault, from: usize) -> bool {
+    /// Whether this fault alone justifies that the address leaves the node `from`.
+    fn causes_move(&self, fault: &Fault, from: usize) -> bool {
         match fault.kind {
             // A node knows of its lost carrier at once, and cannot know for how long.
             FaultKind::PowerLoss(node) | FaultKind::Kill(node) | FaultKind::CarrierLoss(node) => node == from,

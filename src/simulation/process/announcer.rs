@@ -14,13 +14,16 @@ use crate::base::vip::{Facts, Nodes, Vip};
 use crate::simulation::host::{Host, Route, Session};
 use crate::simulation::world::earliest;
 
+/// Binds and announces the addresses that the node's claims and grants allow.
 pub(super) struct Announcer {
     reconciler: Reconciler,
     /// `None` with BGP, where addresses have no lifetime either.
     arp: Option<Arp>,
     /// The host's addresses after the last poll. The kernel reports those that have expired since.
-    present: BTreeSet<Vip>,
+    bound_addresses: BTreeSet<Vip>,
+    /// What the reconciler last told the backends to announce.
     directives: Directives,
+    /// What is bound and advertised, for the elections and placement.
     pub(super) state: AnnouncerState,
     pub(super) deadline: Option<Instant>,
 }
@@ -29,11 +32,11 @@ impl Announcer {
     pub(super) fn new(now: Instant, settings: &Settings, host: &Host) -> Self {
         let arp = settings.config.arp.as_ref().map(|arp| Arp::new(now, arp.every));
         let policy = BindPolicy { expires: arp.is_some(), detects_conflicts: false, has_lan_claims: false };
-        let present: BTreeSet<Vip> = host.addresses.keys().copied().collect();
+        let bound_addresses: BTreeSet<Vip> = host.addresses.keys().copied().collect();
         Self {
-            reconciler: Reconciler::new(now, policy, present.clone()),
+            reconciler: Reconciler::new(now, policy, bound_addresses.clone()),
             arp,
-            present,
+            bound_addresses,
             directives: Directives::default(),
             state: AnnouncerState::default(),
             deadline: Some(now),
@@ -63,7 +66,7 @@ impl Announcer {
     /// Returns whether the state has changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, facts: &Facts) -> bool {
         let now = context.now;
-        for vip in self.present.iter().filter(|vip| !context.host.addresses.contains_key(vip)) {
+        for vip in self.bound_addresses.iter().filter(|vip| !context.host.addresses.contains_key(vip)) {
             self.reconciler.handle_removal(Some(*vip));
         }
         self.reconciler.set_facts(facts);
@@ -74,7 +77,7 @@ impl Announcer {
             self.reconciler.finish(now, job, |_| false);
             self.reconcile(context);
         }
-        self.present = context.host.addresses.keys().copied().collect();
+        self.bound_addresses = context.host.addresses.keys().copied().collect();
         self.deadline = earliest(self.reconciler.deadline(now), self.arp.as_ref().and_then(|arp| arp.deadline(now)));
         context.outputs.push(Output::Reconciled);
 

@@ -12,9 +12,11 @@ use crate::simulation::process::Settings;
 use crate::simulation::scenario::CONTROL_PLANE;
 use crate::simulation::world::earliest;
 
+/// The ARP backend of a simulated process.
 pub(super) struct Arp {
     announcements: Announcements,
-    applied: Directives,
+    /// The directives of the last call, against which changes are detected.
+    applied_directives: Directives,
     has_carrier: bool,
 }
 
@@ -22,13 +24,13 @@ impl Arp {
     pub(super) fn new(now: Instant, interval: Duration) -> Self {
         // The lease duration affects only the text of a conflict.
         let announcements = Announcements::new(now, "eth0", interval, Duration::ZERO);
-        Self { announcements, applied: Directives::default(), has_carrier: false }
+        Self { announcements, applied_directives: Directives::default(), has_carrier: false }
     }
 
     /// Applies another host's gratuitous ARP. Returns whether this node announces the address.
     pub(super) fn handle_claim(&mut self, now: Instant, vip: Vip) -> bool {
         self.announcements.contest(now, vip);
-        self.applied.announcement(&vip).is_some()
+        self.applied_directives.announcement(&vip).is_some()
     }
 
     pub(super) fn apply(&mut self, context: &mut Context<'_>, directives: &Directives) -> BackendStatus {
@@ -36,7 +38,7 @@ impl Arp {
         self.update_carrier(now, context.host.has_carrier);
         self.announcements.handle_timeout(now);
 
-        for &vip in directives.vips.changed_keys(&self.applied.vips) {
+        for &vip in directives.vips.changed_keys(&self.applied_directives.vips) {
             let is_service = vip != Settings::vip(CONTROL_PLANE);
             match directives.announcement(&vip) {
                 Some(announcement) => self.announcements.insert(now, vip, announcement, is_service),
@@ -44,7 +46,7 @@ impl Arp {
             }
         }
         self.announcements.set_deadlines(&directives.deadlines);
-        self.applied = directives.clone();
+        self.applied_directives = directives.clone();
 
         while let Some(turn) = self.announcements.due(now) {
             self.announcements.sent(now, turn, 1);

@@ -18,6 +18,7 @@ use crate::settings::Priority;
 use crate::simulation::api::{Content, Lease, LeaseName, Purpose, Request, Response, WatchEvent};
 use crate::simulation::world::earliest;
 
+/// The content of a candidate Lease: a node's health, and where it receives heartbeats.
 #[derive(Clone, Debug)]
 pub(in crate::simulation) struct CandidateLease {
     candidate: Candidate,
@@ -26,25 +27,28 @@ pub(in crate::simulation) struct CandidateLease {
     renewed: MicroTime,
 }
 
-enum Writer {
+/// The request in flight for this node's candidate Lease, if any.
+enum WriterState {
     /// `version` is that of the last write, if it succeeded.
     Idle {
-        due: Instant,
+        renew_at: Instant,
         version: Option<Version>,
     },
     Reading,
     Writing,
 }
 
+/// This node's candidacy in one election, and its view of the other candidates.
 pub(super) struct Candidacy {
     purpose: Purpose,
     name: LeaseName,
     retry_period: Duration,
     /// What the last write published, or was meant to.
-    own: CandidateLease,
-    writer: Writer,
+    own_lease: CandidateLease,
+    writer: WriterState,
     pub(super) directory: Directory,
     pub(super) others: OtherCandidates,
+    /// Whether the watch has delivered an event since the last poll.
     is_changed: bool,
     pub(super) deadline: Option<Instant>,
 }
@@ -57,8 +61,13 @@ impl Candidacy {
             name: LeaseName::Candidate(purpose, identity.node),
             retry_period,
             directory: Directory::new(now, &candidate.node),
-            own: CandidateLease { candidate, condition: Condition::default(), contact: None, renewed: MicroTime(0) },
-            writer: Writer::Idle { due: now, version: None },
+            own_lease: CandidateLease {
+                candidate,
+                condition: Condition::default(),
+                contact: None,
+                renewed: MicroTime(0),
+            },
+            writer: WriterState::Idle { renew_at: now, version: None },
             others: OtherCandidates::default(),
             is_changed: false,
             deadline: Some(now),
@@ -68,9 +77,9 @@ impl Candidacy {
     pub(super) fn handle_watch_event(&mut self, now: Instant, event: &WatchEvent) {
         match event {
             WatchEvent::List { version, leases } => {
-                self.directory.replace(now, version, leases.iter().map(report).collect());
+                self.directory.replace(now, version, leases.iter().map(candidate_report).collect());
             }
-            WatchEvent::Changed(lease) => self.directory.set(now, report(lease)),
+            WatchEvent::Changed(lease) => self.directory.set(now, candidate_report(lease)),
             WatchEvent::Deleted { name, .. } => {
                 let LeaseName::Candidate(_, node) = name else { panic!("{name:?} is no candidate Lease") };
                 self.directory.remove(&node_name(*node));
@@ -83,43 +92,43 @@ impl Candidacy {
     pub(super) fn handle_response(&mut self, context: &mut Context<'_>, response: Response) {
         let version = response.map(|lease| lease.map(|lease| lease.version));
         match (&self.writer, version) {
-            (Writer::Reading, Ok(version)) => self.write(context, version),
+            (WriterState::Reading, Ok(version)) => self.write(context, version),
             (_, Ok(version)) => {
-                let due = context.now + PERIOD.mul_f64(context.random.random_range(PERIOD_JITTER));
-                self.writer = Writer::Idle { due, version };
+                let renew_at = context.now + PERIOD.mul_f64(context.random.random_range(PERIOD_JITTER));
+                self.writer = WriterState::Idle { renew_at, version };
             }
-            (_, Err(_)) => self.writer = Writer::Idle { due: context.now + self.retry_period, version: None },
+            (_, Err(_)) => self.writer = WriterState::Idle { renew_at: context.now + self.retry_period, version: None },
         }
         self.deadline = Some(context.now);
     }
 
     fn write(&mut self, context: &mut Context<'_>, version: Option<Version>) {
-        self.own.renewed = context.moment().wall;
-        let content = Rc::new(Content::Candidate(self.own.clone()));
+        self.own_lease.renewed = context.moment().wall;
+        let content = Rc::new(Content::Candidate(self.own_lease.clone()));
         let request = Request::Put { name: self.name, version, content };
         context.outputs.push(Output::Request(Caller::Candidacy(self.purpose), request));
-        self.writer = Writer::Writing;
+        self.writer = WriterState::Writing;
     }
 
     /// Writes the Lease if it is due or outdated. Returns whether the other candidates have changed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, condition: &Condition, contact: Option<&Contact>) -> bool {
-        let is_outdated = self.own.condition != *condition || self.own.contact.as_ref() != contact;
-        if let Writer::Idle { due, version } = &self.writer
-            && (is_outdated || context.now >= *due)
+        let is_outdated = self.own_lease.condition != *condition || self.own_lease.contact.as_ref() != contact;
+        if let WriterState::Idle { renew_at, version } = &self.writer
+            && (is_outdated || context.now >= *renew_at)
         {
-            self.own.condition = condition.clone();
-            self.own.contact = contact.cloned();
+            self.own_lease.condition = condition.clone();
+            self.own_lease.contact = contact.cloned();
             if version.is_some() {
                 self.write(context, version.clone());
             } else {
                 context.outputs.push(Output::Request(Caller::Candidacy(self.purpose), Request::Get(self.name)));
-                self.writer = Writer::Reading;
+                self.writer = WriterState::Reading;
             }
         }
 
         let write_at = match self.writer {
-            Writer::Idle { due, .. } => Some(due),
-            Writer::Reading | Writer::Writing => None,
+            WriterState::Idle { renew_at, .. } => Some(renew_at),
+            WriterState::Reading | WriterState::Writing => None,
         };
         self.deadline = earliest(write_at, self.directory.table().next_deadline(context.now));
 
@@ -130,7 +139,7 @@ impl Candidacy {
     }
 }
 
-fn report(lease: &Lease) -> CandidateReport {
+fn candidate_report(lease: &Lease) -> CandidateReport {
     let Content::Candidate(content) = &*lease.content else { panic!("{lease:?} is no candidate Lease") };
     let record = CandidateRecord {
         candidate: content.candidate.clone(),

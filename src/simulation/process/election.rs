@@ -39,6 +39,7 @@ enum InFlight {
     Write(Attempt),
 }
 
+/// This node's part in the election for the control-plane lease or the Services lease.
 pub(super) struct Election {
     purpose: Purpose,
     /// The key of this election's grant.
@@ -46,13 +47,16 @@ pub(super) struct Election {
     lease: ObjectName,
     participant: Participant,
     pub(super) candidacy: Candidacy,
+    /// Tracks whether the lease's addresses are announced on this node.
     presence: PresenceTracker,
     /// How long routers keep the routes of a failed node.
-    stale: Duration,
+    stale_route_time: Duration,
     in_flight: Option<InFlight>,
+    /// The responses and watch events that the next poll passes to the elector.
     inputs: Vec<Input>,
     /// Whether the health, the evidence, the candidates or the announcer's state have changed.
     is_outdated: bool,
+    /// What the election allowed this node to announce at the last poll.
     grant: Grant,
     pub(super) role: Role,
     deadline: Option<Instant>,
@@ -84,7 +88,7 @@ impl Election {
             participant,
             candidacy: Candidacy::new(now, identity, purpose, lease.retry_period),
             presence: PresenceTracker::default(),
-            stale: stale_bound(Some(bgp.hold_time)),
+            stale_route_time: stale_bound(Some(bgp.hold_time)),
             in_flight: None,
             inputs: Vec::new(),
             is_outdated: true,
@@ -106,10 +110,10 @@ impl Election {
     pub(super) fn handle_watch_event(&mut self, now: Instant, event: WatchEvent) {
         let (version, record) = match event {
             WatchEvent::List { version, leases } => match leases.first() {
-                Some(lease) => (lease.version.clone(), Some(record(lease))),
+                Some(lease) => (lease.version.clone(), Some(election_record(lease))),
                 None => (version, None),
             },
-            WatchEvent::Changed(lease) => (lease.version.clone(), Some(record(&lease))),
+            WatchEvent::Changed(lease) => (lease.version.clone(), Some(election_record(&lease))),
             WatchEvent::Deleted { version, .. } => (version, None),
         };
         self.inputs.push(Input::Watched { version, record });
@@ -117,7 +121,7 @@ impl Election {
     }
 
     pub(super) fn handle_response(&mut self, now: Instant, response: Response) {
-        let response = response.map(|lease| lease.as_ref().map(record));
+        let response = response.map(|lease| lease.as_ref().map(election_record));
         self.inputs.push(match self.in_flight.take().unwrap() {
             InFlight::Read(attempt) => Input::Read { attempt, result: response.map_err(|_| ReadFailed) },
             InFlight::Write(attempt) => {
@@ -175,7 +179,7 @@ impl Election {
             others: &self.candidacy.others,
             rivals: self.candidacy.directory.rivals(),
             evidence: heartbeats.evidence.clone(),
-            stale: self.stale,
+            stale: self.stale_route_time,
             is_withdrawn: presence.is_absent && !self.presence.has_unclaimed(),
             announced: presence.advertised_in,
         };
@@ -192,7 +196,8 @@ impl Election {
                 }
                 Action::Create { attempt, record } | Action::Update { attempt, record } => {
                     self.in_flight = Some(InFlight::Write(attempt));
-                    let version = (!record.version.0.is_empty()).then(|| record.version.clone());
+                    // A record that has never been stored has an empty version.
+                    let version = if record.version.0.is_empty() { None } else { Some(record.version.clone()) };
                     Request::Put { name, version, content: Rc::new(Content::Election(record)) }
                 }
                 Action::Report(event) => {
@@ -222,7 +227,7 @@ impl Election {
     }
 }
 
-fn record(lease: &Lease) -> Record {
+fn election_record(lease: &Lease) -> Record {
     let Content::Election(record) = &*lease.content else { panic!("{lease:?} is no election Lease") };
     Record { version: lease.version.clone(), uid: lease.uid.to_string(), ..record.clone() }
 }

@@ -22,11 +22,12 @@ use crate::simulation::world::earliest;
 
 /// A health check in progress.
 struct Check {
-    began: Instant,
-    ends: Instant,
+    started_at: Instant,
+    ends_at: Instant,
     outcome: CheckResult,
 }
 
+/// Runs the simulated health check, and derives the conditions for the control plane and for Services.
 pub(super) struct HealthMonitor {
     gate: Gate,
     check: Option<Check>,
@@ -77,12 +78,12 @@ impl HealthMonitor {
         if self.check.is_none() && now >= self.gate.next_check() {
             self.check = Some(self.start_check(context));
         }
-        if let Some(check) = self.check.take_if(|check| now >= check.ends) {
+        if let Some(check) = self.check.take_if(|check| now >= check.ends_at) {
             // A check that was waiting succeeds if the fault has ended meanwhile.
             let has_recovered =
-                check.ends > check.began && context.network.api_state(now, context.node) == ApiState::Available;
+                check.ends_at > check.started_at && context.network.api_state(now, context.node) == ApiState::Available;
             let outcome = if has_recovered { CheckResult::Good } else { check.outcome };
-            self.gate.record(check.began, now, outcome, context.random.random());
+            self.gate.record(check.started_at, now, outcome, context.random.random());
         }
 
         let path = self.path(context);
@@ -92,7 +93,7 @@ impl HealthMonitor {
         let have_services_changed = self.for_services.update(now, observe(&services_health));
         let has_control_plane_changed = self.for_control_plane.update(now, observe(self.gate.health()));
 
-        let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends);
+        let check_at = self.check.as_ref().map_or(self.gate.next_check(), |check| check.ends_at);
         let change_at = earliest(self.for_services.next_deadline(now), self.for_control_plane.next_deadline(now));
         self.deadline = earliest(Some(check_at), change_at);
         if !have_services_changed && !has_control_plane_changed {
@@ -107,23 +108,24 @@ impl HealthMonitor {
 
     /// The local API server's `/readyz` fails while it cannot reach etcd. A slow API still passes.
     fn start_check(&self, context: &Context<'_>) -> Check {
-        let began = context.now;
+        let started_at = context.now;
         let is_restarting = context.network.has(FaultKind::LocalApiRestart(context.node));
-        let state = if is_restarting { ApiState::Refusing } else { context.network.api_state(began, context.node) };
-        let (ends, outcome) = match state {
-            ApiState::Available => (began, CheckResult::Good),
-            ApiState::Refusing => (began, CheckResult::Refused("refused".to_owned())),
-            ApiState::Starting { .. } => (began, CheckResult::Failed("starting".to_owned())),
+        let state =
+            if is_restarting { ApiState::Refusing } else { context.network.api_state(started_at, context.node) };
+        let (ends_at, outcome) = match state {
+            ApiState::Available => (started_at, CheckResult::Good),
+            ApiState::Refusing => (started_at, CheckResult::Refused("refused".to_owned())),
+            ApiState::Starting { .. } => (started_at, CheckResult::Failed("starting".to_owned())),
             ApiState::Unreachable | ApiState::Stalled => {
-                (began + self.check_timeout, CheckResult::Failed("timed out".to_owned()))
+                (started_at + self.check_timeout, CheckResult::Failed("timed out".to_owned()))
             }
         };
-        Check { began, ends, outcome }
+        Check { started_at, ends_at, outcome }
     }
 
     /// The node has one link, and with BGP one session.
     fn path(&self, context: &Context<'_>) -> PathState {
-        let link_error = (!context.host.has_carrier).then(|| "no carrier".to_owned());
+        let link_error = if context.host.has_carrier { None } else { Some("no carrier".to_owned()) };
         if !self.needs_session {
             return PathState { lan_error: link_error, ..PathState::default() };
         }

@@ -36,6 +36,7 @@ struct RunningProbe {
     result: ProbeResult,
 }
 
+/// A process's failure detector, with the interests of its users and its last evidence.
 pub(super) struct Heartbeats {
     key: Key,
     detector: Detector,
@@ -122,7 +123,7 @@ impl Heartbeats {
         if evidence == *self.evidence {
             return false;
         }
-        log(context, &evidence);
+        log_evidence(context, &evidence);
         self.evidence = Arc::new(evidence);
         true
     }
@@ -133,14 +134,14 @@ fn probe_neighbors(context: &Context<'_>, probe: &Probe) -> ProbeResult {
     let mut hosts = BTreeMap::new();
     for address in &probe.hosts {
         let node = (0..).find(|node| node_address(*node) == *address).unwrap();
-        let reach =
+        let reachability =
             if context.network.connects(context.node, node) { Reachability::Answered } else { Reachability::Silent };
-        hosts.insert(*address, reach);
+        hosts.insert(*address, reachability);
     }
     ProbeResult { started: probe.started, hosts, is_witnessed: context.network.connects(context.node, GATEWAY) }
 }
 
-fn log(context: &mut Context<'_>, evidence: &Evidence) {
+fn log_evidence(context: &mut Context<'_>, evidence: &Evidence) {
     let promises: Vec<_> = evidence.promises.iter().map(|(key, promise)| (node_of(*key), promise.quality)).collect();
     let silent: Vec<usize> = evidence.silent.keys().copied().map(node_of).collect();
     let path = evidence.path;

@@ -31,6 +31,7 @@ use crate::settings::Election;
 use crate::simulation::api::{ApiError, Content, Lease, LeaseName, Purpose, Request, Response, Selector, WatchEvent};
 use crate::simulation::trace::Level;
 
+/// The content of a member Lease: a node's report, and the time of the write.
 #[derive(Debug)]
 pub(in crate::simulation) struct MemberLease {
     pub(in crate::simulation) report: Report,
@@ -53,6 +54,7 @@ enum CommandStep {
     CheckingLabels,
 }
 
+/// A process's placer, and the state of its requests to the simulated API.
 pub(super) struct Placement {
     settings: Rc<Settings>,
     placer: Placer,
@@ -128,7 +130,7 @@ impl Placement {
                 membership::Response::Read(stored)
             }
             Ok(lease) => membership::Response::Wrote(lease.unwrap().version),
-            Err(error) => membership::Response::Failed(failure(error)),
+            Err(error) => membership::Response::Failed(request_failure(error)),
         };
         self.placer.agent.set_evidence(context.now, evidence.clone());
         self.placer.agent.handle_response(context.moment(), response);
@@ -144,7 +146,7 @@ impl Placement {
             }
             (CommandStep::Writing, Ok(_)) => Ok(()),
             (CommandStep::Reading(_) | CommandStep::CheckingLabels, Ok(_)) => Err(RequestFailure::Conflict),
-            (_, Err(error)) => Err(failure(error)),
+            (_, Err(error)) => Err(request_failure(error)),
         };
         self.placer.agent.handle_result(context.now, result);
         self.deadline = Some(context.now);
@@ -191,12 +193,12 @@ impl Placement {
     /// What this node publishes about its health and its link. `None` until its health is known.
     fn current_profile(&self, context: &Context<'_>, condition: &Condition, inventory: &Inventory) -> Option<Profile> {
         let bgp = &self.settings.config.bgp;
-        let mut fixed = Profile::default();
+        let mut static_profile = Profile::default();
         if bgp.is_on {
-            fixed.asn = Some(bgp.local_as);
-            fixed.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
+            static_profile.asn = Some(bgp.local_as);
+            static_profile.stale_seconds = stale_bound(Some(bgp.hold_time)).as_secs();
         }
-        let observed = ProfileInputs {
+        let inputs = ProfileInputs {
             health: condition.health,
             sessions: condition.established_sessions,
             peering: None,
@@ -208,7 +210,7 @@ impl Placement {
             links: &Links::new(),
             named: self.placer.interfaces(),
         };
-        let mut profile = observed.profile(&fixed)?;
+        let mut profile = inputs.profile(&static_profile)?;
 
         if self.settings.announce_mode.uses_arp() {
             let names = vec![INTERFACE.to_owned()];
@@ -225,10 +227,10 @@ impl Placement {
         if self.placer.profile().is_none() {
             return;
         }
-        let before: Vec<_> = self.placer.output().roles().collect();
+        let previous_roles: Vec<_> = self.placer.output().roles().collect();
         self.placer.render(context.now, inventory);
         let roles: Vec<_> = self.placer.output().roles().collect();
-        if roles != before {
+        if roles != previous_roles {
             context.log(Level::Events, format_args!("{:?}: {roles:?}", self.placer.agent.mode()));
         }
         self.has_output = true;
@@ -239,9 +241,9 @@ impl Placement {
         if !self.has_output {
             return false;
         }
-        let before = facts.clone();
+        let previous_facts = facts.clone();
         self.placer.write_facts(now, None, facts);
-        *facts != before
+        *facts != previous_facts
     }
 
     fn send_request(&mut self, context: &mut Context<'_>, request: membership::Request) {
@@ -295,7 +297,7 @@ fn stored_plan(lease: &Lease) -> Option<Stored<Option<Head>>> {
     Some(Stored { version: lease.version.clone(), value: Some(Head::whole(plan.clone())) })
 }
 
-fn failure(error: ApiError) -> RequestFailure {
+fn request_failure(error: ApiError) -> RequestFailure {
     match error {
         ApiError::Conflict => RequestFailure::Conflict,
         ApiError::Forbidden => RequestFailure::Denied("forbidden".to_owned()),

@@ -38,8 +38,8 @@ impl World {
         Observation { serving, responders, lease_holders }
     }
 
-    fn nodes_where(&self, test: impl Fn(usize) -> bool) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|node| test(*node)).collect()
+    fn nodes_where(&self, predicate: impl Fn(usize) -> bool) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|node| predicate(*node)).collect()
     }
 
     /// Whether the node answers the gateway's ARP requests, or maintains a route at the router.
@@ -54,10 +54,9 @@ impl World {
 
     /// The node with the shortest AS path, then the lowest MED, then the lowest router ID, as BIRD decides.
     fn best_route(&self, vip: Vip) -> Option<usize> {
-        let rank = |node: usize| {
-            let route = self.nodes[node].host.session.received.get(&vip)?;
-            Some((route.prepend, route.med, node))
-        };
-        (0..self.nodes.len()).filter_map(rank).min().map(|(_, _, node)| node)
+        let routes = self.nodes.iter().map(|node| node.host.session.received.get(&vip));
+        let routes_by_node = routes.enumerate().filter_map(|(node, route)| Some((node, route?)));
+        let (best_node, _) = routes_by_node.min_by_key(|(node, route)| (route.prepend, route.med, *node))?;
+        Some(best_node)
     }
 }

@@ -12,7 +12,7 @@ use crate::simulation::trace::Level;
 
 /// The delays in milliseconds after which TCP or a watch tries again.
 const RETRY_DELAYS: std::ops::Range<u64> = 125..250;
-/// The shares of the mean round-trip time that one direction can take.
+/// The fractions of the mean round-trip time that one direction can take.
 const ONE_WAY_SHARES: std::ops::Range<f64> = 0.45..0.55;
 
 /// An API request, from when it is sent until its caller has a response.
@@ -26,6 +26,7 @@ pub(super) struct Call {
     has_arrived: bool,
 }
 
+/// How far one of a node's watches has got.
 pub(super) struct Watch {
     /// The last revision that was delivered. `None` until the list.
     revision: Option<usize>,
