@@ -35,13 +35,22 @@ struct Memberships {
     groups: BTreeMap<Ipv6Addr, usize>,
 }
 
+impl Memberships {
+    /// Joins a group for its first target.
+    fn join(&mut self, group: Ipv6Addr, index: u32) -> io::Result<()> {
+        self.socket.join_multicast_v6(&group, index)?;
+        self.groups.insert(group, 1);
+        Ok(())
+    }
+}
+
 impl NdpResponder {
     pub(super) fn open(index: u32, mac: Mac) -> io::Result<Self> {
         let socket = UdpSocket::from_std(ndp_socket(index, ndp::NEIGHBOR_SOLICITATION)?.into())?;
         Ok(Self { index, mac, socket, memberships: Vec::new() })
     }
 
-    /// Receives the solicitations for one more target.
+    /// Receives the solicitations for one more target. A failure leaves the other targets unaffected.
     pub(crate) fn join(&mut self, target: Ipv6Addr) -> io::Result<()> {
         let group = ndp::solicited_node(target);
         if let Some(targets) = self.memberships.iter_mut().find_map(|held| held.groups.get_mut(&group)) {
@@ -49,14 +58,14 @@ impl NdpResponder {
             return Ok(());
         }
 
-        let free = self.memberships.iter().position(|held| held.groups.len() < GROUPS_PER_SOCKET);
-        let mut held = match free {
-            Some(position) => self.memberships.swap_remove(position),
-            None => Memberships { socket: Socket::new(Domain::IPV6, Type::DGRAM, None)?, groups: BTreeMap::new() },
-        };
-        held.socket.join_multicast_v6(&group, self.index)?;
-        held.groups.insert(group, 1);
-        self.memberships.push(held);
+        if let Some(with_room) = self.memberships.iter_mut().find(|held| held.groups.len() < GROUPS_PER_SOCKET) {
+            return with_room.join(group, self.index);
+        }
+
+        let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
+        let mut memberships = Memberships { socket, groups: BTreeMap::new() };
+        memberships.join(group, self.index)?;
+        self.memberships.push(memberships);
         Ok(())
     }
 
@@ -90,5 +99,29 @@ impl NdpResponder {
                 let _ = self.socket.try_send_to(&reply, SocketAddrV6::new(destination, 0, 0, self.index).into());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_join_keeps_existing_groups() {
+        const MISSING_INTERFACE: u32 = 0x7fff_ffff;
+        let groups = BTreeMap::from([(ndp::solicited_node("2001:db8::1".parse().unwrap()), 1)]);
+        let socket = Socket::new(Domain::IPV6, Type::DGRAM, None).unwrap();
+        let mut responder = NdpResponder {
+            index: MISSING_INTERFACE,
+            mac: Mac::UNKNOWN,
+            // A raw socket would require privileges, and `join` does not use this one.
+            socket: UdpSocket::bind("127.0.0.1:0").await.unwrap(),
+            memberships: vec![Memberships { socket, groups: groups.clone() }],
+        };
+
+        responder.join("2001:db8::2".parse().unwrap()).unwrap_err();
+
+        let remaining: Vec<_> = responder.memberships.iter().map(|memberships| &memberships.groups).collect();
+        assert_eq!(remaining, [&groups]);
     }
 }
