@@ -26,15 +26,15 @@ pub async fn bind_with_retry<T>(
 ) -> T {
     let mut log_throttle = LogThrottle::default();
     loop {
-        let bound = match bind(address).await {
+        let result = match bind(address).await {
             // A host without IPv6 cannot bind the dual-stack wildcard.
             Err(error) if error.kind() != ErrorKind::AddrInUse && address.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
                 bind((Ipv4Addr::UNSPECIFIED, address.port()).into()).await
             }
-            bound => bound,
+            result => result,
         };
 
-        match bound {
+        match result {
             Ok(listener) => return listener,
             Err(error) => {
                 let reason = error.to_string();

@@ -74,13 +74,16 @@ impl Default for Form {
 }
 
 /// Manages this process's VIPs in the kernel.
+///
+/// Each operation may use its own netlink socket (see [`Self::reopened`]), so the state is shared between handles.
 #[derive(Debug)]
 pub struct Addresses {
     handle: Handle,
     /// The default interface. Its index is looked up for each operation, because the interface may be recreated.
     name: String,
-    /// All interfaces on which this process has bound something: before Linux 5.18 addresses have no mark.
-    used: Arc<Mutex<BTreeSet<String>>>,
+    /// All interfaces on which this process has bound something. Before Linux 5.18 addresses have no mark, so a VIP is
+    /// recognized by being on one of these.
+    used_interfaces: Arc<Mutex<BTreeSet<String>>>,
     /// The addresses that this process has bound, each with its configured interface.
     bound: Arc<Mutex<BTreeMap<IpAddr, BoundAddress>>>,
     /// The addresses that are bound on `lo` or as routes instead of on their configured interface.
@@ -94,9 +97,10 @@ pub struct Addresses {
     follows_deadlines: bool,
     /// Identifies this process in the marks.
     owner: Arc<Owner>,
+    /// Limits the rate of conflict probes.
     pacer: Pacer,
     failures: FailureCount,
-    /// The end of the last fence: see [`Self::fenced`].
+    /// When the last fence ended, or `None` if there was none. The `unbinding` module explains fences.
     fenced: publish::Sender<Option<Until>>,
 }
 
@@ -120,29 +124,32 @@ fn open_handle() -> Result<Handle, Error> {
 }
 
 impl Addresses {
-    /// Opens a netlink socket and selects the interface: the named one, else the one in the subnet of `in_lan`, else
-    /// the default route's, else `lo`. Must be called inside a tokio runtime.
+    /// Opens a netlink socket and selects the interface: the named one, else the one in the subnet of `lan_addresses`,
+    /// else the default route's, else `lo`. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// If a netlink socket cannot be opened, or if the interface does not exist.
-    pub(crate) async fn open(interface: Option<&str>, in_lan: &[IpAddr]) -> Result<Self, Error> {
+    pub(crate) async fn open(interface: Option<&str>, lan_addresses: &[IpAddr]) -> Result<Self, Error> {
         let handle = open_handle()?;
         let interfaces = list_interfaces().await?;
         let interface = interface.map(primary_name);
-        let wanted = match interface.as_deref() {
+        let selected = match interface.as_deref() {
             Some(name) => name,
-            None => default_link(in_lan).await?.and_then(|index| name_of(&interfaces, index)).unwrap_or("lo"),
+            None => {
+                let index = default_link(lan_addresses).await?;
+                index.and_then(|index| name_of(&interfaces, index)).unwrap_or("lo")
+            }
         };
-        let name = wanted.to_owned();
-        if !interfaces.iter().any(|interface| interface.name == wanted) {
+        let name = selected.to_owned();
+        if !interfaces.iter().any(|interface| interface.name == selected) {
             return Err(Error::NoInterface(name, names(interfaces)));
         }
 
-        let used = Arc::new(Mutex::new(BTreeSet::from([name.clone()])));
+        let used_interfaces = Arc::new(Mutex::new(BTreeSet::from([name.clone()])));
         Ok(Self {
             handle,
             name,
-            used,
+            used_interfaces,
             bound: Arc::default(),
             relocated: publish::Sender::default(),
             shared: Arc::default(),
@@ -186,7 +193,7 @@ impl Addresses {
         Ok(Self {
             handle: open_handle()?,
             name: self.name.clone(),
-            used: self.used.clone(),
+            used_interfaces: self.used_interfaces.clone(),
             bound: self.bound.clone(),
             relocated: self.relocated.clone(),
             shared: self.shared.clone(),
@@ -220,9 +227,13 @@ impl Addresses {
         Self { failures, ..self }
     }
 
-    /// Converts and counts the kernel's answer to a failed request.
-    pub(super) fn rejected(&self, what: &'static str, object: impl ToString) -> impl FnOnce(rtnetlink::Error) -> Error {
-        let convert = kernel(what, object);
+    /// Returns the conversion for `map_err`, which also counts the failed request.
+    pub(super) fn on_rejection(
+        &self,
+        operation: &'static str,
+        object: impl ToString,
+    ) -> impl FnOnce(rtnetlink::Error) -> Error {
+        let convert = kernel(operation, object);
         move |source| self.failures.record(convert(source))
     }
 
@@ -250,7 +261,7 @@ impl Addresses {
     /// the address or does not list it afterwards.
     pub async fn bind(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         let before = self.list_for_binding(bindings).await?;
-        let topology = self.topology(bindings, &before).await;
+        let topology = self.find_topology(bindings, &before).await;
         let admitted = self.admit(bindings, &before).await?;
 
         let bind = async |(binding, index): (&Binding, Result<u32, Error>)| {

@@ -30,7 +30,7 @@ const BUFFER_SIZE: usize = 4096;
 /// More than a receive buffer holds. The limit ends the loop under a flood.
 const MAX_NOTIFICATIONS: usize = 2000;
 
-/// The copy, and the socket that receives the changes since.
+/// A copy of the kernel's addresses and local routes, with the socket that queues their later changes.
 #[derive(Debug)]
 pub(super) struct AddressCache {
     socket: Socket,
@@ -89,7 +89,7 @@ impl AddressCache {
 fn subscribe() -> io::Result<Socket> {
     use libc::{RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_ROUTE};
 
-    let wanted = [
+    let matches = [
         Match::any(RTM_NEWADDR),
         Match::any(RTM_DELADDR),
         Match::route(RTM_NEWROUTE, PROTOCOL),
@@ -97,7 +97,7 @@ fn subscribe() -> io::Result<Socket> {
     ];
     let mut socket = Socket::new(NETLINK_ROUTE)?;
     socket.set_non_blocking(true)?;
-    SockRef::from(&socket).attach_filter(&accepting(&wanted))?;
+    SockRef::from(&socket).attach_filter(&accepting(&matches))?;
     socket.bind_auto()?;
     for group in [RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV6_ROUTE] {
         socket.add_membership(group)?;

@@ -22,7 +22,7 @@ use crate::base::clock::now;
 use crate::base::time::{LATE, Until, lifetime};
 
 /// The anchor address. As a loopback address it is never a node IP or the source of a packet on the wire. It carries no
-/// mark, so that no release takes it for a VIP.
+/// mark, so that no version of vipcast takes it for a VIP.
 pub(crate) const ANCHOR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 118, 0, 1));
 
 /// The interface name is this prefix and the owner's number.
@@ -81,7 +81,7 @@ impl Anchor {
                 return Err(io::ErrorKind::TimedOut.into());
             };
 
-            requests.push(self.request(lifetime));
+            requests.push(self.address_request(lifetime));
             let mut results = socket.requests(std::mem::take(&mut requests), NLM_F_CREATE | NLM_F_REPLACE)?;
             let anchor_result = results.pop();
             if let Some(Err(error)) = anchor_result {
@@ -99,7 +99,8 @@ impl Anchor {
         }
     }
 
-    fn request(self, lifetime: u32) -> RouteNetlinkMessage {
+    /// The request that gives the anchor address a lifetime of this many seconds.
+    fn address_request(self, lifetime: u32) -> RouteNetlinkMessage {
         let mut message = AddressMessage::default();
         let mut lifetimes = CacheInfo::default();
         message.header.family = AddressFamily::Inet;

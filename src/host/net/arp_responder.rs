@@ -34,6 +34,7 @@ impl ArpResponder {
         matches!(effective, Some(1 | 3))
     }
 
+    /// Reads the `arp_ignore` sysctl of an interface, or of `all`.
     fn arp_ignore(scope: &str) -> Option<u8> {
         let text = std::fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/arp_ignore")).ok()?;
         text.trim().parse().ok()
@@ -50,7 +51,8 @@ impl ArpResponder {
                 Ok(packets) => packets,
                 Err(error) => return error,
             };
-            let replies = packets.iter().filter_map(|bytes| reply(Packet::decode(bytes)?, self.mac));
+            let requests = packets.iter().filter_map(|bytes| Packet::decode(bytes));
+            let replies = requests.filter_map(|request| reply(request, self.mac));
             for reply in replies {
                 let (_, vip) = reply.sender;
                 if !is_owned(vip) {

@@ -22,8 +22,8 @@ pub(super) async fn reset_all(addresses: BTreeSet<IpAddr>) -> bool {
     }
 
     // Listing many sockets takes a while.
-    let reset = tokio::task::spawn_blocking(move || reset(&addresses)).await;
-    let Ok(outcome) = reset else { return false };
+    let task = tokio::task::spawn_blocking(move || reset(&addresses)).await;
+    let Ok(outcome) = task else { return false };
     if outcome.count > 0 {
         tracing::info!(count = outcome.count, event = "connections_reset", "reset TCP connections to released VIPs");
     }
@@ -65,6 +65,7 @@ impl Outcome {
             return;
         };
         match error.raw_os_error() {
+            // The connection has closed since it was listed.
             Some(ENOENT) => {}
             // Kernels before 6.0 cannot destroy orphaned FIN-WAIT-2 sockets, which are harmless.
             Some(EOPNOTSUPP) if state == TCP_FIN_WAIT2 => {}
@@ -107,7 +108,8 @@ fn list(socket: &mut Socket, family: u8, addresses: &BTreeSet<IpAddr>) -> io::Re
     let any = if family == AF_INET { SocketId::new_v4() } else { SocketId::new_v6() };
     socket.dump(request(family, any), |payload| {
         let connection = InetResponseHeader::parse(payload).ok()?;
-        addresses.contains(&connection.socket_id.source_address.to_canonical()).then_some(connection)
+        let local = connection.socket_id.source_address.to_canonical();
+        if addresses.contains(&local) { Some(connection) } else { None }
     })
 }
 

@@ -9,7 +9,7 @@ use rtnetlink::packet_core::{DefaultNla, NLA_F_NESTED, NlasIterator, Parseable a
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
 use super::netlink::Socket;
-use super::step::{StepError, removed};
+use super::step::{StepError, ignore_missing};
 
 // From linux/netfilter/nfnetlink_conntrack.h.
 const CTA_TUPLE_ORIG: u16 = 1;
@@ -40,14 +40,14 @@ pub(crate) fn delete(is_stale: impl Fn(&Flow) -> bool) -> Result<usize, StepErro
 
 fn try_delete(is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let mut socket = Socket::open(NETLINK_NETFILTER)?;
-    let all = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
-    let deletions = socket.dump(all, |entry| {
+    let dump_request = message(NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()));
+    let deletions = socket.dump(dump_request, |entry| {
         let flow = parse_flow(entry)?;
         if is_stale(&flow) { delete_request(entry) } else { None }
     })?;
     for batch in deletions.chunks(BATCH_SIZE) {
         for result in socket.requests(batch.to_vec(), 0)? {
-            removed(result)?;
+            ignore_missing(result)?;
         }
     }
     Ok(deletions.len())

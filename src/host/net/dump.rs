@@ -14,12 +14,12 @@ use super::netlink::Socket;
 
 /// Lists all links, keeping what `select` extracts.
 pub(super) async fn links<T: Send + 'static>(select: fn(&LinkMessage) -> Option<T>) -> Result<Vec<T>, Error> {
-    run("interfaces", all_links(), move |payload| select(&LinkMessage::parse(payload).ok()?)).await
+    run_dump("interfaces", link_dump_request(), move |payload| select(&LinkMessage::parse(payload).ok()?)).await
 }
 
 /// Lists the altnames of all links. Blocks.
 pub(crate) fn altnames() -> io::Result<Vec<String>> {
-    let links = Socket::open(NETLINK_ROUTE)?.dump(all_links(), link_properties)?;
+    let links = Socket::open(NETLINK_ROUTE)?.dump(link_dump_request(), link_properties)?;
     let names = links.into_iter().flatten().filter_map(|property| match property {
         Prop::AltIfName(name) => Some(name),
         _ => None,
@@ -35,7 +35,7 @@ fn link_properties(payload: &[u8]) -> Option<Vec<Prop>> {
     })
 }
 
-fn all_links() -> RouteNetlinkMessage {
+fn link_dump_request() -> RouteNetlinkMessage {
     let mut filter = LinkMessage::default();
     filter.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
     RouteNetlinkMessage::GetLink(filter)
@@ -53,7 +53,7 @@ pub(super) async fn select_addresses<T: Send + 'static>(
 ) -> Result<Vec<T>, Error> {
     let mut filter = AddressMessage::default();
     filter.header.family = family;
-    run("addresses", RouteNetlinkMessage::GetAddress(filter), move |payload| {
+    run_dump("addresses", RouteNetlinkMessage::GetAddress(filter), move |payload| {
         select(AddressMessage::parse(payload).ok()?)
     })
     .await
@@ -73,11 +73,12 @@ pub(super) async fn routes<T: Send + 'static>(
         }
         select(RouteMessage::parse(payload).ok()?)
     };
-    run("routes", RouteNetlinkMessage::GetRoute(filter), select).await
+    run_dump("routes", RouteNetlinkMessage::GetRoute(filter), select).await
 }
 
-async fn run<T: Send + 'static>(
-    what: &'static str,
+/// Runs a dump on a blocking thread. `objects` names what is listed, for the error message.
+async fn run_dump<T: Send + 'static>(
+    objects: &'static str,
     filter: RouteNetlinkMessage,
     select: impl Fn(&[u8]) -> Option<T> + Send + 'static,
 ) -> Result<Vec<T>, Error> {
@@ -86,6 +87,6 @@ async fn run<T: Send + 'static>(
         Ok(items) => Ok(items),
         // A routing table does not exist until it has a route.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(refused("list", what, &error)),
+        Err(error) => Err(refused("list", objects, &error)),
     }
 }

@@ -52,8 +52,8 @@ pub(crate) struct Egress {
     table: Option<InstalledTable>,
     /// `None` unless the plan has a tunnel and this process has reserved it.
     forwarding: Option<Forwarding>,
-    /// The plan that the conntrack table agrees with.
-    flushed: Plan,
+    /// The plan for which stale conntrack entries were last deleted.
+    conntrack_plan: Plan,
 }
 
 /// The nftables table and what it was built from.
@@ -82,7 +82,7 @@ pub(crate) struct Applied {
 
 impl Egress {
     pub(crate) fn new(mask: MarkMask) -> Self {
-        Self { mask, table: None, forwarding: None, flushed: Plan::default() }
+        Self { mask, table: None, forwarding: None, conntrack_plan: Plan::default() }
     }
 
     /// Makes the kernel state match `plan`. Pods on the owner are translated even if the tunnel fails.
@@ -150,7 +150,8 @@ impl Egress {
         Firewall::remove_kube_vip_tables(&prefix).map_err(StepError::of("remove kube-vip's nftables tables", NFTABLES))
     }
 
-    /// The guard comes first, because it keeps the tunnel closed until the table admits packets.
+    /// Installs or removes the guard and the tunnel. The guard comes first, because it keeps the tunnel closed until
+    /// the translating table admits packets.
     fn apply_forwarding(&mut self, plan: &Plan) -> Result<(), StepError> {
         let Some(port) = plan.tunnel_port else {
             if let Some(forwarding) = self.forwarding.take() {
@@ -171,6 +172,7 @@ impl Egress {
         forwarding.tunnel.synchronize(plan, port, self.mask)
     }
 
+    /// Installs, updates or removes the translating table.
     fn apply_nat(&mut self, plan: &Plan) -> io::Result<()> {
         let mtu = self.forwarding.as_ref().map_or(tunnel::MIN_MTU, |forwarding| forwarding.tunnel.mtu());
         if plan.is_empty() {
@@ -195,18 +197,20 @@ impl Egress {
         Ok(())
     }
 
-    /// NAT applies only to the first packet of a connection, so existing entries would keep their source address.
+    /// Deletes the conntrack entries that contradict `plan`, and returns their number. NAT applies only to the first
+    /// packet of a connection, so existing entries would keep their source address.
     fn flush_conntrack(&mut self, plan: &Plan) -> Result<usize, StepError> {
         let mut count = 0;
-        if self.flushed.policies != plan.policies {
-            count = conntrack::delete(|flow| plan.is_stale(&self.flushed, flow))?;
+        if self.conntrack_plan.policies != plan.policies {
+            count = conntrack::delete(|flow| plan.is_stale(&self.conntrack_plan, flow))?;
         }
-        self.flushed.clone_from(plan);
+        self.conntrack_plan.clone_from(plan);
         Ok(count)
     }
 }
 
 impl Forwarding {
+    /// Reserves the guard and the tunnel. Fails if another process on this host has them.
     fn claim() -> io::Result<Self> {
         let name = SocketAddr::from_abstract_name(NAME)?;
         Ok(Self { _claim: UnixDatagram::bind_addr(&name)?, tunnel: Tunnel::default() })

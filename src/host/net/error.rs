@@ -11,7 +11,7 @@ use rtnetlink::packet_core::ErrorMessage;
 use super::lan;
 use crate::wire::arp::Mac;
 
-/// EPERM: a capability is missing.
+/// EPERM: a capability is missing. Like the codes below, it is negated, as in a netlink reply.
 const EPERM: i32 = -1;
 /// ESRCH: there is no such route.
 pub(super) const ESRCH: i32 = -3;
@@ -92,12 +92,13 @@ fn hint(error: &rtnetlink::Error) -> &'static str {
     }
 }
 
+/// Returns the conversion for `map_err`. `what` is the operation, and `object` its address or link.
 pub(super) fn kernel(what: &'static str, object: impl ToString) -> impl FnOnce(rtnetlink::Error) -> Error {
     let object = object.to_string();
     move |source| Error::Kernel { what, object, source }
 }
 
-/// The error for a request on a blocking socket.
+/// Converts the error of a request on a blocking socket to the form that `rtnetlink` reports.
 pub(super) fn refused(what: &'static str, object: impl ToString, error: &std::io::Error) -> Error {
     let fallback = if error.kind() == std::io::ErrorKind::TimedOut { libc::ETIMEDOUT } else { libc::EBADMSG };
     let mut message = ErrorMessage::default();

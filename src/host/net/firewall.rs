@@ -43,7 +43,9 @@ pub struct Allowed {
 #[derive(Debug)]
 pub struct Firewall {
     socket: Socket,
+    /// The table's name.
     name: String,
+    /// Whether a transaction has created the table.
     exists: bool,
 }
 
@@ -60,18 +62,19 @@ impl Firewall {
         Ok(Self { socket, name: format!("vipcast-{:08x}", rand::random::<u32>()), exists: false })
     }
 
-    /// Runs `work` on the `known` table, or on a new one, and returns the table with the result. A commit can be slow,
-    /// so it runs on a blocking thread.
+    /// Runs `work` on the `existing` table, or on a new one, and returns the table with the result. A commit can be
+    /// slow, so it runs on a blocking thread.
     pub async fn change(
-        known: Option<Self>,
+        existing: Option<Self>,
         work: impl FnOnce(&mut Self) -> io::Result<()> + Send + 'static,
     ) -> (Option<Self>, io::Result<()>) {
-        let task = tokio::task::spawn_blocking(move || match known.map_or_else(Self::new, Ok) {
-            Ok(mut firewall) => {
-                let result = work(&mut firewall);
-                (Some(firewall), result)
-            }
-            Err(error) => (None, Err(error)),
+        let task = tokio::task::spawn_blocking(move || {
+            let mut firewall = match existing.map_or_else(Self::new, Ok) {
+                Ok(firewall) => firewall,
+                Err(error) => return (None, Err(error)),
+            };
+            let result = work(&mut firewall);
+            (Some(firewall), result)
         });
         task.await.unwrap_or_else(|error| (None, Err(io::Error::other(error))))
     }
@@ -106,6 +109,7 @@ impl Firewall {
         self.replace(|batch| rules::original_port(batch, from, to))
     }
 
+    /// Replaces the table's contents with what `fill` adds, in one transaction.
     fn replace(&mut self, fill: impl FnOnce(&mut Batch)) -> io::Result<()> {
         let mut batch = Batch::begin(&self.name);
         if self.exists {

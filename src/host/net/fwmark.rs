@@ -45,8 +45,8 @@ impl Fwmark {
         let mut mask = None;
         for attribute in &rule.attributes {
             match attribute {
-                RuleAttribute::FwMark(found) => value = Some(*found),
-                RuleAttribute::FwMask(found) => mask = Some(*found),
+                RuleAttribute::FwMark(bits) => value = Some(*bits),
+                RuleAttribute::FwMask(bits) => mask = Some(*bits),
                 _ => {}
             }
         }
@@ -74,9 +74,15 @@ impl MarkMask {
     }
 
     pub(super) fn egress(self, mark: EgressMark) -> Fwmark {
-        // Counts down from the highest number without the return-path flag.
+        // The marks count down from the highest number without the return-path flag.
+        let offset = match mark {
+            EgressMark::ToPod => 0,
+            EgressMark::ToOwner => 1,
+            EgressMark::Admitted => 2,
+            EgressMark::ToService => 3,
+        };
         let highest = self.return_path_flag() - 1;
-        self.spread(highest - mark as u32)
+        self.spread(highest - offset)
     }
 
     /// The mark of the connections that arrived on a slot's network.

@@ -55,11 +55,11 @@ impl Identity {
 /// an IPv6-only node a stable hash of its IPv6 address.
 #[must_use]
 pub fn router_id(identity: Identity) -> Option<Ipv4Addr> {
-    identity.v4.or_else(|| identity.v6.map(hashed))
+    identity.v4.or_else(|| identity.v6.map(hash_to_id))
 }
 
-/// FNV-1a, 32 bits. Zero, which RFC 6286 forbids, becomes one.
-fn hashed(address: Ipv6Addr) -> Ipv4Addr {
+/// Hashes the address with 32-bit FNV-1a. Zero, which RFC 6286 forbids, becomes one.
+fn hash_to_id(address: Ipv6Addr) -> Ipv4Addr {
     const OFFSET_BASIS: u32 = 0x811c_9dc5;
     const PRIME: u32 = 0x0100_0193;
 

@@ -200,11 +200,12 @@ pub fn describe_host(mac: Mac, vip: IpAddr) -> String {
     let entries = table.lines().filter(|line| line.split_whitespace().nth(3) == Some(&mac));
     let mut addresses = entries.filter_map(|line| line.split_whitespace().next()?.parse::<Ipv4Addr>().ok());
     match addresses.find(|address| *address != vip) {
-        Some(own) => format!("{mac} ({own})"),
+        Some(address) => format!("{mac} ({address})"),
         None => mac.clone(),
     }
 }
 
+/// Interprets an ARP packet as its sender's claim to the sender address.
 fn arp_claim(bytes: &[u8]) -> Option<ObservedClaim> {
     let packet = Packet::decode(bytes)?;
     let (mac, address) = packet.sender;

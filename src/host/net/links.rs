@@ -53,7 +53,8 @@ pub fn without_carrier(links: &Links, index: u32) -> Option<String> {
         return None;
     }
     let names: Vec<&str> = uplinks.iter().map(|port| port.name.as_str()).collect();
-    Some(format!("{} of {}", names.join(" and "), links.get(&parent).unwrap_or(link).name))
+    let parent = links.get(&parent).unwrap_or(link);
+    Some(format!("{} of {}", names.join(" and "), parent.name))
 }
 
 /// The dummy interface on which kube-proxy binds Service addresses in IPVS mode.
@@ -75,7 +76,7 @@ struct Address {
 enum Rank {
     /// Duplicate address detection is pending or has failed.
     Unusable,
-    /// A /32 or /128 without a lifetime: another program's, that may move to another host at any time.
+    /// A /32 or /128 without a lifetime. It may be another program's VIP, which can move to another host at any time.
     Floating,
     /// Its preferred lifetime has ended.
     Deprecated,
@@ -108,7 +109,7 @@ impl Link {
 
     /// Whether `name` is the primary name or an altname.
     pub(crate) fn is_named(&self, name: &str) -> bool {
-        self.names().any(|known| known == name)
+        self.names().any(|candidate| candidate == name)
     }
 
     /// Whether it exists to hold the Service addresses of IPVS.
@@ -119,7 +120,7 @@ impl Link {
     /// Whether it has this address.
     #[must_use]
     pub fn has(&self, address: IpAddr) -> bool {
-        self.addresses.iter().any(|own| own.network.ip() == address)
+        self.addresses.iter().any(|entry| entry.network.ip() == address)
     }
 
     /// This host's own addresses, without the Service addresses of IPVS and of kube-vip.
@@ -149,9 +150,9 @@ impl Link {
     /// The usable addresses, in order of preference.
     #[must_use]
     pub fn addresses(&self) -> Vec<IpNetwork> {
-        let mut usable: Vec<&Address> = self.addresses.iter().filter(|own| own.rank != Rank::Unusable).collect();
-        usable.sort_by_key(|own| Reverse(own.rank));
-        usable.into_iter().map(|own| own.network).collect()
+        let mut usable: Vec<&Address> = self.addresses.iter().filter(|entry| entry.rank != Rank::Unusable).collect();
+        usable.sort_by_key(|entry| Reverse(entry.rank));
+        usable.into_iter().map(|entry| entry.network).collect()
     }
 
     /// The usable, routable addresses that are not host prefixes, in order of preference.

@@ -34,17 +34,17 @@ pub(super) struct AddressEntry {
     pub(super) scope: AddressScope,
     /// The position in the kernel's address list.
     pub(super) position: usize,
-    /// It is no VIP, and could be the node's own IP.
+    /// Whether the address could be the node's own IP, which a VIP never is.
     pub(super) is_node_address: bool,
-    /// It has the prefix length and flags of a vipcast or kube-vip VIP.
+    /// Whether the address has the prefix length and flags of a vipcast or kube-vip VIP.
     pub(super) is_vip: bool,
     pub(super) marked_by: MarkedBy,
-    /// It is bound in a way that keeps the kernel from choosing it as a source address.
+    /// Whether the address is bound in a way that keeps the kernel from choosing it as a source address.
     pub(super) is_never_source: bool,
-    /// It is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this identifies a relocated
-    /// VIP.
+    /// Whether the address is on `lo` with the metric of a process that has exited. Before Linux 5.18, only this
+    /// identifies a relocated VIP.
     pub(super) is_left_on_loopback: bool,
-    /// It is a local route with this owner, and on no interface.
+    /// If the entry is a local route instead of an address on an interface, the number of the process that owns it.
     pub(super) route_of: Option<u32>,
 }
 

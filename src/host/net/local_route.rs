@@ -15,14 +15,16 @@ use super::{Error, dump};
 
 /// The index of `lo`, because an IPv6 route needs an interface that is up.
 const LOOPBACK: u32 = 1;
-/// The lifetime of an IPv6 route in seconds, which covers two intervals of the announcer's verification. It need not
-/// end with the lease: the kernel answers no Neighbor Solicitation for a route.
+/// The lifetime of an IPv6 route in seconds. The announcer refreshes the route whenever it verifies its VIPs, and this
+/// covers two such intervals. The route may outlive the lease, because the kernel answers no Neighbor Solicitation for
+/// it.
 const IPV6_LIFETIME: u32 = 35;
 
 /// The route of one process for one VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LocalRoute {
     pub(super) address: IpAddr,
+    /// The number of the process, which is the route's metric.
     pub(super) owner: u32,
 }
 

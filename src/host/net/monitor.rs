@@ -37,10 +37,11 @@ pub(crate) struct Monitor {
     listeners: Vec<Listener>,
     /// When to report a change that has been received.
     report_at: Option<Instant>,
-    limit: RateLimit,
+    rate_limit: RateLimit,
     log_throttle: LogThrottle,
 }
 
+/// A netlink socket that receives the notifications of one subscription.
 #[derive(Debug)]
 struct Listener {
     socket: AsyncFd<Socket>,
@@ -74,7 +75,7 @@ impl Monitor {
             Some(report_at) => report_at,
             None => {
                 self.receive().await;
-                self.schedule()
+                self.schedule_report()
             }
         };
         sleep_until(report_at).await;
@@ -98,9 +99,9 @@ impl Monitor {
     }
 
     /// Sets and returns the time of the next report. Warns if the rate limit postpones it.
-    fn schedule(&mut self) -> Instant {
+    fn schedule_report(&mut self) -> Instant {
         let earliest = now() + SETTLE_DELAY;
-        let report_at = self.limit.reserve(earliest);
+        let report_at = self.rate_limit.reserve(earliest);
         if report_at > earliest && self.log_throttle.should_log(earliest, "contested") {
             tracing::warn!(
                 event = "kernel_state_contested",
@@ -150,6 +151,7 @@ impl Listener {
         Ok(datagram)
     }
 
+    /// Whether any message in the datagram concerns the subscription.
     fn is_relevant(&self, mut datagram: &[u8]) -> bool {
         while let Ok(message) = NetlinkBuffer::new_checked(datagram) {
             if (self.subscription.is_relevant)(message.message_type(), message.payload()) {

@@ -17,13 +17,14 @@ const GROUPS_PER_SOCKET: usize = 128;
 /// Room for a solicitation with the link-layer address and nonce options.
 const READ_LENGTH: usize = 64;
 
-/// Answers for addresses on one link.
+/// Answers Neighbor Solicitations on one link.
 #[derive(Debug)]
 pub(crate) struct NdpResponder {
     index: u32,
     mac: Mac,
-    /// A raw ICMPv6 socket, which has the same datagram interface.
+    /// A raw ICMPv6 socket. tokio has no type for one, and `UdpSocket` makes the same system calls.
     socket: UdpSocket,
+    /// The sockets that have joined the solicited-node groups of the targets.
     memberships: Vec<Memberships>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) struct NdpResponder {
 #[derive(Debug)]
 struct Memberships {
     socket: Socket,
-    /// The number of targets in each group.
+    /// The number of targets in each group. Addresses with the same low 24 bits share a group.
     groups: BTreeMap<Ipv6Addr, usize>,
 }
 
@@ -53,12 +54,14 @@ impl NdpResponder {
     /// Receives the solicitations for one more target. A failure leaves the other targets unaffected.
     pub(crate) fn join(&mut self, target: Ipv6Addr) -> io::Result<()> {
         let group = ndp::solicited_node(target);
-        if let Some(targets) = self.memberships.iter_mut().find_map(|held| held.groups.get_mut(&group)) {
+        if let Some(targets) = self.memberships.iter_mut().find_map(|memberships| memberships.groups.get_mut(&group)) {
             *targets += 1;
             return Ok(());
         }
 
-        if let Some(with_room) = self.memberships.iter_mut().find(|held| held.groups.len() < GROUPS_PER_SOCKET) {
+        if let Some(with_room) =
+            self.memberships.iter_mut().find(|memberships| memberships.groups.len() < GROUPS_PER_SOCKET)
+        {
             return with_room.join(group, self.index);
         }
 
@@ -72,12 +75,12 @@ impl NdpResponder {
     /// Undoes [`Self::join`].
     pub(crate) fn leave(&mut self, target: Ipv6Addr) -> io::Result<()> {
         let group = ndp::solicited_node(target);
-        for held in &mut self.memberships {
-            let Some(targets) = held.groups.get_mut(&group) else { continue };
+        for memberships in &mut self.memberships {
+            let Some(targets) = memberships.groups.get_mut(&group) else { continue };
             *targets -= 1;
             if *targets == 0 {
-                held.groups.remove(&group);
-                held.socket.leave_multicast_v6(&group, self.index)?;
+                memberships.groups.remove(&group);
+                memberships.socket.leave_multicast_v6(&group, self.index)?;
             }
         }
         Ok(())

@@ -24,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// A neighbor on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NextHop {
+    /// The index of the interface.
     pub(crate) link: u32,
     pub(crate) address: IpAddr,
 }
@@ -66,7 +67,7 @@ impl NextHop {
     }
 
     /// The state and flags of the kernel's entry, or the defaults if there is none.
-    fn entry(self, socket: &mut Socket) -> io::Result<(NeighbourState, NeighbourFlags)> {
+    fn query_entry(self, socket: &mut Socket) -> io::Result<(NeighbourState, NeighbourFlags)> {
         let entry = match socket.get::<NeighbourMessage>(RouteNetlinkMessage::GetNeighbour(self.message())) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             result => result?,
@@ -76,7 +77,7 @@ impl NextHop {
 
     /// Makes the kernel send a probe. Returns `false` for an entry that an operator or another program maintains.
     fn solicit(self, socket: &mut Socket, is_urgent: bool) -> io::Result<bool> {
-        let (state, flags) = self.entry(socket)?;
+        let (state, flags) = self.query_entry(socket)?;
         if flags.contains(NeighbourFlags::ExtLearned) {
             return Ok(false);
         }
@@ -134,7 +135,7 @@ pub(crate) fn probe(
     while now() < deadline && answers.values().any(|has_answered| !has_answered) {
         std::thread::sleep(POLL_INTERVAL);
         for (neighbor, has_answered) in &mut answers {
-            let (state, _) = neighbor.entry(&mut socket)?;
+            let (state, _) = neighbor.query_entry(&mut socket)?;
             if state == NeighbourState::Reachable {
                 *has_answered = true;
             }

@@ -104,20 +104,22 @@ impl Socket {
         retry_interrupted(|items| self.exchange(&request, |payload| items.extend(select(payload))))
     }
 
-    fn exchange(&mut self, request: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<Reply> {
+    /// Sends a request and passes the payload of each reply message to `on_payload`, until the reply is complete.
+    fn exchange(&mut self, request: &[u8], mut on_payload: impl FnMut(&[u8])) -> io::Result<Reply> {
         let socket = SockRef::from(&self.socket);
         (&*socket).write_all(request)?;
         let mut reply = Reply::default();
         while !reply.is_complete {
             let length = (&*socket).read(&mut self.buffer)?;
-            reply.read(self.buffer.get(..length).unwrap_or_default(), &mut each)?;
+            reply.read(self.buffer.get(..length).unwrap_or_default(), &mut on_payload)?;
         }
         Ok(reply)
     }
 }
 
 impl Reply {
-    fn read(&mut self, mut datagram: &[u8], mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    /// Processes the messages of one datagram. Fails if the kernel reports an error.
+    fn read(&mut self, mut datagram: &[u8], mut on_payload: impl FnMut(&[u8])) -> io::Result<()> {
         loop {
             let message = NetlinkBuffer::new_checked(datagram).map_err(io::Error::other)?;
             self.is_interrupted |= message.flags() & NLM_F_DUMP_INTR != 0;
@@ -132,7 +134,7 @@ impl Reply {
                     let code = ErrorBuffer::new_checked(payload).map_err(io::Error::other)?.code();
                     self.finish(code.map_or(0, i32::from))?;
                 }
-                _ => each(payload),
+                _ => on_payload(payload),
             }
 
             let padded_length = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO);
@@ -150,14 +152,14 @@ impl Reply {
     }
 }
 
-/// Runs blocking requests on their own thread. `what` and `object` describe them in an error.
+/// Runs blocking requests on their own thread. `operation` and `object` describe them in an error.
 pub(super) async fn blocking<T: Send + 'static>(
-    what: &'static str,
+    operation: &'static str,
     object: impl ToString,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
-    result.map_err(|error| refused(what, object, &error))
+    result.map_err(|error| refused(operation, object, &error))
 }
 
 /// Repeats a dump until it is consistent. Under constant churn the last attempt is used, because an error would let

@@ -38,16 +38,19 @@ impl Owner {
 
     /// Whether the vipcast with this number is running. Zero is never allocated.
     pub(super) fn is_alive(number: u32) -> bool {
-        let connect = |number| UnixDatagram::unbound()?.connect_addr(&name(number)?);
         number != 0 && connect(number).is_ok()
     }
 }
 
-fn claim(number: u32) -> io::Result<UnixDatagram> {
-    UnixDatagram::bind_addr(&name(number)?)
+fn connect(number: u32) -> io::Result<()> {
+    UnixDatagram::unbound()?.connect_addr(&socket_name(number)?)
 }
 
-fn name(number: u32) -> io::Result<SocketAddr> {
+fn claim(number: u32) -> io::Result<UnixDatagram> {
+    UnixDatagram::bind_addr(&socket_name(number)?)
+}
+
+fn socket_name(number: u32) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("vipcast-{number:08x}"))
 }
 

@@ -21,8 +21,8 @@ pub(crate) struct Pacer(Arc<Mutex<Budgets>>);
 struct Budgets {
     /// The cost of one packet.
     per_packet: Duration,
-    /// By interface index, when the packets sent so far are paid for.
-    paid_at: BTreeMap<u32, Instant>,
+    /// For each interface index, when the cost of the packets sent so far will have elapsed.
+    busy_until: BTreeMap<u32, Instant>,
 }
 
 impl Pacer {
@@ -39,17 +39,20 @@ impl Pacer {
 
     /// How long a sender must wait, or `None` if it may send now. After the wait there is room for half a burst.
     pub(crate) fn delay(&self, index: u32, now: Instant) -> Option<Duration> {
-        let ahead = self.budgets().paid_at.get(&index)?.saturating_since(now);
-        (ahead >= MAX_BURST).then(|| ahead - MAX_BURST / 2)
+        let ahead = self.budgets().busy_until.get(&index)?.saturating_since(now);
+        if ahead < MAX_BURST {
+            return None;
+        }
+        Some(ahead - MAX_BURST / 2)
     }
 
     /// Counts packets that are sent now, or after the current [`Self::delay`].
     pub(crate) fn charge(&self, index: u32, packets: u32, now: Instant) {
         let mut budgets = self.budgets();
         let cost = budgets.per_packet * packets;
-        budgets.paid_at.retain(|_, paid_at| now < *paid_at);
-        let paid_at = budgets.paid_at.entry(index).or_insert(now);
-        *paid_at = *paid_at + cost;
+        budgets.busy_until.retain(|_, busy_until| now < *busy_until);
+        let busy_until = budgets.busy_until.entry(index).or_insert(now);
+        *busy_until = *busy_until + cost;
     }
 
     fn budgets(&self) -> MutexGuard<'_, Budgets> {

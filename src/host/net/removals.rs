@@ -23,16 +23,16 @@ pub fn removals() -> Result<impl Stream<Item = Option<IpAddr>> + Send + Unpin + 
     use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route};
     let groups = [Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
     let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
-    let wanted = [
+    let matches = [
         filter::Match::any(libc::RTM_NEWADDR),
         filter::Match::any(libc::RTM_DELADDR),
         filter::Match::removed_route(PROTOCOL),
     ];
-    SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter::accepting(&wanted))?;
+    SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&filter::accepting(&matches))?;
     drive(connection);
 
     Ok(messages.filter_map(|(message, _)| {
-        let item = removal(message.payload).map(Removal::address);
+        let item = classify_notification(message.payload).map(Removal::address);
         future::ready(item)
     }))
 }
@@ -55,7 +55,7 @@ impl Removal {
 }
 
 /// Returns `None` if the notification affects no VIP.
-fn removal(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Removal> {
+fn classify_notification(payload: NetlinkPayload<RouteNetlinkMessage>) -> Option<Removal> {
     let message = match payload {
         NetlinkPayload::InnerMessage(message) => message,
         // Notifications were lost.

@@ -26,7 +26,7 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 
 use self::slot::Claim;
 use super::netlink::Socket;
-use super::step::{StepError, removed};
+use super::step::{StepError, ignore_missing};
 use super::{Firewall, MarkMask};
 
 pub(crate) use defaults::{DefaultRoute, default_routes};
@@ -34,6 +34,7 @@ pub(super) use slot::Slot;
 
 pub(crate) use super::ip_version::IpVersion;
 
+/// What the kernel needs for the nftables rules, as shown in errors.
 const NFTABLES: &str = "version 5.12 or later, with the modules nf_tables, nft_ct and nft_fib_inet";
 
 /// An interface whose replies need policy routing.
@@ -49,8 +50,9 @@ pub(crate) struct Network {
 #[derive(Debug)]
 pub(crate) struct ReturnPath {
     mask: MarkMask,
-    /// By interface index.
+    /// The slot of each network, by interface index.
     claims: BTreeMap<u32, Claim>,
+    /// `None` while no network has a slot.
     marking: Option<Marking>,
     /// The interfaces on which a vipcast process has turned `src_valid_mark` on.
     changed_interfaces: BTreeSet<String>,
@@ -110,12 +112,13 @@ impl ReturnPath {
     /// attempt.
     fn apply_routing(&mut self, networks: &[(Slot, Network)], errors: &mut Vec<StepError>) -> Result<(), StepError> {
         let socket = Socket::open(NETLINK_ROUTE).map_err(StepError::routing("open a netlink socket"))?;
-        let mut sync = SyncPass { socket, errors, own: networks.iter().map(|(slot, _)| *slot).collect() };
+        let mut sync = SyncPass { socket, errors, own_slots: networks.iter().map(|(slot, _)| *slot).collect() };
         routes::synchronize(&mut sync, networks)?;
         rules::synchronize(&mut sync, self.mask, networks)?;
         valid_mark::synchronize(&mut sync, networks, &mut self.changed_interfaces)
     }
 
+    /// Installs, updates or removes the nftables table.
     fn apply_marking(&mut self, networks: Vec<(Slot, Network)>, vips: &BTreeSet<IpAddr>) -> io::Result<()> {
         if networks.is_empty() {
             // Dropping the firewall removes its table.
@@ -124,11 +127,11 @@ impl ReturnPath {
         }
 
         match &mut self.marking {
-            Some(known) if known.networks == networks && known.vips == *vips => {}
-            Some(known) => {
-                known.firewall.mark_return_path(self.mask, &networks, vips)?;
-                known.networks = networks;
-                known.vips = vips.clone();
+            Some(marking) if marking.networks == networks && marking.vips == *vips => {}
+            Some(marking) => {
+                marking.firewall.mark_return_path(self.mask, &networks, vips)?;
+                marking.networks = networks;
+                marking.vips = vips.clone();
             }
             None => {
                 let mut firewall = Firewall::new()?;
@@ -145,7 +148,7 @@ struct SyncPass<'a> {
     socket: Socket,
     errors: &'a mut Vec<StepError>,
     /// The slots that this process has claimed.
-    own: BTreeSet<Slot>,
+    own_slots: BTreeSet<Slot>,
 }
 
 impl SyncPass<'_> {
@@ -156,7 +159,8 @@ impl SyncPass<'_> {
         }
     }
 
-    /// Returns whether the rule exists afterwards. All processes restore a shared rule at the same moment.
+    /// Adds a rule, and returns whether it exists afterwards. A rule that already exists is no error, because several
+    /// processes may restore the same rule at once.
     fn add_rule(&mut self, version: IpVersion, rule: RuleMessage) -> bool {
         match self.socket.create(RouteNetlinkMessage::NewRule(rule)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
@@ -169,15 +173,15 @@ impl SyncPass<'_> {
 
     /// Sends a removal, which also succeeds if the object is already gone.
     fn remove(&mut self, step: String, message: RouteNetlinkMessage) {
-        let result = removed(self.socket.execute(message));
+        let result = ignore_missing(self.socket.execute(message));
         self.record(step, result);
     }
 
     /// Removes an object of `slot`, unless another running process has claimed that slot.
     fn remove_unless_foreign(&mut self, slot: Slot, step: String, message: RouteNetlinkMessage) {
         // The claim is held during the removal, so that no other process starts to use the slot meanwhile.
-        let orphan = Claim::new(slot);
-        if self.own.contains(&slot) || orphan.is_ok() {
+        let claim = Claim::new(slot);
+        if self.own_slots.contains(&slot) || claim.is_ok() {
             self.remove(step, message);
         }
     }

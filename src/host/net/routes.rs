@@ -35,14 +35,14 @@ impl Table {
         for (family, length) in [(AddressFamily::Inet, 32), (AddressFamily::Inet6, 128)] {
             let table = self.clone();
             let select = move |route| if table.is_ours(&route) { destination(&route) } else { None };
-            let result = dump::routes(self.filter(family), length, select).await;
+            let result = dump::routes(self.dump_filter(family), length, select).await;
             let addresses = result.map_err(|error| host.failures().record(error))?;
             destinations.extend(addresses);
         }
         Ok(destinations)
     }
 
-    fn filter(&self, family: AddressFamily) -> RouteMessage {
+    fn dump_filter(&self, family: AddressFamily) -> RouteMessage {
         let mut filter = RouteMessage::default();
         filter.header.address_family = family;
         filter.header.protocol = RouteProtocol::from(self.protocol);
@@ -69,11 +69,10 @@ impl Table {
         let index = host.index().await?;
         let mut outcome = Ok(());
         for address in addresses {
-            let route = self.route(*address, Some(index));
+            let route = self.route_message(*address, Some(index));
             // Never replace another program's route.
-            let added =
-                host.handle().route().add(route).execute().await.map_err(host.rejected("add the route to", address));
-            outcome = outcome.and(added);
+            let result = host.handle().route().add(route).execute().await;
+            outcome = outcome.and(result.map_err(host.on_rejection("add the route to", address)));
         }
         outcome
     }
@@ -85,19 +84,20 @@ impl Table {
     pub async fn remove(&self, host: &Addresses, addresses: &[IpAddr]) -> Result<(), Error> {
         let host = host.reopened()?;
         for address in addresses {
-            let mut route = self.route(*address, None);
+            let mut route = self.route_message(*address, None);
             // Match any type and scope, because kube-vip's routes use a different scope.
             route.header.kind = RouteType::Unspec;
             route.header.scope = RouteScope::NoWhere;
             match host.handle().route().del(route).execute().await {
                 Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => {}
-                result => result.map_err(host.rejected("remove the route to", address))?,
+                result => result.map_err(host.on_rejection("remove the route to", address))?,
             }
         }
         Ok(())
     }
 
-    fn route(&self, address: IpAddr, index: Option<u32>) -> RouteMessage {
+    /// The message for the host route to `address`. A removal needs no interface `index`.
+    fn route_message(&self, address: IpAddr, index: Option<u32>) -> RouteMessage {
         let mut route = match address {
             IpAddr::V4(v4) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(v4, 32).build(),
             IpAddr::V6(v6) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(v6, 128).build(),
@@ -124,7 +124,8 @@ pub(super) fn destination(route: &RouteMessage) -> Option<IpAddr> {
         RouteAttribute::Destination(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
         _ => None,
     })?;
-    (route.header.destination_prefix_length == host_prefix_length(address)).then_some(address)
+    let is_host_route = route.header.destination_prefix_length == host_prefix_length(address);
+    if is_host_route { Some(address) } else { None }
 }
 
 #[cfg(test)]
@@ -134,7 +135,7 @@ mod tests {
     #[tokio::test]
     async fn the_kernel_filters_by_table_and_protocol() {
         let unfiltered = async |id, protocol| {
-            let filter = Table { id, protocol, is_local: true }.filter(AddressFamily::Inet);
+            let filter = Table { id, protocol, is_local: true }.dump_filter(AddressFamily::Inet);
             dump::routes(filter, 32, |route| destination(&route)).await.unwrap()
         };
         let local = u32::from(libc::RT_TABLE_LOCAL);

@@ -36,14 +36,14 @@ impl Uplinks {
     /// Uses route lookups, not a dump, so that a large routing table does not slow down a failover.
     pub(super) async fn find(handle: &Handle) -> Self {
         Self {
-            v4: uplink(handle, UNROUTED_V4.map(IpAddr::V4)).await,
-            v6: uplink(handle, UNROUTED_V6.map(IpAddr::V6)).await,
+            v4: find_uplink(handle, UNROUTED_V4.map(IpAddr::V4)).await,
+            v6: find_uplink(handle, UNROUTED_V6.map(IpAddr::V6)).await,
         }
     }
 }
 
 /// The interface of the default route. The second destination is tried if a more specific route covers the first.
-async fn uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
+async fn find_uplink(handle: &Handle, destinations: [IpAddr; 2]) -> Option<u32> {
     for destination in destinations {
         let mut request = route_lookup(destination);
         request.header.flags = RouteFlags::FibMatch;
@@ -106,29 +106,29 @@ pub async fn gateways() -> Result<BTreeSet<IpAddr>, Error> {
 }
 
 /// The interfaces whose subnet contains the first VIP, longest prefix first.
-pub(super) async fn links_near(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
+pub(super) async fn links_in_subnet(vips: &[IpAddr]) -> Result<Vec<u32>, Error> {
     let Some(first) = vips.first() else { return Ok(Vec::new()) };
-    let mut all = dump::addresses(IpVersion::of(*first).family()).await?;
-    all.sort_by_key(|message| Reverse(message.header.prefix_len));
+    let mut addresses = dump::addresses(IpVersion::of(*first).family()).await?;
+    addresses.sort_by_key(|message| Reverse(message.header.prefix_len));
 
-    let mut near = Vec::new();
-    for message in &all {
+    let mut candidates = Vec::new();
+    for message in &addresses {
         // Ignore bound VIPs, which may be on the wrong interface.
-        let Some(own) = address_of(message).filter(|own| !vips.contains(own)) else { continue };
-        let subnet = IpNetwork::new(own, message.header.prefix_len);
+        let Some(address) = address_of(message).filter(|address| !vips.contains(address)) else { continue };
+        let subnet = IpNetwork::new(address, message.header.prefix_len);
         if subnet.is_ok_and(|subnet| subnet.contains(*first)) {
-            near.push(message.header.index);
+            candidates.push(message.header.index);
         }
     }
-    Ok(near)
+    Ok(candidates)
 }
 
 /// The interface in the VIPs' subnet, or else the default route's.
 pub(super) async fn default_link(vips: &[IpAddr]) -> Result<Option<u32>, Error> {
-    let near = links_near(vips).await?;
+    let candidates = links_in_subnet(vips).await?;
     match default_route_link().await? {
-        Some(default) if near.is_empty() || near.contains(&default) => Ok(Some(default)),
-        Some(_) | None => Ok(near.first().copied()),
+        Some(default) if candidates.is_empty() || candidates.contains(&default) => Ok(Some(default)),
+        Some(_) | None => Ok(candidates.first().copied()),
     }
 }
 

@@ -36,7 +36,7 @@ impl StepError {
 }
 
 /// Treats the removal of an object that does not exist as a success.
-pub(super) fn removed(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::ENODEV)) => Ok(()),
         result => result,

@@ -35,7 +35,7 @@ pub(crate) struct TcpSocket {
     pub(crate) inode: u32,
     /// The cgroup of the process that created the socket (Linux 5.8).
     pub(crate) cgroup: Option<u64>,
-    /// Whether any payload was sent. Known only for [`ClosedSockets`].
+    /// Whether any payload was sent. Only [`ClosedSockets`] reports this; a listed socket has `false`.
     pub(crate) has_sent_data: bool,
 }
 
@@ -61,6 +61,7 @@ pub(crate) enum Selector {
 /// Lists sockets of both families. Blocks while the kernel walks its socket table.
 pub(crate) fn list(selector: Selector) -> io::Result<Vec<TcpSocket>> {
     let connections = !(StateFlags::LISTEN | StateFlags::SYN_RECV | StateFlags::TIME_WAIT | StateFlags::CLOSE);
+    // A port of zero matches any.
     let (states, source_port, destination_port) = match selector {
         Selector::ListeningOn(port) => (StateFlags::LISTEN, port, 0),
         Selector::LocalPort(port) => (connections, port, 0),

@@ -11,8 +11,9 @@ use rtnetlink::sys::protocols::NETLINK_ROUTE;
 use super::interface::{link_lookup, link_name};
 use super::mark::PROTOCOL;
 use super::netlink::Socket;
-use super::step::{StepError, removed};
+use super::step::{StepError, ignore_missing};
 
+/// What the kernel needs for VLANs, as shown in errors.
 const REQUIRES: &str = "the module 8021q";
 
 /// A VLAN on a local interface.
@@ -23,32 +24,32 @@ pub(crate) struct Vlan {
     pub(crate) tag: u16,
 }
 
-/// Creates the `wanted` interfaces that do not exist, and removes the others that have the mark of `instance`. Returns
-/// each error with the name of its interface. Blocks.
+/// Creates the `desired` interfaces that do not exist, and removes the others that have the mark of `instance`. Returns
+/// each error with the name of its interface, which is empty if the interfaces could not be listed. Blocks.
 ///
 /// The mark is the interface group, which unlike an alias is set by the request that creates the interface.
-pub(crate) fn synchronize(instance: u64, wanted: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
+pub(crate) fn synchronize(instance: u64, desired: &BTreeMap<String, Vlan>) -> Vec<(String, StepError)> {
     let mark = mark_of(instance);
-    let (mut socket, present) = match list_links(&mark) {
+    let (mut socket, existing) = match list_links(&mark) {
         Ok(listed) => listed,
         Err(error) => return vec![(String::new(), StepError::of("list interfaces", REQUIRES)(error))],
     };
 
     let mut errors = Vec::new();
-    for link in &present {
-        if !link.is_ours || wanted.contains_key(&link.name) {
+    for link in &existing {
+        if !link.is_ours || desired.contains_key(&link.name) {
             continue;
         }
-        if let Err(error) = removed(socket.execute(DelLink(link_lookup(&link.name)))) {
-            errors.push(failure("remove", &link.name, error));
+        if let Err(error) = ignore_missing(socket.execute(DelLink(link_lookup(&link.name)))) {
+            errors.push(vlan_error("remove", &link.name, error));
         }
     }
-    for (name, vlan) in wanted {
-        if present.iter().any(|link| link.name == *name) {
+    for (name, vlan) in desired {
+        if existing.iter().any(|link| link.name == *name) {
             continue;
         }
         if let Err(error) = create(&mut socket, name, vlan, &mark) {
-            errors.push(failure("create", name, error));
+            errors.push(vlan_error("create", name, error));
         }
     }
     errors
@@ -60,8 +61,10 @@ fn mark_of(instance: u64) -> LinkAttribute {
     LinkAttribute::Group(u32::from_be_bytes([PROTOCOL, high, middle, low]))
 }
 
+/// An interface of any kind that the kernel has listed.
 struct ExistingLink {
     name: String,
+    /// Whether it has the mark of this instance.
     is_ours: bool,
 }
 
@@ -85,7 +88,7 @@ fn create(socket: &mut Socket, name: &str, vlan: &Vlan, mark: &LinkAttribute) ->
     socket.create(NewLink(link))
 }
 
-fn failure(verb: &str, name: &str, error: io::Error) -> (String, StepError) {
+fn vlan_error(verb: &str, name: &str, error: io::Error) -> (String, StepError) {
     let step = format!("{verb} the VLAN interface {name}");
     (name.to_owned(), StepError::of(step, REQUIRES)(error))
 }

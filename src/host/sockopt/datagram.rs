@@ -16,7 +16,8 @@ const CONTROL_LENGTH: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Datagram {
     bytes: [u8; MAX_LENGTH],
-    octets: usize,
+    /// How much of `bytes` is valid.
+    length: usize,
     /// The source address.
     pub from: SocketAddr,
     /// The received TTL or hop limit, if the kernel reported it.
@@ -27,7 +28,7 @@ impl Datagram {
     /// The payload, truncated to [`MAX_LENGTH`] octets.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        self.bytes.get(..self.octets).unwrap_or_default()
+        self.bytes.get(..self.length).unwrap_or_default()
     }
 }
 
@@ -59,7 +60,7 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
 
     let mut buffers = [MaybeUninitSlice::new(&mut bytes)];
     let mut message = MsgHdrMut::new().with_addr(&mut from).with_buffers(&mut buffers).with_control(&mut control);
-    let octets = socket.recvmsg(&mut message, 0)?;
+    let length = socket.recvmsg(&mut message, 0)?;
     let control_length = message.control_len();
     let from = from.as_socket().ok_or_else(|| io::Error::other("a datagram without a sender"))?;
 
@@ -67,13 +68,13 @@ pub fn receive(socket: &Socket, is_ipv4: bool) -> io::Result<Datagram> {
     let control = control.map(|octet| unsafe { octet.assume_init() });
     // SAFETY: as above.
     let bytes = bytes.map(|octet| unsafe { octet.assume_init() });
-    let hops = hops(control.get(..control_length).unwrap_or_default());
-    Ok(Datagram { bytes, octets: octets.min(MAX_LENGTH), from, hops })
+    let hops = parse_hop_limit(control.get(..control_length).unwrap_or_default());
+    Ok(Datagram { bytes, length: length.min(MAX_LENGTH), from, hops })
 }
 
 /// The TTL or hop limit among control messages. Each is a `struct cmsghdr` (its length, a level, a type), its data,
 /// and padding up to the next multiple of a word (`CMSG_NXTHDR` of cmsg(3)).
-fn hops(mut control: &[u8]) -> Option<u8> {
+fn parse_hop_limit(mut control: &[u8]) -> Option<u8> {
     const WORD: usize = size_of::<usize>();
     const INT: usize = size_of::<libc::c_int>();
     const HEADER_LENGTH: usize = (WORD + 2 * INT).next_multiple_of(WORD);
@@ -113,12 +114,12 @@ mod tests {
         let other = message(libc::SOL_SOCKET, libc::SO_TIMESTAMP, &[1; 16]);
         let ttl = message(libc::IPPROTO_IP, libc::IP_TTL, &255_i32.to_ne_bytes());
         let limit = message(libc::IPPROTO_IPV6, libc::IPV6_HOPLIMIT, &64_i32.to_ne_bytes());
-        assert_eq!(hops(&ttl), Some(255));
-        assert_eq!(hops(&[other.clone(), limit].concat()), Some(64));
-        assert_eq!(hops(&other), None);
-        assert_eq!(hops(&[]), None);
-        assert_eq!(hops(&ttl[..size_of::<usize>() + 9]), None);
-        assert_eq!(hops(&[0; 64]), None);
+        assert_eq!(parse_hop_limit(&ttl), Some(255));
+        assert_eq!(parse_hop_limit(&[other.clone(), limit].concat()), Some(64));
+        assert_eq!(parse_hop_limit(&other), None);
+        assert_eq!(parse_hop_limit(&[]), None);
+        assert_eq!(parse_hop_limit(&ttl[..size_of::<usize>() + 9]), None);
+        assert_eq!(parse_hop_limit(&[0; 64]), None);
     }
 
     #[test]
@@ -136,7 +137,7 @@ mod tests {
             assert_eq!(receive(&socket, is_ipv4).map_err(|e| e.kind()), Err(io::ErrorKind::WouldBlock));
             sender.send_to(&[7; 100], &socket.local_addr().unwrap()).unwrap();
             let from = sender.local_addr().unwrap().as_socket().unwrap();
-            let expected = Datagram { bytes: [7; MAX_LENGTH], octets: MAX_LENGTH, from, hops: Some(254) };
+            let expected = Datagram { bytes: [7; MAX_LENGTH], length: MAX_LENGTH, from, hops: Some(254) };
             assert_eq!(receive(&socket, is_ipv4).unwrap(), expected);
         }
     }

@@ -33,17 +33,19 @@ impl Addresses {
         listed: &AddressList,
     ) -> Result<Vec<Result<u32, Error>>, Error> {
         let interfaces: BTreeSet<&str> = bindings.iter().map(|binding| self.interface_of(binding)).collect();
-        locked(&self.used).extend(interfaces.iter().map(|name| (*name).to_owned()));
+        locked(&self.used_interfaces).extend(interfaces.iter().map(|name| (*name).to_owned()));
 
         let mut indexes = BTreeMap::new();
         let mut conflicts = BTreeMap::new();
         for &name in &interfaces {
             let Some(index) = self.index_of(name).await? else { continue };
-            let probed = bindings.iter().filter(|binding| {
+            let mut probed = Vec::new();
+            for binding in bindings {
                 let is_bound = listed.contains_key(&binding.address);
-                binding.gives_way && self.interface_of(binding) == name && !is_bound
-            });
-            let probed = probed.map(|binding| binding.address).collect();
+                if binding.gives_way && self.interface_of(binding) == name && !is_bound {
+                    probed.push(binding.address);
+                }
+            }
             conflicts.extend(self.probe_conflicts(index, probed).await?);
             indexes.insert(name, index);
         }
@@ -51,7 +53,7 @@ impl Addresses {
         // List the interfaces once for all error messages.
         let available = if indexes.len() < interfaces.len() { names(list_interfaces().await?) } else { Vec::new() };
         let admitted = bindings.iter().map(|binding| {
-            // The replies may include addresses that were not probed, so they count only for a binding that gives way.
+            // The replies may include addresses that were not probed, so they count only if `gives_way` is set.
             if binding.gives_way {
                 check_unused(binding.address, &conflicts, listed)?;
             }
@@ -66,9 +68,10 @@ impl Addresses {
         if addresses.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let Some(mac) = self.link(index).await?.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
+        let link = self.link(index).await?;
+        let Some(mac) = link.as_ref().and_then(mac_of) else { return Ok(BTreeMap::new()) };
 
-        // The ARP backend reports the same socket errors.
+        // Without sockets the address is bound unprobed. The ARP backend gets the same errors and reports them.
         let Ok(lan) = Lan::on_link(index, mac) else { return Ok(BTreeMap::new()) };
         if lan.listen_for(&addresses).is_err() {
             return Ok(BTreeMap::new());

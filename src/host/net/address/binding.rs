@@ -19,11 +19,11 @@ const IPV4_HOST_LENGTH: u8 = 32;
 
 impl Addresses {
     /// Finds the default routes and the node's own addresses, which decide where VIPs are placed.
-    pub(super) async fn topology(&self, bindings: &[Binding], all: &AddressList) -> Topology {
+    pub(super) async fn find_topology(&self, bindings: &[Binding], host_addresses: &AddressList) -> Topology {
         let uplinks = Uplinks::find(&self.handle).await;
         // A VIP left by an old kube-vip looks like a node address.
         let vips: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
-        let others = all.iter().filter(|(address, _)| !vips.contains(address));
+        let others = host_addresses.iter().filter(|(address, _)| !vips.contains(address));
         let entries = others.flat_map(|(address, entries)| entries.iter().map(|entry| (*address, *entry)));
         Topology::new(uplinks, entries)
     }
@@ -35,61 +35,61 @@ impl Addresses {
 
     /// The prefix length for a VIP. An IPv4 VIP is a /32 unless the node has an address in the same subnet: as the
     /// primary address it would become the source address, and removing it would remove the secondary addresses too.
-    pub(super) fn prefix_length_on(&self, address: IpAddr, index: u32, all: &AddressList) -> u8 {
+    pub(super) fn prefix_length_on(&self, address: IpAddr, index: u32, host_addresses: &AddressList) -> u8 {
         let length = self.configured_length(address);
         if address.is_ipv6() || length == IPV4_HOST_LENGTH {
             return length;
         }
 
         // An existing /32 stays a /32.
-        if entry_on(all.get(&address), index).is_some_and(|entry| entry.length == IPV4_HOST_LENGTH) {
+        if entry_on(host_addresses.get(&address), index).is_some_and(|entry| entry.length == IPV4_HOST_LENGTH) {
             return IPV4_HOST_LENGTH;
         }
 
         let Ok(subnet) = IpNetwork::new(address, length) else { return IPV4_HOST_LENGTH };
-        let in_subnet = all.iter().filter(|(own, _)| subnet.contains(**own));
+        let in_subnet = host_addresses.iter().filter(|(other, _)| subnet.contains(**other));
         let mut entries = in_subnet.flat_map(|(_, entries)| entries);
         let has_node_address = entries.any(|entry| entry.index == index && entry.length == length && !entry.is_vip);
         if has_node_address { length } else { IPV4_HOST_LENGTH }
     }
 
-    /// Binds a VIP for the interface with index `configured`. Returns whether the address was added.
+    /// Binds a VIP for the interface with index `configured_index`. Returns whether the address was added.
     pub(super) async fn bind_one(
         &self,
         binding: &Binding,
-        configured: u32,
-        all: &AddressList,
+        configured_index: u32,
+        host_addresses: &AddressList,
         topology: &Topology,
     ) -> Result<bool, Error> {
         let address = binding.address;
-        let listed = all.get(&address);
+        let entries = host_addresses.get(&address);
         let previous = self.placement(address);
-        let is_relocated = topology.needs_loopback(address, configured, self.expires(binding));
+        let is_relocated = topology.needs_loopback(address, configured_index, self.expires(binding));
         let placement = if is_relocated {
             topology.place(address, LOOPBACK, host_prefix_length(address))
         } else {
-            topology.place(address, configured, self.prefix_length_on(address, configured, all))
+            topology.place(address, configured_index, self.prefix_length_on(address, configured_index, host_addresses))
         };
 
-        let existing = entry_on(listed, placement.index);
+        let existing = entry_on(entries, placement.index);
         let usable = existing.filter(|entry| is_usable(address, entry, placement, previous, topology));
         let is_up_to_date = usable.is_some_and(|entry| entry.is_up_to_date(self.expires(binding)));
         if !is_up_to_date {
             // The kernel cannot change the scope, position or prefix length in place.
             let can_update = usable.is_some_and(|entry| entry.length == placement.length);
             if existing.is_some() && !can_update {
-                self.remove_from_interface(address, placement.index, all).await?;
+                self.remove_from_interface(address, placement.index, host_addresses).await?;
             }
             let is_bound = existing.is_some_and(|entry| entry.marked_by == MarkedBy::ThisProcess);
             self.add(binding, placement, is_bound).await?;
         }
-        self.relocated.update_if(|all| all.put(address, is_relocated));
+        self.relocated.update_if(|relocated| relocated.put(address, is_relocated));
 
         // Remove the address from other interfaces and its routes only now, so that it is never missing.
-        for stale in listed.into_iter().flatten().filter(|entry| entry.index != placement.index) {
+        for stale in entries.into_iter().flatten().filter(|entry| entry.index != placement.index) {
             let was_placed_here = previous.is_some_and(|previous| previous.index == stale.index);
             let is_foreign = stale.marked_by == MarkedBy::OtherProcess;
-            if stale.is_removable(&[configured].into()) || (was_placed_here && !is_foreign) {
+            if stale.is_removable(&[configured_index].into()) || (was_placed_here && !is_foreign) {
                 self.remove_stale(address, stale).await?;
             }
         }
@@ -100,13 +100,18 @@ impl Addresses {
         }
 
         // An address that replaces this process's route has only changed its form.
-        let was_route = listed.into_iter().flatten().any(AddressEntry::is_own_route);
+        let was_route = entries.into_iter().flatten().any(AddressEntry::is_own_route);
         Ok(usable.is_none() && !was_route)
     }
 
     /// Removes an address that is about to be added again. Its connections are not reset, so they survive.
-    async fn remove_from_interface(&self, address: IpAddr, index: u32, all: &AddressList) -> Result<(), Error> {
-        let mut entries = all.get(&address).cloned().unwrap_or_default();
+    async fn remove_from_interface(
+        &self,
+        address: IpAddr,
+        index: u32,
+        host_addresses: &AddressList,
+    ) -> Result<(), Error> {
+        let mut entries = host_addresses.get(&address).cloned().unwrap_or_default();
         entries.retain(|entry| entry.route_of.is_none() && entry.is_removable(&[index].into()));
         self.unbind_one(address, entries).await?;
         Ok(())
@@ -140,7 +145,7 @@ impl Addresses {
             let mut request = self.handle.address().add(index, address, length).replace();
             request.message_mut().header.scope = scope;
             mark(request.message_mut(), &self.owner, lifetime);
-            request.execute().await.map_err(self.rejected("bind", address))?;
+            request.execute().await.map_err(self.on_rejection("bind", address))?;
             is_bound = true;
 
             let interface = self.interface_of(binding).to_owned();
@@ -154,11 +159,11 @@ impl Addresses {
     }
 }
 
-/// Whether an existing entry can stay, given the `wanted` placement and the one that this process last used.
+/// Whether an existing entry can stay, given the `desired` placement and the one that this process last used.
 fn is_usable(
     address: IpAddr,
     entry: &AddressEntry,
-    wanted: Placement,
+    desired: Placement,
     previous: Option<Placement>,
     topology: &Topology,
 ) -> bool {
@@ -167,9 +172,9 @@ fn is_usable(
         return true;
     }
 
-    // Any other must be safe from source address selection, and in the right position.
-    let has_safe_form = entry.is_never_source || previous == Some(wanted);
-    has_safe_form && !topology.is_misplaced(address, entry, wanted)
+    // Any other entry must be safe from source address selection, and in the right position.
+    let has_safe_form = entry.is_never_source || previous == Some(desired);
+    has_safe_form && !topology.is_misplaced(address, entry, desired)
 }
 
 fn warn_node_address_hidden(address: IpAddr) {

@@ -12,7 +12,7 @@ use crate::host::net::dump;
 use crate::host::net::error::{ENODEV, Error};
 use crate::host::net::interface::{link_lookup, list_interfaces, names};
 use crate::host::net::mark::address_of;
-use crate::host::net::routing::links_near;
+use crate::host::net::routing::links_in_subnet;
 
 impl Addresses {
     /// The interface's index now.
@@ -27,19 +27,20 @@ impl Addresses {
     pub(super) async fn index_of(&self, interface: &str) -> Result<Option<u32>, Error> {
         let mut request = self.handle.link().get().match_name(interface);
         *request.message_mut() = link_lookup(interface);
-        let mut answers = request.execute();
-        match answers.try_next().await {
+        let mut replies = request.execute();
+        match replies.try_next().await {
             Ok(Some(link)) => Ok(Some(link.header.index)),
             // The socket was closed. A missing interface yields ENODEV instead.
-            Ok(None) => Err(self.rejected("find the interface", interface)(rtnetlink::Error::RequestFailed)),
+            Ok(None) => Err(self.on_rejection("find the interface", interface)(rtnetlink::Error::RequestFailed)),
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ENODEV => Ok(None),
-            Err(error) => Err(self.rejected("find the interface", interface)(error)),
+            Err(error) => Err(self.on_rejection("find the interface", interface)(error)),
         }
     }
 
+    /// Queries the interface with this index.
     pub(super) async fn link(&self, index: u32) -> Result<Option<LinkMessage>, Error> {
-        let mut answers = self.handle.link().get().match_index(index).execute();
-        answers.try_next().await.map_err(self.rejected("query interface", index))
+        let mut replies = self.handle.link().get().match_index(index).execute();
+        replies.try_next().await.map_err(self.on_rejection("query interface", index))
     }
 
     /// Whether an address is in a network of the interface.
@@ -48,7 +49,8 @@ impl Addresses {
     /// When the kernel refuses the dump.
     pub async fn is_near(&self, address: IpAddr) -> Result<bool, Error> {
         let index = self.index_of(&self.name).await?;
-        Ok(links_near(&[address]).await?.into_iter().any(|near| Some(near) == index))
+        let in_subnet = links_in_subnet(&[address]).await?;
+        Ok(index.is_some_and(|index| in_subnet.contains(&index)))
     }
 
     /// Every address of the host.

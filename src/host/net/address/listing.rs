@@ -47,10 +47,15 @@ impl Addresses {
         configured: &BTreeSet<IpAddr>,
     ) -> Result<BTreeSet<IpAddr>, Error> {
         // An address of the node itself must never be managed as a VIP.
-        if let Some(own) = records.iter().find(|record| configured.contains(&record.address) && !self.is_vip(record)) {
+        let mut configured_records = records.iter().filter(|record| configured.contains(&record.address));
+        if let Some(node_address) = configured_records.find(|record| !self.is_vip(record)) {
             let interfaces = list_interfaces().await?;
-            let interface = name_of(&interfaces, own.entry.index).unwrap_or_default().to_owned();
-            return Err(Error::OwnAddress { address: own.address, length: own.entry.length, interface });
+            let interface = name_of(&interfaces, node_address.entry.index).unwrap_or_default().to_owned();
+            return Err(Error::OwnAddress {
+                address: node_address.address,
+                length: node_address.entry.length,
+                interface,
+            });
         }
 
         let interfaces = self.index_of(&self.name).await?.into_iter().collect();
@@ -67,7 +72,7 @@ impl Addresses {
     }
 
     /// The entries of these addresses, and of the node's addresses that decide how they are bound.
-    pub(super) async fn listed(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
+    pub(super) async fn list_entries(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         let mut listed = AddressList::new();
         let mut owners = OwnerCache::default();
         for record in self.records(addresses).await? {
@@ -77,14 +82,16 @@ impl Addresses {
         Ok(listed)
     }
 
-    /// Like [`Self::listed`], but does not rely on notifications.
+    /// Like [`Self::list_entries`], but does not rely on notifications.
     pub(super) async fn list_uncached(&self, addresses: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         locked(&self.cache).take();
-        self.listed(addresses).await
+        self.list_entries(addresses).await
     }
 
-    /// The entries that these bindings depend on. Binding an address again verifies it, which must also find the
-    /// changes that the kernel has not reported, so that bypasses the cache.
+    /// Lists the entries that these bindings depend on.
+    ///
+    /// Binding an address again is how the caller verifies it. The cache is bypassed in that case, because the kernel
+    /// does not report every change.
     pub(super) async fn list_for_binding(&self, bindings: &[Binding]) -> Result<AddressList, Error> {
         let addresses: BTreeSet<IpAddr> = bindings.iter().map(|binding| binding.address).collect();
         let is_any_bound =
@@ -92,14 +99,14 @@ impl Addresses {
         if is_any_bound {
             return self.list_uncached(&addresses).await;
         }
-        self.listed(&addresses).await
+        self.list_entries(&addresses).await
     }
 
-    /// The records that [`Self::listed`] needs, from the address cache.
+    /// The records that [`Self::list_entries`] needs, from the address cache.
     async fn records(&self, addresses: &BTreeSet<IpAddr>) -> Result<Vec<Record>, Error> {
         // The cache is taken out, so that the lock is not held while it loads.
-        let known = locked(&self.cache).take();
-        let cache = match known.and_then(AddressCache::refresh) {
+        let previous = locked(&self.cache).take();
+        let cache = match previous.and_then(AddressCache::refresh) {
             Some(cache) => cache,
             None => AddressCache::load(self.owner.number()).await.map_err(|error| self.failures.record(error))?,
         };

@@ -23,7 +23,9 @@ pub(super) const LOOPBACK: u32 = 1;
 /// Where and how a VIP is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Placement {
+    /// The index of the interface.
     pub(super) index: u32,
+    /// The prefix length.
     pub(super) length: u8,
     pub(super) scope: AddressScope,
 }
@@ -33,23 +35,23 @@ pub(super) struct Placement {
 pub(super) struct Topology {
     uplinks: Uplinks,
     /// The first node address by interface index and IP version.
-    first: BTreeMap<(u32, IpVersion), AddressEntry>,
+    first_node_addresses: BTreeMap<(u32, IpVersion), AddressEntry>,
 }
 
 impl Topology {
     pub(super) fn new(uplinks: Uplinks, addresses: impl IntoIterator<Item = (IpAddr, AddressEntry)>) -> Self {
-        let mut first = BTreeMap::new();
+        let mut first_node_addresses = BTreeMap::new();
         for (address, entry) in addresses.into_iter().filter(|(_, entry)| entry.is_node_address) {
-            let known = first.entry((entry.index, IpVersion::of(address))).or_insert(entry);
-            if entry.position < known.position {
-                *known = entry;
+            let earliest = first_node_addresses.entry((entry.index, IpVersion::of(address))).or_insert(entry);
+            if entry.position < earliest.position {
+                *earliest = entry;
             }
         }
-        Self { uplinks, first }
+        Self { uplinks, first_node_addresses }
     }
 
     fn node_address(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
-        self.first.get(&(index, IpVersion::of(vip)))
+        self.first_node_addresses.get(&(index, IpVersion::of(vip)))
     }
 
     /// The interface on which Kubernetes looks for the node IP, if it chooses the family of `vip`.
@@ -67,11 +69,11 @@ impl Topology {
         if self.uplink(vip) != Some(index) {
             return false;
         }
-        let is_numbered = |index| self.node_address(vip, index).is_some();
+        let has_node_address = |index| self.node_address(vip, index).is_some();
         match vip {
             // With `arp_ignore` the kernel would not answer ARP requests for an address on `lo`.
-            IpAddr::V4(_) => !uses_arp && !is_numbered(index) && is_numbered(LOOPBACK),
-            IpAddr::V6(_) => is_numbered(index),
+            IpAddr::V4(_) => !uses_arp && !has_node_address(index) && has_node_address(LOOPBACK),
+            IpAddr::V6(_) => has_node_address(index),
         }
     }
 
@@ -87,8 +89,8 @@ impl Topology {
 
     /// The node address that the VIP must follow. The order on `lo` is irrelevant while the uplink has an address.
     fn predecessor(&self, vip: IpAddr, index: u32) -> Option<&AddressEntry> {
-        let is_numbered = self.uplink(vip).is_some_and(|uplink| self.node_address(vip, uplink).is_some());
-        if index == LOOPBACK && is_numbered {
+        let has_node_address = self.uplink(vip).is_some_and(|uplink| self.node_address(vip, uplink).is_some());
+        if index == LOOPBACK && has_node_address {
             return None;
         }
         self.node_address(vip, index)
@@ -110,13 +112,13 @@ impl Topology {
     }
 
     /// Whether a bound VIP must be removed and added again: the kernel cannot change scope or order in place.
-    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, wanted: Placement) -> bool {
+    pub(super) fn is_misplaced(&self, vip: IpAddr, entry: &AddressEntry, desired: Placement) -> bool {
         if vip.is_ipv6() {
             return false;
         }
         match self.predecessor(vip, entry.index) {
             Some(node) => entry.position < node.position,
-            None => entry.scope != wanted.scope,
+            None => entry.scope != desired.scope,
         }
     }
 }

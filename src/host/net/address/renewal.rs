@@ -34,13 +34,14 @@ impl Addresses {
         }
     }
 
+    /// Renews addresses that have a lifetime of their own. A renewal adds no address, so its result is `false`.
     async fn renew_each(&self, bindings: &[Binding]) -> Result<Vec<Result<bool, Error>>, Error> {
         // If one address needs a full bind, all get one.
         let requests: Option<Vec<_>> =
-            bindings.iter().map(|binding| Some((self.message(binding)?, binding.until))).collect();
+            bindings.iter().map(|binding| Some((self.renewal_request(binding)?, binding.until))).collect();
         if let Some(requests) = requests {
             let owner = self.owner.clone();
-            let renewed = tokio::task::spawn_blocking(move || renew(requests, &owner)).await;
+            let renewed = tokio::task::spawn_blocking(move || send_renewals(requests, &owner)).await;
             if matches!(renewed, Ok(Ok(()))) {
                 return Ok(bindings.iter().map(|_| Ok(false)).collect());
             }
@@ -49,7 +50,7 @@ impl Addresses {
     }
 
     /// The unmarked renewal request, or `None` if the address needs a full bind.
-    fn message(&self, binding: &Binding) -> Option<AddressMessage> {
+    fn renewal_request(&self, binding: &Binding) -> Option<AddressMessage> {
         let BoundAddress { interface, placement } = locked(&self.bound).get(&binding.address)?.clone();
         // A shorter prefix is only safe next to a node address, which `bind` checks.
         let is_host = placement.length == host_prefix_length(binding.address);
@@ -63,7 +64,10 @@ impl Addresses {
     }
 }
 
-fn renew(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()> {
+/// Sends each request with a lifetime that ends by its deadline. Blocks.
+///
+/// The caller treats all errors alike, so their kinds carry no meaning.
+fn send_renewals(requests: Vec<(AddressMessage, Until)>, owner: &Owner) -> io::Result<()> {
     let mut socket = Socket::open(NETLINK_ROUTE)?;
     for (mut message, until) in requests {
         let before = now();

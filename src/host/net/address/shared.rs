@@ -30,6 +30,14 @@ pub(super) struct SharedLifetime {
     pub(super) routed: BTreeSet<IpAddr>,
 }
 
+impl SharedLifetime {
+    /// The anchor, if it exists and no route needs it.
+    fn unused_anchor(&self) -> Option<Anchor> {
+        let AnchorInterface::Present(anchor) = self.interface else { return None };
+        if self.routed.is_empty() { Some(anchor) } else { None }
+    }
+}
+
 /// Whether this process has its anchor interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AnchorInterface {
@@ -74,46 +82,44 @@ impl Addresses {
     pub(super) async fn renew_anchor(&self, until: Until) -> Result<bool, Error> {
         let AnchorInterface::Present(anchor) = locked(&self.shared).interface else { return Ok(false) };
         let extend = move || anchor.extend(&mut Socket::open(NETLINK_ROUTE)?, Vec::new(), until);
-        self.blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await?;
+        self.run_blocking("renew the addresses on", Anchor::name(self.owner.number()), extend).await?;
         // A renewal adds no address.
         Ok(false)
     }
 
     /// Removes the anchor interface if no route needs it.
     pub(super) async fn release_anchor(&self) {
-        let anchor = match &*locked(&self.shared) {
-            SharedLifetime { interface: AnchorInterface::Present(anchor), routed } if routed.is_empty() => *anchor,
-            SharedLifetime { .. } => return,
-        };
+        let Some(anchor) = locked(&self.shared).unused_anchor() else { return };
         // After an error the interface is reused, or removed by a later call.
-        if self.blocking("remove interface", anchor.index, move || anchor.delete()).await.is_ok() {
+        let result = self.run_blocking("remove interface", anchor.index, move || anchor.delete()).await;
+        if result.is_ok() {
             locked(&self.shared).interface = AnchorInterface::Absent;
         }
     }
 
     /// Like [`blocking`], but counts a failure.
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         object: impl ToString,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        blocking(what, object, work).await.map_err(|error| self.failures.record(error))
+        blocking(operation, object, work).await.map_err(|error| self.failures.record(error))
     }
 
     /// Finds or creates this process's anchor interface. Returns `None` if the kernel refuses to create it.
     async fn ensure_anchor(&self) -> Result<Option<Anchor>, Error> {
         let owner = self.owner.number();
-        let known = locked(&self.shared).interface;
+        let previous = locked(&self.shared).interface;
         let name = Anchor::name(owner);
-        if let AnchorInterface::Present(anchor) = known
+        if let AnchorInterface::Present(anchor) = previous
             && self.index_of(&name).await? == Some(anchor.index)
         {
             return Ok(Some(anchor));
         }
 
-        if let Err(error) = self.blocking("create bridge", &name, move || Anchor::create(owner)).await {
-            if known != AnchorInterface::Unavailable {
+        if let Err(error) = self.run_blocking("create bridge", &name, move || Anchor::create(owner)).await {
+            if previous != AnchorInterface::Unavailable {
                 tracing::warn!(
                     reason = %error,
                     event = "shared_lifetime_unavailable",
@@ -189,11 +195,11 @@ impl Addresses {
         locked(&self.shared).routed.extend(interfaces.keys());
 
         // An IPv6 route has a lifetime of its own, which adding it again refreshes.
-        let due = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(listed, address));
+        let to_add = interfaces.keys().filter(|address| address.is_ipv6() || !has_own_route(listed, address));
         let owner = self.owner.number();
-        let routes = due.map(|&address| LocalRoute { address, owner }).collect();
+        let routes = to_add.map(|&address| LocalRoute { address, owner }).collect();
         let add = move || add_routes(anchor, routes, until);
-        let rejected = self.blocking("add local routes on", Anchor::name(owner), add).await?;
+        let rejected = self.run_blocking("add local routes on", Anchor::name(owner), add).await?;
 
         let mut errors = Vec::new();
         for (address, error) in rejected {

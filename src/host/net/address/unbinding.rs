@@ -27,12 +27,13 @@ const FENCE_GRACE: Duration = Duration::from_secs(3);
 const FENCE_LAG: Duration = Duration::from_secs(1);
 
 impl Addresses {
-    /// Holds the end of the last fence, which is `Forever` while it lasts. During a fence, unbinding resets connections
-    /// only if the address is not bound again afterwards.
+    /// The channel on which the caller publishes when the last fence ended. The value is `None` before the first fence,
+    /// and `Forever` during one.
     pub(crate) fn fenced(&self) -> publish::Sender<Option<Until>> {
         self.fenced.clone()
     }
 
+    /// Whether a fence is in force, or ended less than [`FENCE_LAG`] ago.
     fn was_just_fenced(&self) -> bool {
         let until = *self.fenced.get();
         until.is_some_and(|until| !until.is_over(now().saturating_sub(FENCE_LAG)))
@@ -61,15 +62,15 @@ impl Addresses {
     /// If addresses cannot be listed. An individual result fails if the kernel rejects the request.
     pub async fn unbind(&self, addresses: &[IpAddr]) -> Result<Vec<Result<bool, Error>>, Error> {
         let interfaces = self.interfaces_in_use(addresses).await?;
-        let unwanted: BTreeSet<IpAddr> = addresses.iter().copied().collect();
-        let mut listed = self.listed(&unwanted).await?;
+        let to_unbind: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        let mut listed = self.list_entries(&to_unbind).await?;
         // An address that stayed by mistake would have two owners, so only a new list proves its absence.
-        if !unwanted.iter().all(|address| listed.contains_key(address)) {
-            listed = self.list_uncached(&unwanted).await?;
+        if !to_unbind.iter().all(|address| listed.contains_key(address)) {
+            listed = self.list_uncached(&to_unbind).await?;
         }
 
         // If an entry stays, the connections may belong to the program that owns it.
-        let mut to_reset = unwanted;
+        let mut to_reset = to_unbind;
         to_reset.retain(|address| {
             let Some(entries) = listed.get(address) else { return false };
             entries.iter().all(|entry| self.may_remove(*address, entry, &interfaces))
@@ -95,15 +96,16 @@ impl Addresses {
     async fn interfaces_in_use(&self, addresses: &[IpAddr]) -> Result<BTreeSet<u32>, Error> {
         let placements = addresses.iter().filter_map(|address| self.placement(*address));
         let mut interfaces: BTreeSet<u32> = placements.map(|placement| placement.index).collect();
-        let used = locked(&self.used).clone();
+        let used = locked(&self.used_interfaces).clone();
         for name in used {
             interfaces.extend(self.index_of(&name).await?);
         }
         Ok(interfaces)
     }
 
+    /// Whether unbinding `address` may remove this entry.
     fn may_remove(&self, address: IpAddr, entry: &AddressEntry, interfaces: &BTreeSet<u32>) -> bool {
-        // A process that holds the lease now may have bound the address of an expired route.
+        // This process had only a route, so an unmarked address may belong to the process that holds the lease now.
         if self.is_shared(address) { entry.is_ours_or_abandoned() } else { entry.is_removable(interfaces) }
     }
 
@@ -130,7 +132,7 @@ impl Addresses {
 
         locked(&self.bound).remove(&address);
         locked(&self.shared).routed.remove(&address);
-        self.relocated.update_if(|all| all.remove(&address));
+        self.relocated.update_if(|relocated| relocated.remove(&address));
         Ok(was_bound)
     }
 
@@ -153,7 +155,7 @@ impl Addresses {
     async fn delete_route(&self, route: LocalRoute) -> Result<(), Error> {
         match self.handle.route().del(route.key()).execute().await {
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == ESRCH => Ok(()),
-            result => result.map_err(self.rejected("unbind", route.address)),
+            result => result.map_err(self.on_rejection("unbind", route.address)),
         }
     }
 
@@ -165,7 +167,7 @@ impl Addresses {
         message.attributes.push(AddressAttribute::Local(address));
         match self.handle.address().del(message).execute().await {
             Err(rtnetlink::Error::NetlinkError(e)) if matches!(e.raw_code(), EADDRNOTAVAIL | ENODEV) => Ok(()),
-            result => result.map_err(self.rejected("unbind", address)),
+            result => result.map_err(self.on_rejection("unbind", address)),
         }
     }
 }

@@ -34,28 +34,28 @@ impl Addresses {
         let after = self.list_after_binding(&added).await?;
 
         // One deadline for all, because policy routing can make every check time out.
-        let end = clock::now() + LOCAL_ROUTE_TIMEOUT;
-        let new = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
+        let deadline = clock::now() + LOCAL_ROUTE_TIMEOUT;
+        let to_verify = bindings.iter().zip(outcomes).filter(|(_, outcome)| matches!(outcome, Ok(true)));
         let verify = async |(binding, outcome): (&Binding, &mut Result<bool, Error>)| {
-            if let Err(error) = self.verify_one(binding.address, &after, end).await {
+            if let Err(error) = self.verify_one(binding.address, &after, deadline).await {
                 *outcome = Err(error);
             }
         };
-        stream::iter(new).for_each_concurrent(MAX_IN_FLIGHT, verify).await;
+        stream::iter(to_verify).for_each_concurrent(MAX_IN_FLIGHT, verify).await;
         Ok(())
     }
 
     /// Lists the addresses from the cache, or from the kernel if their notifications have not all arrived.
     async fn list_after_binding(&self, added: &BTreeSet<IpAddr>) -> Result<AddressList, Error> {
         // The kernel reports an IPv6 address asynchronously, just before it adds the local route.
-        let end = clock::now() + NOTIFICATION_TIMEOUT;
+        let deadline = clock::now() + NOTIFICATION_TIMEOUT;
         // IPv6 addresses sort last.
         if let Some(&last) = added.last()
             && last.is_ipv6()
         {
-            self.wait_local_route(last, end).await;
+            self.wait_local_route(last, deadline).await;
         }
-        let listed = self.listed(added).await?;
+        let listed = self.list_entries(added).await?;
         if added.iter().all(|address| self.is_in_place(*address, &listed)) {
             return Ok(listed);
         }
@@ -67,12 +67,12 @@ impl Addresses {
         self.placement(address).is_some_and(|placement| entry_on(listed.get(&address), placement.index).is_some())
     }
 
-    async fn verify_one(&self, address: IpAddr, listed: &AddressList, end: Instant) -> Result<(), Error> {
+    async fn verify_one(&self, address: IpAddr, listed: &AddressList, deadline: Instant) -> Result<(), Error> {
         if !self.is_in_place(address, listed) {
             return Err(Error::NotThere(address));
         }
         // Policy routing can hide the local route from this lookup although clients reach the address.
-        if !self.wait_local_route(address, end).await {
+        if !self.wait_local_route(address, deadline).await {
             tracing::warn!(
                 vip = %address,
                 event = "address_not_local",
@@ -82,15 +82,15 @@ impl Addresses {
         Ok(())
     }
 
-    /// Waits until the address has a local route, or until `end`. The kernel adds the IPv6 local route asynchronously,
-    /// a few milliseconds after it lists the address.
-    pub(super) async fn wait_local_route(&self, address: IpAddr, end: Instant) -> bool {
+    /// Waits until the address has a local route, or until `deadline`. The kernel adds the IPv6 local route
+    /// asynchronously, a few milliseconds after it lists the address.
+    pub(super) async fn wait_local_route(&self, address: IpAddr, deadline: Instant) -> bool {
         loop {
             // An error means that there is no route.
             if self.has_local_route(address).await.unwrap_or(false) {
                 return true;
             }
-            if clock::now() >= end {
+            if clock::now() >= deadline {
                 return false;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -99,9 +99,9 @@ impl Addresses {
 
     /// Whether the kernel's route to `address` ends on this host. An IPv6 route of vipcast's does not count.
     async fn has_local_route(&self, address: IpAddr) -> Result<bool, Error> {
-        let mut answers = self.handle.route().get(route_lookup(address)).execute();
-        let route = answers.try_next().await.map_err(self.rejected("look up the route to", address))?;
-        Ok(route
-            .is_some_and(|route| route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL))
+        let mut replies = self.handle.route().get(route_lookup(address)).execute();
+        let route = replies.try_next().await.map_err(self.on_rejection("look up the route to", address))?;
+        let Some(route) = route else { return Ok(false) };
+        Ok(route.header.kind == RouteType::Local && u8::from(route.header.protocol) != PROTOCOL)
     }
 }

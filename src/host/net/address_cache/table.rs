@@ -66,8 +66,9 @@ impl Record {
 
     /// Whether both describe the same kernel object, given that the addresses are equal.
     fn is_same(&self, other: &Self) -> bool {
-        let key = |record: &Self| (record.entry.index, record.entry.length, record.entry.route_of);
-        key(self) == key(other)
+        self.entry.index == other.entry.index
+            && self.entry.length == other.entry.length
+            && self.entry.route_of == other.entry.route_of
     }
 
     /// Whether it gives the node an IPv4 subnet, in which a VIP may have a shorter prefix than /32.
@@ -90,6 +91,7 @@ pub(super) struct AddressTable {
     node_addresses: BTreeMap<(u32, IpVersion), BTreeMap<usize, IpAddr>>,
     /// The addresses with a record that [is in a subnet](Record::is_in_subnet).
     subnets: BTreeSet<IpAddr>,
+    /// The position for the next new address. Positions only order the records, so they may have gaps.
     next_position: usize,
 }
 
@@ -109,29 +111,30 @@ impl AddressTable {
         table
     }
 
-    /// Adds or updates a record.
+    /// Adds or updates a record. Fails if its position in the kernel's list cannot be derived.
     pub(super) fn add(&mut self, record: Record) -> Result<(), Outdated> {
         // Records do not store the peer, so those of a point-to-point link cannot be told apart.
         if record.has_peer {
             return Err(Outdated);
         }
-        let known = self.take(&record);
+        let stored = self.take(&record);
 
         // The kernel appends an IPv4 address only if its scope is global. The position of this process's own does not
         // matter here, because they are verified against a new list.
         let has_narrow_scope = record.address.is_ipv4() && record.entry.scope != AddressScope::Universe;
-        let may_have_moved = known.is_none() || record.entry.is_node_address;
+        let may_have_moved = stored.is_none() || record.entry.is_node_address;
         if has_narrow_scope && may_have_moved && record.metric != Some(self.owner) {
             return Err(Outdated);
         }
 
         // An update keeps its position, and a new address comes last.
-        let position = known.map_or(self.next_position, |known| known.entry.position);
+        let position = stored.map_or(self.next_position, |stored| stored.entry.position);
         self.insert(record, position);
         self.next_position += 1;
         Ok(())
     }
 
+    /// Removes a record. Fails if the kernel may have removed more than it reported.
     pub(super) fn remove(&mut self, record: &Record) -> Result<(), Outdated> {
         // The kernel removes the routes of an anchor without reporting them.
         if record.has_peer || record.address == ANCHOR {
@@ -144,7 +147,8 @@ impl AddressTable {
     /// The records of `addresses`, of the first other node address of each interface, and of the node's subnets.
     pub(super) fn select(&self, addresses: &BTreeSet<IpAddr>) -> Vec<Record> {
         let interfaces = self.node_addresses.values();
-        let first_others = interfaces.filter_map(|all| all.values().find(|address| !addresses.contains(address)));
+        let first_others =
+            interfaces.filter_map(|by_position| by_position.values().find(|address| !addresses.contains(address)));
         let selected: BTreeSet<&IpAddr> = addresses.iter().chain(first_others).chain(&self.subnets).collect();
         let records = selected.into_iter().filter_map(|address| self.records.get(address));
         records.flatten().copied().collect()
@@ -153,7 +157,7 @@ impl AddressTable {
     fn insert(&mut self, mut record: Record, position: usize) {
         record.entry.position = position;
         if record.entry.is_node_address {
-            self.node_addresses.entry(interface_of(&record)).or_default().insert(position, record.address);
+            self.node_addresses.entry(interface_key(&record)).or_default().insert(position, record.address);
         }
         if record.is_in_subnet() {
             self.subnets.insert(record.address);
@@ -165,8 +169,8 @@ impl AddressTable {
     /// Removes and returns the known version of a record.
     fn take(&mut self, record: &Record) -> Option<Record> {
         let records = self.records.get_mut(&record.address)?;
-        let index = records.iter().position(|known| known.is_same(record))?;
-        let known = records.remove(index);
+        let index = records.iter().position(|stored| stored.is_same(record))?;
+        let stored = records.remove(index);
         if !records.iter().any(Record::is_in_subnet) {
             self.subnets.remove(&record.address);
         }
@@ -174,18 +178,18 @@ impl AddressTable {
             self.records.remove(&record.address);
         }
 
-        let interface = interface_of(&known);
-        if let Some(all) = self.node_addresses.get_mut(&interface) {
-            all.remove(&known.entry.position);
-            if all.is_empty() {
+        let interface = interface_key(&stored);
+        if let Some(by_position) = self.node_addresses.get_mut(&interface) {
+            by_position.remove(&stored.entry.position);
+            if by_position.is_empty() {
                 self.node_addresses.remove(&interface);
             }
         }
-        Some(known)
+        Some(stored)
     }
 }
 
-const fn interface_of(record: &Record) -> (u32, IpVersion) {
+const fn interface_key(record: &Record) -> (u32, IpVersion) {
     (record.entry.index, IpVersion::of(record.address))
 }
 
@@ -256,13 +260,13 @@ mod tests {
                 1 => record(number, 24, random.random_range(2..4)),
                 _ => record(number, 32, random.random_range(2..4)),
             };
-            let is_changed = |known: &Record| known.address == changed.address && known.is_same(&changed);
+            let is_changed = |stored: &Record| stored.address == changed.address && stored.is_same(&changed);
             if random.random_bool(0.3) {
                 table.add(changed).unwrap();
                 listed.extend((!listed.iter().any(is_changed)).then_some(changed));
             } else {
                 table.remove(&changed).unwrap();
-                listed.retain(|known| !is_changed(known));
+                listed.retain(|stored| !is_changed(stored));
             }
 
             let wanted = BTreeSet::from([ip(random.random_range(0..6))]);

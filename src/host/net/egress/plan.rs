@@ -40,6 +40,7 @@ pub(crate) struct Policy {
     pub(crate) remote_pods: BTreeMap<IpAddr, Hop>,
     /// Destination networks of both families. An empty list allows all.
     pub(crate) allowed: BTreeSet<IpNetwork>,
+    /// Destination networks that are excluded, even if `allowed` contains them.
     pub(crate) denied: BTreeSet<IpNetwork>,
     /// Protocol numbers with destination ports. An empty list allows all.
     pub(crate) ports: BTreeSet<(u8, u16)>,
@@ -98,12 +99,12 @@ impl Plan {
     /// connections are kept, because this node may get it back. `previous` is the plan that was in force before.
     pub(super) fn is_stale(&self, previous: &Self, flow: &Flow) -> bool {
         let is_translated = flow.final_source != flow.source;
-        let Some(policy) = self.policy(flow) else {
+        let Some(policy) = self.policy_for_flow(flow) else {
             if is_translated {
                 return self.has_outdated_translation(previous, flow);
             }
             // A forwarded connection is exempt from masquerading, and would now leave with the pod's address.
-            return previous.policy(flow).is_some_and(|policy| policy.is_guarded);
+            return previous.policy_for_flow(flow).is_some_and(|policy| policy.is_guarded);
         };
         match policy.route {
             Route::Here => flow.final_source != policy.address,
@@ -116,20 +117,20 @@ impl Plan {
 
     /// Whether a connection that this node would not translate now still leaves with an egress address.
     fn has_outdated_translation(&self, previous: &Self, flow: &Flow) -> bool {
-        match self.policy_with(flow.final_source) {
+        match self.policy_for_address(flow.final_source) {
             // While no node owns the address, this one may get it back, so its connections are kept.
             Some(policy) => policy.route != Route::Nowhere,
             // Any other source address was chosen by another program.
-            None => previous.policy_with(flow.final_source).is_some(),
+            None => previous.policy_for_address(flow.final_source).is_some(),
         }
     }
 
-    fn policy_with(&self, address: IpAddr) -> Option<&Policy> {
+    fn policy_for_address(&self, address: IpAddr) -> Option<&Policy> {
         self.policies.iter().find(|policy| policy.address == address)
     }
 
     /// The policy that acts on a connection. This mirrors the nftables rules.
-    fn policy(&self, flow: &Flow) -> Option<&Policy> {
+    fn policy_for_flow(&self, flow: &Flow) -> Option<&Policy> {
         if contains(&self.exempt, flow.final_destination.ip()) {
             return None;
         }

@@ -12,14 +12,14 @@ use crate::host::net::fwmark::{EgressMark, Fwmark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
 use crate::host::net::mark::{PROTOCOL, host_prefix_length};
 use crate::host::net::netlink::Socket;
-use crate::host::net::step::{StepError, removed};
+use crate::host::net::step::{StepError, ignore_missing};
 
 /// The table with a route to each remote pod. The tables of forwarded addresses follow it.
 pub(super) const REPLY_TABLE: u32 = 118_000;
-/// Just before the rules of the return path.
+/// The priority of all egress rules, just before those of the return path.
 const PRIORITY: u32 = 1178;
 
-/// `from SOURCE fwmark MARK lookup TABLE`
+/// A policy rule: `from SOURCE fwmark MARK lookup TABLE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rule {
     version: IpVersion,
@@ -35,13 +35,13 @@ impl Rule {
         Self { version: IpVersion::of(pod), source: Some(pod), mark: mask.egress(EgressMark::ToOwner), table }
     }
 
-    /// The rule for replies to all pods of this one's family.
+    /// The rule that routes replies into the tunnel. `pod` selects only the address family.
     pub(super) fn to_pods(pod: IpAddr, mask: MarkMask) -> Self {
         Self { version: IpVersion::of(pod), source: None, mark: mask.egress(EgressMark::ToPod), table: REPLY_TABLE }
     }
 
-    /// `None` for any other rule.
-    fn read(version: IpVersion, message: &RuleMessage) -> Option<Self> {
+    /// Returns `None` unless the message is one of vipcast's egress rules.
+    fn parse(version: IpVersion, message: &RuleMessage) -> Option<Self> {
         let has_priority = message.attributes.contains(&RuleAttribute::Priority(PRIORITY));
         let has_protocol = message.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()));
         if !has_priority || !has_protocol {
@@ -74,31 +74,32 @@ impl Rule {
 }
 
 /// Adds the missing rules, and removes vipcast's other egress rules.
-pub(super) fn synchronize(socket: &mut Socket, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
+pub(super) fn synchronize(socket: &mut Socket, desired: &BTreeSet<Rule>) -> Result<(), StepError> {
     for version in IpVersion::ALL {
-        let wanted: BTreeSet<Rule> = wanted.iter().copied().filter(|rule| rule.version == version).collect();
-        synchronize_version(socket, version, &wanted)?;
+        let desired: BTreeSet<Rule> = desired.iter().copied().filter(|rule| rule.version == version).collect();
+        synchronize_version(socket, version, &desired)?;
     }
     Ok(())
 }
 
-fn synchronize_version(socket: &mut Socket, version: IpVersion, wanted: &BTreeSet<Rule>) -> Result<(), StepError> {
+fn synchronize_version(socket: &mut Socket, version: IpVersion, desired: &BTreeSet<Rule>) -> Result<(), StepError> {
     let mut filter = RuleMessage::default();
     filter.header.family = version.family();
-    let select = |payload: &[u8]| Rule::read(version, &RuleMessage::parse(payload).ok()?);
-    let present: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
+    let select = |payload: &[u8]| Rule::parse(version, &RuleMessage::parse(payload).ok()?);
+    let installed: BTreeSet<Rule> = match socket.dump(GetRule(filter), select) {
         // A kernel without rules for this version has no leftovers either.
-        Err(_) if wanted.is_empty() => return Ok(()),
-        result => result.map_err(StepError::routing(format!("list the {version} policy rules")))?.into_iter().collect(),
+        Err(_) if desired.is_empty() => return Ok(()),
+        Err(error) => return Err(StepError::routing(format!("list the {version} policy rules"))(error)),
+        Ok(rules) => rules.into_iter().collect(),
     };
 
-    for rule in wanted.difference(&present) {
+    for rule in desired.difference(&installed) {
         let result = socket.create(NewRule(rule.message()));
         result.map_err(StepError::routing(format!("add an {version} policy rule")))?;
     }
 
-    for rule in present.difference(wanted) {
-        let result = removed(socket.execute(DelRule(rule.message())));
+    for rule in installed.difference(desired) {
+        let result = ignore_missing(socket.execute(DelRule(rule.message())));
         result.map_err(StepError::routing(format!("remove an {version} policy rule")))?;
     }
     Ok(())

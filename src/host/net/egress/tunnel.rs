@@ -19,7 +19,7 @@ use super::policy_rules::{self, REPLY_TABLE};
 use super::{Hop, NAME, Plan, Route};
 use crate::host::net::MarkMask;
 use crate::host::net::netlink::Socket;
-use crate::host::net::step::{StepError, removed};
+use crate::host::net::step::{StepError, ignore_missing};
 
 /// Below this MTU the kernel disables IPv6 on an interface.
 pub(super) const MIN_MTU: u16 = 1280;
@@ -31,7 +31,7 @@ const REQUIRES: &str = "the module vxlan and CONFIG_LWTUNNEL";
 /// What this process has installed of the tunnel. All methods block.
 #[derive(Debug, Default)]
 pub(super) struct Tunnel {
-    /// `None` until this process has created the interface.
+    /// The MTU of the interface. `None` until this process has created it.
     mtu: Option<u16>,
     /// The routing table of each forwarded address.
     tables: BTreeMap<IpAddr, u32>,
@@ -46,7 +46,7 @@ impl Tunnel {
 
     /// Makes the interface, its routes and the policy rules match `plan`.
     pub(super) fn synchronize(&mut self, plan: &Plan, port: u16, mask: MarkMask) -> Result<(), StepError> {
-        let mut socket = open()?;
+        let mut socket = open_socket()?;
         let (routes, rules) = self.desired_routing(plan, mask);
 
         // All routes share the interface, so its MTU must fit the path to every node.
@@ -78,7 +78,7 @@ impl Tunnel {
         let mut result = Ok(());
         let previous = std::mem::take(&mut self.routes);
         for key in previous.into_iter().filter(|key| !routes.contains_key(key)) {
-            let outcome = removed(socket.execute(DelRoute(selector(key))));
+            let outcome = ignore_missing(socket.execute(DelRoute(selector(key))));
             // A route that could not be removed is tried again next time.
             if outcome.is_err() {
                 self.routes.insert(key);
@@ -98,7 +98,7 @@ impl Tunnel {
 
     /// Removes the interface, and with it the routes.
     pub(super) fn remove(&mut self) -> Result<(), StepError> {
-        let mut socket = open()?;
+        let mut socket = open_socket()?;
         *self = Self::default();
         link::delete(&mut socket).map_err(StepError::of(format!("remove the interface {NAME}"), REQUIRES))?;
         policy_rules::synchronize(&mut socket, &BTreeSet::new())
@@ -116,9 +116,9 @@ impl Tunnel {
         self.tables.retain(|address, _| plan.policies.iter().any(|policy| policy.address == *address));
         for policy in &plan.policies {
             // Local pods reach a remote owner by the default route in the address's table.
-            let any =
+            let unspecified =
                 if policy.address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-            if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(any, 0)) {
+            if let (Route::Via(hop), Ok(default)) = (policy.route, IpNetwork::new(unspecified, 0)) {
                 let table = self.assign_table(policy.address);
                 routes.insert(RouteKey { table, destination: default }, hop);
                 rules.extend(policy.local_pods.iter().map(|pod| policy_rules::Rule::to_owner(*pod, mask, table)));
@@ -140,7 +140,8 @@ impl Tunnel {
         *self.tables.entry(address).or_insert(free)
     }
 
-    /// Returns the index. An interface from an earlier process is replaced, because its port and routes are unknown.
+    /// Creates the interface if needed, configures it, and returns its index. An interface from an earlier process is
+    /// replaced, because its port and routes are unknown.
     fn set_up(&mut self, socket: &mut Socket, port: u16, mtu: u16) -> io::Result<u32> {
         if self.mtu.is_none() || !link::exists(socket) {
             link::delete(socket)?;
@@ -152,6 +153,6 @@ impl Tunnel {
     }
 }
 
-fn open() -> Result<Socket, StepError> {
+fn open_socket() -> Result<Socket, StepError> {
     Socket::open(NETLINK_ROUTE).map_err(StepError::routing("open a netlink socket"))
 }

@@ -88,23 +88,23 @@ impl Batch {
 
     pub(super) fn begin_in(family: NetfilterProtoFamily, table: &str) -> Self {
         let mut batch = Self { family, table: table.to_owned(), bytes: Vec::new(), last_set_id: 0 };
-        batch.control(ControlMessage::BatchBegin);
+        batch.push_control(ControlMessage::BatchBegin);
         batch
     }
 
     pub(super) fn end(mut self) -> Vec<u8> {
-        self.control(ControlMessage::BatchEnd);
+        self.push_control(ControlMessage::BatchEnd);
         self.bytes
     }
 
-    /// The kernel reports the errors in a batch that has no end, and then discards it.
+    /// Returns the batch without its end marker. The kernel reports the errors in such a batch, and then discards it.
     pub(super) fn dry_run(self) -> Vec<u8> {
         self.bytes
     }
 
     pub(super) fn delete_table(&mut self) {
         let attributes = vec![TableAttribute::Name(self.table.clone())];
-        self.request(NfTablesMessage::DeleteTable(TableMessage { attributes }), 0);
+        self.push_request(NfTablesMessage::DeleteTable(TableMessage { attributes }), 0);
     }
 
     /// Adds a table that disappears with the socket.
@@ -112,14 +112,14 @@ impl Batch {
         self.add_table_with(TableFlags::Owner);
     }
 
-    /// Adds a table that outlives the process, unless it exists.
+    /// Adds a table that outlives the process. Has no effect if the table exists.
     pub(super) fn add_persistent_table(&mut self) {
         self.add_table_with(TableFlags::empty());
     }
 
     fn add_table_with(&mut self, flags: TableFlags) {
         let attributes = vec![TableAttribute::Name(self.table.clone()), TableAttribute::Flags(flags)];
-        self.request(NfTablesMessage::NewTable(TableMessage { attributes }), NLM_F_CREATE);
+        self.push_request(NfTablesMessage::NewTable(TableMessage { attributes }), NLM_F_CREATE);
     }
 
     pub(super) fn add_chain(&mut self, name: &str, kind: ChainType, hook: InetHookNumber, priority: i32) {
@@ -134,7 +134,7 @@ impl Batch {
             ChainAttribute::Hook(vec![Hook::Number(HookNumber::Inet(hook)), Hook::Priority(priority.cast_unsigned())]),
             ChainAttribute::Type(kind.to_owned()),
         ];
-        self.request(NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE);
+        self.push_request(NfTablesMessage::NewChain(ChainMessage { attributes }), NLM_F_CREATE);
     }
 
     pub(super) fn add_rule(&mut self, chain: &str, statements: impl IntoIterator<Item = Vec<Expressions>>) {
@@ -143,7 +143,7 @@ impl Batch {
             RuleAttribute::Chain(chain.to_owned()),
             RuleAttribute::Expressions(statements.into_iter().flatten().map(Into::into).collect()),
         ];
-        self.request(NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND);
+        self.push_request(NfTablesMessage::NewRule(RuleMessage { attributes }), NLM_F_CREATE | NLM_F_APPEND);
     }
 
     pub(super) fn add_set(&mut self, name: &str, key: KeyType, elements: &[Vec<u8>]) {
@@ -197,7 +197,7 @@ impl Batch {
             SetAttribute::Id(self.last_set_id),
         ];
         attributes.extend(options);
-        self.request(NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE);
+        self.push_request(NfTablesMessage::NewSet(SetMessage { attributes }), NLM_F_CREATE);
 
         self.add_set_elements(name, elements);
     }
@@ -210,17 +210,17 @@ impl Batch {
                 SetElementList::Set(name.to_owned()),
                 SetElementList::Elements(elements.by_ref().take(ELEMENTS_PER_MESSAGE).collect()),
             ];
-            self.request(NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE);
+            self.push_request(NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE);
         }
     }
 
-    fn control(&mut self, message: ControlMessage) {
+    fn push_control(&mut self, message: ControlMessage) {
         let subsystem = u8::from(NetfilterSubsystem::NfTables).into();
         let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, NFNETLINK_V0, subsystem);
         self.push(NetfilterMessage::new(header, message), 0);
     }
 
-    fn request(&mut self, message: NfTablesMessage, flags: u16) {
+    fn push_request(&mut self, message: NfTablesMessage, flags: u16) {
         let header = NetfilterHeader::new(self.family, NFNETLINK_V0, 0);
         self.push(NetfilterMessage::new(header, message), flags);
     }

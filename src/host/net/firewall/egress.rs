@@ -32,7 +32,7 @@ const BEFORE_MASQUERADING: i32 = libc::NF_IP_PRI_NAT_SRC - 10;
 /// Only the confirmation of conntrack entries comes later.
 const AFTER_ALL_FILTERS: i32 = libc::NF_IP_PRI_LAST - 1;
 const IPPROTO_UDP: u8 = 17;
-/// `IPS_DST_NAT`
+/// `IPS_DST_NAT`: the conntrack status bit of a connection whose destination was translated.
 const DNAT: u32 = 0x20;
 
 // The names of the chains.
@@ -63,7 +63,7 @@ impl Firewall {
             }
 
             if plan.tunnel_port.is_some() || !guarded.is_empty() {
-                steer(batch, mask, &guarded, plan);
+                add_steering_rules(batch, mask, &guarded, plan);
             }
             if let Some(port) = plan.tunnel_port {
                 protect_tunnel(batch, &plan.nodes, port, mtu);
@@ -76,7 +76,8 @@ impl Firewall {
     pub(in crate::host::net) fn has_tunnel_sender(&self, addresses: &[IpAddr]) -> io::Result<bool> {
         let mut socket = Socket::open(NETLINK_NETFILTER)?;
         for address in addresses {
-            let lookup = element_lookup(&self.name, &shared_set(SENDERS, IpVersion::of(*address)), &octets(*address));
+            let lookup =
+                element_lookup(&self.name, &family_set_name(SENDERS, IpVersion::of(*address)), &octets(*address));
             match socket.execute(lookup) {
                 Ok(()) => return Ok(true),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -99,7 +100,7 @@ impl Firewall {
 }
 
 /// Admits the expected packets from the tunnel, and marks those that have to enter it.
-fn steer(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>], plan: &Plan) {
+fn add_steering_rules(batch: &mut Batch, mask: MarkMask, guarded: &[Selector<'_>], plan: &Plan) {
     batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT);
 
     // These rules come last, so that no packet from the tunnel reaches them.
@@ -161,7 +162,7 @@ fn protect_tunnel(batch: &mut Batch, nodes: &BTreeSet<IpAddr>, port: u16, mtu: u
     batch.add_chain(FORWARD, ChainType::Filter, Forward, libc::NF_IP_PRI_MANGLE);
 
     for family in IpVersion::ALL {
-        let set = &shared_set("nodes", family);
+        let set = &family_set_name("nodes", family);
         add_addresses(batch, set, family, nodes.iter(), None);
         let is_tunnel = to_tunnel_port(family, port);
 
@@ -190,7 +191,7 @@ fn max_segment_size(family: IpVersion, mtu: u16) -> u16 {
 fn record_senders(batch: &mut Batch, port: u16) {
     batch.add_chain(ACCEPTED, ChainType::Filter, LocalIn, AFTER_ALL_FILTERS);
     for family in IpVersion::ALL {
-        let set = shared_set(SENDERS, family);
+        let set = family_set_name(SENDERS, family);
         batch.add_dynamic_set(&set, KeyType::address(family), SENDER_LIFETIME);
         batch.add_rule(ACCEPTED, [to_tunnel_port(family, port), update_set(&set, Field::Source(family))]);
     }
@@ -201,19 +202,19 @@ fn to_tunnel_port(family: IpVersion, port: u16) -> Statement {
 }
 
 fn from_tunnel() -> Statement {
-    Field::InputName.is(&interface_name())
+    Field::InputName.is(&padded_tunnel_name())
 }
 
 fn into_tunnel() -> Statement {
-    Field::OutputName.is(&interface_name())
+    Field::OutputName.is(&padded_tunnel_name())
 }
 
 /// The tunnel's name, padded as the kernel compares it.
-fn interface_name() -> Vec<u8> {
+fn padded_tunnel_name() -> Vec<u8> {
     NAME.bytes().chain(std::iter::repeat(0)).take(libc::IFNAMSIZ).collect()
 }
 
 /// The name of a set that exists once per family, such as `nodes4`.
-fn shared_set(name: &str, family: IpVersion) -> String {
+fn family_set_name(name: &str, family: IpVersion) -> String {
     format!("{name}{}", if family == IpVersion::V4 { 4 } else { 6 })
 }

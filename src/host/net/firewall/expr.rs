@@ -142,6 +142,7 @@ impl Field {
         ]
     }
 
+    /// Loads the field into `register`, and into the following ones if it is longer.
     fn load(self, register: u32) -> Expressions {
         let meta = |key| load_meta(register, key);
         let conntrack = |key, direction| load_conntrack(register, key, direction);
@@ -245,7 +246,7 @@ pub(super) fn snat_to_itself(family: IpVersion) -> Statement {
     vec![Field::Source(family).load(REGISTER.into()), nat(libc::NFT_NAT_SNAT, family, NFTA_NAT_REG_ADDR_MIN)]
 }
 
-/// `operand` tells what the register holds.
+/// The `nat` expression. `operand` is the attribute that says whether the register holds an address or a port.
 fn nat(kind: i32, family: IpVersion, operand: u16) -> Expressions {
     let attributes = vec![
         be32(NFTA_NAT_TYPE, kind.cast_unsigned()),
@@ -304,10 +305,12 @@ fn be32(kind: u16, value: u32) -> DefaultNla {
     DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }
 
+/// Compares the register with a 32-bit value.
 fn compare(operator: Operator, value: u32) -> Expressions {
     Expressions::Cmp(vec![Cmp::SourceRegister(REGISTER), Cmp::Op(operator), Cmp::Data(data(value))])
 }
 
+/// Sets the register to `(register & mask) ^ xor`, for a 32-bit value.
 fn and_xor(mask: u32, xor: u32) -> Expressions {
     bitwise(mask.to_ne_bytes().to_vec(), xor.to_ne_bytes().to_vec())
 }
@@ -322,7 +325,7 @@ fn bitwise(mask: Vec<u8>, xor: Vec<u8>) -> Expressions {
     ])
 }
 
-/// Marks, status bits and interface indexes are in host byte order.
+/// Encodes a mark, status bits or an interface index, all of which are in host byte order.
 fn data(value: u32) -> DataAttribute {
     DataAttribute::Value(value.to_ne_bytes().to_vec())
 }

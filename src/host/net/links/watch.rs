@@ -94,8 +94,8 @@ impl Subscription {
         let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups)?;
         drive(connection);
         let subscription = Self { messages, _handle: handle };
-        let links = timeout(LIST_TIMEOUT, list()).await.map_err(|_| Error::Silent(LIST_TIMEOUT))??;
-        Ok((subscription, links))
+        let Ok(links) = timeout(LIST_TIMEOUT, list()).await else { return Err(Error::Silent(LIST_TIMEOUT)) };
+        Ok((subscription, links?))
     }
 
     /// Applies notifications until the socket overruns or closes.
@@ -131,6 +131,7 @@ pub(super) fn apply_notification(links: &mut Links, message: &RouteNetlinkMessag
     match message {
         RouteNetlinkMessage::NewLink(link) if is_link_message(link) => {
             let Some((index, link)) = parse_link(link) else { return };
+            // A link message carries no addresses, so the link keeps those that it had.
             let addresses = links.remove(&index).map(|before| before.addresses).unwrap_or_default();
             links.insert(index, Link { addresses, ..link });
         }
@@ -141,15 +142,15 @@ pub(super) fn apply_notification(links: &mut Links, message: &RouteNetlinkMessag
             let Some(link) = links.get_mut(&address.header.index) else { return };
             let Some(address) = parse_address(address) else { return };
             let addresses = Arc::make_mut(&mut link.addresses);
-            match addresses.iter_mut().find(|own| own.network == address.network) {
-                Some(own) => *own = address,
+            match addresses.iter_mut().find(|tracked| tracked.network == address.network) {
+                Some(tracked) => *tracked = address,
                 None => addresses.push(address),
             }
         }
         RouteNetlinkMessage::DelAddress(address) => {
             let Some(link) = links.get_mut(&address.header.index) else { return };
             let Some(removed) = network(address) else { return };
-            Arc::make_mut(&mut link.addresses).retain(|own| own.network != removed);
+            Arc::make_mut(&mut link.addresses).retain(|tracked| tracked.network != removed);
         }
         _ => {}
     }

@@ -66,7 +66,7 @@ pub(in crate::host::net) fn accepting(matches: &[Match]) -> Vec<SockFilter> {
     matches.iter().flat_map(|kind| kind.instructions()).chain([DROP]).collect()
 }
 
-/// The same, except for those that a vipcast process has caused.
+/// Like [`accepting`], but drops the notifications that a vipcast process has caused.
 pub(super) fn accepting_foreign(matches: &[Match]) -> Vec<SockFilter> {
     let mut program = vec![load_u32(SEQUENCE_NUMBER), skip_unless_equal(SEQUENCE.to_be(), 1), DROP];
     program.extend(accepting(matches));

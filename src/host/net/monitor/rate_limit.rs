@@ -6,7 +6,8 @@ use crate::base::time::Instant;
 
 /// The long-term interval between restorations.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// This many may follow each other without a delay, as when a network manager reconfigures several links.
+/// The number of restorations that may follow each other without a delay, as when a network manager reconfigures
+/// several links.
 const BURST: u32 = 8;
 
 /// A token bucket.

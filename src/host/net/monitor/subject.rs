@@ -34,7 +34,7 @@ const NFT_HEADER_LENGTH: usize = 4;
 /// The kernel state of one feature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
-    /// Its policy rules and routes, and the default routes that provide its gateways.
+    /// The return path's policy rules and routes, and the default routes that provide its gateways.
     ReturnPath,
     /// The tunnel with its address, routes and policy rules, and the guard table.
     Egress,
@@ -51,9 +51,9 @@ pub(super) struct Subscription {
     pub(super) protocol: isize,
     /// The multicast groups to join.
     pub(super) groups: Vec<u32>,
-    /// Applied in the kernel.
+    /// The notifications that the socket filter passes.
     pub(super) matches: Vec<Match>,
-    /// Applied to the type and payload of each message that passes.
+    /// Decides from the type and payload of a message that has passed the filter whether it needs a report.
     pub(super) is_relevant: fn(u16, &[u8]) -> bool,
 }
 
@@ -145,7 +145,7 @@ fn concerns_tunnel(message_type: u16, payload: &[u8]) -> bool {
 fn parse_tunnel(payload: &[u8]) -> Option<LinkMessage> {
     let link = LinkMessage::parse(payload).ok()?;
     let is_tunnel = link_name(&link)? == EGRESS;
-    is_tunnel.then_some(link)
+    if is_tunnel { Some(link) } else { None }
 }
 
 fn concerns_guard(message_type: u16, payload: &[u8]) -> bool {

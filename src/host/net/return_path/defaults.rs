@@ -24,20 +24,20 @@ pub(crate) struct DefaultRoute {
 
 /// The default routes of all tables except vipcast's own.
 pub(crate) async fn default_routes() -> Result<Vec<DefaultRoute>, Error> {
-    let mut all = Vec::new();
+    let mut defaults = Vec::new();
     for version in IpVersion::ALL {
         let mut filter = RouteMessage::default();
         filter.header.address_family = version.family();
         filter.header.kind = RouteType::Unicast;
 
-        let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| select(version, &route));
-        all.extend(routes.await?.into_iter().flatten());
+        let routes = dump::routes(filter, DEFAULT_ROUTE_PREFIX_LENGTH, move |route| foreign_next_hops(version, &route));
+        defaults.extend(routes.await?.into_iter().flatten());
     }
-    Ok(all)
+    Ok(defaults)
 }
 
 /// The next hops of another program's unicast route. Kernels before 4.20 ignore the dump's filter, so this repeats it.
-fn select(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
+fn foreign_next_hops(version: IpVersion, route: &RouteMessage) -> Option<Vec<DefaultRoute>> {
     let RouteHeader { address_family, kind, protocol, .. } = route.header;
     if address_family != version.family() || kind != RouteType::Unicast || u8::from(protocol) == PROTOCOL {
         return None;
@@ -54,8 +54,8 @@ pub(super) fn next_hops(version: IpVersion, route: &RouteMessage) -> Vec<Default
         match attribute {
             RouteAttribute::Priority(value) => metric = *value,
             RouteAttribute::Oif(index) => hops.push((*index, gateway(&route.attributes))),
-            RouteAttribute::MultiPath(all) => {
-                hops.extend(all.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
+            RouteAttribute::MultiPath(paths) => {
+                hops.extend(paths.iter().map(|hop| (hop.interface_index, gateway(&hop.attributes))));
             }
             _ => {}
         }

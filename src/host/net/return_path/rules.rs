@@ -73,24 +73,25 @@ pub(super) fn synchronize(
 ) -> Result<(), StepError> {
     for version in IpVersion::ALL {
         let routed = networks.iter().filter(|(_, network)| network.gateways.contains_key(&version));
-        let wanted: Vec<_> = routed.flat_map(|(slot, network)| rules(version, mask, *slot, &network.name)).collect();
-        let present = match list(sync, version) {
+        let desired: Vec<_> =
+            routed.flat_map(|(slot, network)| desired_rules(version, mask, *slot, &network.name)).collect();
+        let installed = match list(sync, version) {
             // A kernel without rules for this version has no leftovers either.
-            Err(_) if wanted.is_empty() => continue,
-            present => present?,
+            Err(_) if desired.is_empty() => continue,
+            installed => installed?,
         };
 
-        for key in &present {
-            if wanted.iter().any(|rule| rule.key == *key) {
+        for key in &installed {
+            if desired.iter().any(|rule| rule.key == *key) {
                 continue;
             }
-            // A rule outside the slots is a record of the `valid_mark` module.
+            // A rule outside the slots' priorities belongs to the `valid_mark` module, which removes it itself.
             let Some(slot) = Slot::of_priority(key.priority) else { continue };
             let step = format!("remove the {version} rule {}", key.priority);
             sync.remove_unless_foreign(slot, step, DelRule(key.selector(version)));
         }
 
-        for rule in wanted.into_iter().filter(|rule| !present.contains(&rule.key)) {
+        for rule in desired.into_iter().filter(|rule| !installed.contains(&rule.key)) {
             sync.add_rule(version, rule.message);
         }
     }
@@ -105,9 +106,11 @@ pub(super) fn list(sync: &mut SyncPass<'_>, version: IpVersion) -> Result<Vec<Ru
     sync.socket.dump(GetRule(filter), select).map_err(StepError::routing(format!("list the {version} policy rules")))
 }
 
+/// The policy rules of one network.
+///
 /// The kernel looks a marked request up twice: to forward it, with the network's interface as `iif`, and in reverse for
 /// `rp_filter`, with the outgoing interface as `iif`. Only the reverse lookup and replies may use the network's table.
-fn rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [Rule; 4] {
+fn desired_rules(version: IpVersion, mask: MarkMask, slot: Slot, interface: &str) -> [Rule; 4] {
     use RuleAttribute::{Goto, SuppressPrefixLen, Table};
 
     // Each slot has four consecutive priorities. The last is only the target of the `goto`.

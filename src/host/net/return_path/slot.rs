@@ -11,17 +11,24 @@ const MAX_SLOTS: u32 = 16;
 pub(super) const BASE_NUMBER: u32 = 1180;
 const RULES_PER_SLOT: u32 = 4;
 
-/// The numbers of one network.
+/// A small number that identifies one network on this host. Its packet marks, routing table and rule priorities are
+/// derived from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::host::net) struct Slot(u32);
 
 impl Slot {
+    /// The slot that uses this routing table, if any.
     pub(super) fn of_table(table: u32) -> Option<Self> {
-        table.checked_sub(BASE_NUMBER).filter(|number| *number < MAX_SLOTS).map(Self)
+        Self::from_number(table.checked_sub(BASE_NUMBER)?)
     }
 
+    /// The slot that uses this rule priority, if any.
     pub(super) fn of_priority(priority: u32) -> Option<Self> {
-        Self::of_table(BASE_NUMBER + priority.checked_sub(BASE_NUMBER)? / RULES_PER_SLOT)
+        Self::from_number(priority.checked_sub(BASE_NUMBER)? / RULES_PER_SLOT)
+    }
+
+    const fn from_number(number: u32) -> Option<Self> {
+        if number < MAX_SLOTS { Some(Self(number)) } else { None }
     }
 
     pub(super) const fn table(self) -> u32 {

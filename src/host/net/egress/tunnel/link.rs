@@ -14,7 +14,7 @@ use super::route::route_to;
 use crate::host::net::egress::{Hop, NAME};
 use crate::host::net::interface::{link_lookup, set_ipv4_option};
 use crate::host::net::netlink::Socket;
-use crate::host::net::step::removed;
+use crate::host::net::step::ignore_missing;
 
 /// From linux/ip.h.
 const IPV4_DEVCONF_RP_FILTER: u16 = 8;
@@ -61,7 +61,7 @@ pub(super) fn delete(socket: &mut Socket) -> io::Result<()> {
         Ok(_) => socket.execute(DelLink(link_lookup(NAME))),
         Err(error) => Err(error),
     };
-    removed(result)
+    ignore_missing(result)
 }
 
 fn find(socket: &mut Socket, lookup: LinkMessage) -> io::Result<LinkMessage> {

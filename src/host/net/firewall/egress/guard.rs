@@ -17,7 +17,7 @@ use crate::host::net::firewall::expr::{Field, octets, verdict};
 use crate::host::net::firewall::{AFTER_DNAT, Firewall};
 use crate::host::net::fwmark::{EgressMark, MarkMask};
 use crate::host::net::ip_version::IpVersion;
-use crate::host::net::step::removed;
+use crate::host::net::step::ignore_missing;
 
 /// Runs after all source NAT, so that it sees the address with which a packet leaves.
 const AFTER_SNAT: i32 = libc::NF_IP_PRI_NAT_SRC + 10;
@@ -33,7 +33,7 @@ impl Firewall {
         batch.add_persistent_table();
         let selectors = SelectorBuilder::new(&mut batch, plan, mask, Table::Guard);
 
-        // Runs just after the chain of `steer`, which marks the admitted packets.
+        // Runs just after the chain of `add_steering_rules`, which marks the admitted packets.
         batch.add_chain(PREROUTING, ChainType::Filter, PreRouting, AFTER_DNAT + 1);
         let is_not_admitted = Packet.is_not(mask.egress(EgressMark::Admitted));
         batch.add_rule(PREROUTING, [from_tunnel(), is_not_admitted, verdict(libc::NF_DROP)]);
@@ -62,6 +62,6 @@ impl Firewall {
     fn remove_table(family: NetfilterProtoFamily, name: &str) -> io::Result<()> {
         let mut batch = Batch::begin_in(family, name);
         batch.delete_table();
-        removed(Self::new()?.commit(batch))
+        ignore_missing(Self::new()?.commit(batch))
     }
 }

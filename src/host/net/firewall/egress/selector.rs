@@ -4,7 +4,7 @@
 
 use netlink_packet_netfilter::nftables::InetHookNumber::PreRouting;
 
-use super::{DNAT, interface_name, shared_set};
+use super::{DNAT, family_set_name, padded_tunnel_name};
 use crate::host::net::egress::{GUARD_LIFETIME, Plan, Policy};
 use crate::host::net::firewall::AFTER_DNAT;
 use crate::host::net::firewall::batch::{Batch, ChainType};
@@ -42,7 +42,7 @@ pub(super) struct Selector<'a> {
     /// The policy's position in the plan, which is the suffix of its set names.
     number: usize,
     pub(super) policy: &'a Policy,
-    /// These apply after DNAT.
+    /// The matches that select the connections. They are valid in any chain that runs after DNAT.
     pub(super) matches: Statement,
 }
 
@@ -64,8 +64,8 @@ impl<'a> SelectorBuilder<'a> {
             batch.add_chain(IPVS, ChainType::Filter, PreRouting, AFTER_DNAT - 1);
         }
         for family in IpVersion::ALL {
-            add_networks(batch, &shared_set(EXEMPT, family), family, &plan.exempt);
-            add_networks(batch, &shared_set(CLUSTER, family), family, &plan.cluster);
+            add_networks(batch, &family_set_name(EXEMPT, family), family, &plan.exempt);
+            add_networks(batch, &family_set_name(CLUSTER, family), family, &plan.cluster);
         }
         Self { plan, mask, table }
     }
@@ -87,12 +87,12 @@ impl<'a> SelectorBuilder<'a> {
             Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
             family.matches(),
             in_set(&[Field::OriginalSource(family)], &pods),
-            not_in_set(destination, &shared_set(EXEMPT, family)),
+            not_in_set(destination, &family_set_name(EXEMPT, family)),
         ];
 
         if !policy.includes_cluster {
             // A destination that was translated belongs to a Service.
-            matches.extend([Field::Status.lacks(DNAT), not_in_set(destination, &shared_set(CLUSTER, family))]);
+            matches.extend([Field::Status.lacks(DNAT), not_in_set(destination, &family_set_name(CLUSTER, family))]);
             if self.plan.has_ipvs {
                 matches.push(exclude_ipvs(batch, self.mask, family, &pods));
             }
@@ -125,7 +125,7 @@ impl<'a> SelectorBuilder<'a> {
 fn exclude_ipvs(batch: &mut Batch, mask: MarkMask, family: IpVersion, pods: &str) -> Statement {
     let mark = mask.egress(EgressMark::ToService);
     let rule = [
-        Field::InputName.is_not(&interface_name()),
+        Field::InputName.is_not(&padded_tunnel_name()),
         Field::Direction.is(&[IP_CT_DIR_ORIGINAL]),
         family.matches(),
         in_set(&[Field::OriginalSource(family)], pods),
