@@ -76,6 +76,7 @@ pub struct DhcpClient {
     client: Client,
     is_v6: bool,
     machine: Machine,
+    /// The delay from the end of the last attempt to the next one.
     next_attempt_in: Duration,
     /// The VIP's name: see [`Self::with_dns_name`].
     dns_name: Option<String>,
@@ -86,8 +87,8 @@ impl DhcpClient {
     /// address that the VIP already has or should get.
     #[must_use]
     pub fn new(interface: Option<&str>, name: &str, host: &str, is_v6: bool, known: Option<IpAddr>) -> Self {
-        let label = host.split('.').next().unwrap_or_default().chars();
-        let label = label.filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
+        let first_label = host.split('.').next().unwrap_or_default();
+        let label = first_label.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').collect();
 
         // BGP mode binds VIPs to the loopback interface, which has no DHCP server.
         let interface = interface.filter(|name| *name != "lo").map(str::to_owned);
@@ -168,7 +169,8 @@ impl DhcpClient {
         result
     }
 
-    /// Runs the state machine until it reports a result. The outer error is a socket error.
+    /// Runs the state machine until it reports the result of the attempt, which is the inner `Result`. The outer error
+    /// is a socket error.
     async fn drive(
         &mut self,
         transport: &Transport,
@@ -224,8 +226,8 @@ fn derive_mac(name: &str) -> Mac {
 
 async fn resolves_to(name: Option<&str>, address: IpAddr) -> bool {
     let Some(name) = name else { return false };
-    let Ok(Ok(found)) = tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await else { return false };
-    found.contains(&address)
+    let Ok(Ok(addresses)) = tokio::time::timeout(DNS_TIMEOUT, dns::lookup(name)).await else { return false };
+    addresses.contains(&address)
 }
 
 /// Decides what it means that an offered address is in use.

@@ -35,9 +35,9 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 /// The first retry delay for a watched name that does not resolve; it doubles up to [`WATCH_INTERVAL`].
 const FIRST_RETRY: Duration = Duration::from_millis(500);
 
-/// Shared by the whole process, as `resolv.conf` is. It holds no settings, and only saves queries. A handle would have
-/// to pass through every client that takes a host name, including the released constructors, which have no parameter
-/// for it.
+/// The cache is shared by the whole process, as `resolv.conf` is. It holds no settings, and only saves queries. A
+/// handle would have to pass through every client that takes a host name, including public constructors that have no
+/// parameter for it.
 static CACHE: Cache = Cache::new();
 
 /// Resolves a host name or an IP literal, with or without brackets, to at least one address. IPv4 addresses come first.
@@ -110,10 +110,10 @@ impl WatchSchedule {
 }
 
 async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
-    let wanted = name.to_owned();
-    let listed = read_file(HOSTS_FILE, move |path| hosts::find(File::open(path)?, &wanted)).await?;
-    if !listed.is_empty() {
-        return Ok(listed);
+    let owned_name = name.to_owned();
+    let from_hosts_file = read_file(HOSTS_FILE, move |path| hosts::find(File::open(path)?, &owned_name)).await?;
+    if !from_hosts_file.is_empty() {
+        return Ok(from_hosts_file);
     }
 
     if local::is_localhost(name) {
@@ -123,7 +123,7 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
         return Ok(cached);
     }
 
-    let resolv_conf = read(RESOLV_CONF).await?;
+    let resolv_conf = read_text(RESOLV_CONF).await?;
     let servers = NameServers::parse(&resolv_conf)?;
     let answer = servers.query(name).await?;
     CACHE.insert(name, &answer, now());
@@ -132,7 +132,7 @@ async fn lookup_name(name: &str) -> io::Result<Vec<IpAddr>> {
 
 /// Resolves this host's name after the regular lookup has failed with `error`.
 async fn lookup_own_name(name: &str, error: &io::Error) -> Option<Vec<IpAddr>> {
-    let host_name = read(HOST_NAME).await.ok()?;
+    let host_name = read_text(HOST_NAME).await.ok()?;
     if !host_name.trim().eq_ignore_ascii_case(name.trim_end_matches('.')) {
         return None;
     }
@@ -144,7 +144,7 @@ async fn lookup_own_name(name: &str, error: &io::Error) -> Option<Vec<IpAddr>> {
 }
 
 /// Reads a small text file.
-async fn read(path: &'static str) -> io::Result<String> {
+async fn read_text(path: &'static str) -> io::Result<String> {
     let bytes = read_file(path, |path| files::read(path, MAX_FILE_SIZE)).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -73,7 +73,7 @@ impl SessionStatus {
 #[derive(Clone, Debug)]
 pub(super) struct DesiredSession {
     pub(super) settings: BfdSettings,
-    /// `None`: not known yet.
+    /// The session's endpoints. The session does not start while they are unknown.
     pub(super) path: Option<Path>,
     /// Shutdown was requested: signal AdminDown to the peer, then remove the session.
     pub(super) is_stopping: bool,
@@ -92,6 +92,7 @@ pub(super) struct Shared {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) sessions: BTreeMap<u64, DesiredSession>,
+    /// The number of the most recently created handle.
     last_number: u64,
     /// The service and all handles have been dropped.
     pub(super) is_closed: bool,
@@ -121,7 +122,8 @@ impl Shared {
 #[derive(Clone, Debug)]
 pub(crate) struct Service(Arc<CloseOnDrop>);
 
-/// Lets the thread exit when the last [`Service`] is dropped. The thread holds [`Shared`] too, so that cannot do it.
+/// Lets the thread exit when the last [`Service`] is dropped. [`Shared`] cannot do this in its own `Drop`, because the
+/// thread holds a reference to it.
 #[derive(Debug)]
 struct CloseOnDrop(Arc<Shared>);
 
@@ -140,18 +142,18 @@ impl Service {
         let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         let shared = Arc::new(Shared { desired: Mutex::default(), wakeup });
         let thread = Thread::new(shared.clone());
-        let (scheduled, outcome) = sync_channel(1);
+        let (priority_tx, priority_rx) = sync_channel(1);
         thread::Builder::new().name("bfd".into()).spawn(move || {
             // Best effort: sessions also work with the default timer slack.
             let slack = u64::try_from(TIMER_SLACK.as_nanos()).ok().and_then(NonZeroU64::new);
             let _ = rustix::thread::set_current_timer_slack(slack);
 
             let result = scheduling::set_realtime_priority();
-            let _ = scheduled.send(result);
+            let _ = priority_tx.send(result);
             thread.run();
         })?;
 
-        match outcome.recv() {
+        match priority_rx.recv() {
             Ok(Ok(())) => tracing::info!(event = "bfd_realtime", "BFD runs with real-time scheduling (SCHED_RR)"),
             Ok(Err(error)) => tracing::info!(
                 reason = %error,
@@ -185,7 +187,7 @@ impl Service {
 #[derive(Debug)]
 pub(crate) struct SessionHandle {
     service: Service,
-    /// Its key in the table.
+    /// The session's key in the [`Table`].
     number: u64,
     status: publish::Receiver<SessionStatus>,
 }
@@ -193,12 +195,12 @@ pub(crate) struct SessionHandle {
 impl SessionHandle {
     /// Sets the session's endpoints. The same path has no effect; a different path replaces the session.
     pub(crate) fn set_path(&self, path: Path) {
-        self.change(|desired| desired.path = Some(path));
+        self.update_desired(|desired| desired.path = Some(path));
     }
 
     /// Moves the session to AdminDown permanently and notifies the peer immediately.
     pub(crate) fn take_down(&self) {
-        self.change(|desired| desired.is_stopping = true);
+        self.update_desired(|desired| desired.is_stopping = true);
     }
 
     /// Returns the current status and marks it as seen.
@@ -206,7 +208,7 @@ impl SessionHandle {
         SessionStatus::clone(&self.status.get_and_update())
     }
 
-    /// Whether it is Up.
+    /// Whether the session is Up.
     pub(crate) fn is_up(&self) -> bool {
         self.status.get().view.state == State::Up
     }
@@ -224,7 +226,7 @@ impl SessionHandle {
         }
     }
 
-    fn change(&self, change: impl FnOnce(&mut DesiredSession)) {
+    fn update_desired(&self, change: impl FnOnce(&mut DesiredSession)) {
         self.service.shared().update(|table| {
             if let Some(desired) = table.sessions.get_mut(&self.number) {
                 change(desired);

@@ -140,7 +140,7 @@ impl Remote {
         demand: false,
     };
 
-    fn from(now: Instant, packet: &Packet) -> Self {
+    fn from_packet(now: Instant, packet: &Packet) -> Self {
         Self {
             last_received: Some(now),
             discriminator: Some(packet.my_discriminator),
@@ -172,7 +172,7 @@ pub struct Session {
     /// A Poll Sequence is under way (§6.5).
     polling: bool,
     /// The last periodic packet. The interval is not stored, so that a change takes effect immediately (§6.8.3).
-    sent: Option<Transmission>,
+    last_transmission: Option<Transmission>,
     /// When AdminDown will have been signaled for one remote Detection Time.
     remove_at: Option<Instant>,
     jitter: Jitter,
@@ -189,7 +189,7 @@ impl Session {
             diagnostic: Diagnostic::NONE,
             remote: Remote::INITIAL,
             polling: false,
-            sent: None,
+            last_transmission: None,
             remove_at: None,
             jitter: Jitter::new(config.seed),
             actions: VecDeque::new(),
@@ -240,13 +240,13 @@ impl Session {
     /// Processes an input event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Received(packet) => self.received(now, &packet),
+            Input::Received(packet) => self.handle_packet(now, &packet),
             Input::AdminDown if self.state == State::AdminDown => {}
             Input::AdminDown => {
                 let remote_detection_time = self.interval().unwrap_or(SLOW_TX_INTERVAL) * self.config.multiplier.into();
                 self.remove_at = Some(now + remote_detection_time);
                 self.diagnostic = Diagnostic::ADMINISTRATIVELY_DOWN;
-                self.change(State::AdminDown, Cause::AdminDown);
+                self.transition(State::AdminDown, Cause::AdminDown);
                 self.send(now);
             }
         }
@@ -270,7 +270,7 @@ impl Session {
         self.remote = Remote::INITIAL;
         if was_active {
             self.diagnostic = Diagnostic::DETECTION_TIME_EXPIRED;
-            self.change(State::Down, Cause::Expired(time));
+            self.transition(State::Down, Cause::Expired(time));
         }
         // No remote system is left to complete a Poll Sequence.
         self.polling = false;
@@ -280,8 +280,8 @@ impl Session {
     }
 
     /// The reception procedure of §6.8.6, after demultiplexing.
-    fn received(&mut self, now: Instant, packet: &Packet) {
-        self.remote = Remote::from(now, packet);
+    fn handle_packet(&mut self, now: Instant, packet: &Packet) {
+        self.remote = Remote::from_packet(now, packet);
         if packet.is_final {
             self.polling = false;
         }
@@ -294,7 +294,7 @@ impl Session {
             if state == State::Down {
                 self.diagnostic = Diagnostic::NEIGHBOR_SIGNALED_DOWN;
             }
-            self.change(state, cause);
+            self.transition(state, cause);
         }
 
         if packet.poll {
@@ -319,17 +319,17 @@ impl Session {
         }
     }
 
-    fn change(&mut self, to: State, cause: Cause) {
+    fn transition(&mut self, to: State, cause: Cause) {
         let from = self.state;
         let before = self.desired_min_tx();
         self.state = to;
         self.actions.push_back(Action::Changed(Change { from, to, cause }));
         // §6.8.3: an interval change starts a Poll Sequence. AdminDown needs no confirmation.
-        let is_new = self.desired_min_tx() != before;
-        self.polling = to != State::AdminDown && (self.polling || is_new);
+        let has_new_interval = self.desired_min_tx() != before;
+        self.polling = to != State::AdminDown && (self.polling || has_new_interval);
     }
 
-    /// §6.8.3: not below a second unless Up.
+    /// The Desired Min TX Interval, which must be at least a second unless the session is Up (§6.8.3).
     fn desired_min_tx(&self) -> Duration {
         match self.state {
             State::Up => self.config.tx,
@@ -342,22 +342,29 @@ impl Session {
         let both_up = self.state == State::Up && self.remote.state == State::Up;
         let is_on_demand = self.remote.demand && both_up && !self.polling;
         let is_periodic = !self.remote.required_min_rx.is_zero() && !is_on_demand;
-        is_periodic.then(|| self.desired_min_tx().max(self.remote.required_min_rx))
+        if !is_periodic {
+            return None;
+        }
+        Some(self.desired_min_tx().max(self.remote.required_min_rx))
     }
 
+    /// When the next periodic packet is due. The first one is due at once, which is expressed as boot time because this
+    /// method does not know the current time.
     fn send_at(&self) -> Option<Instant> {
         let interval = self.interval()?;
-        match self.sent {
+        match self.last_transmission {
             Some(sent) => Some(sent.at + part(interval, sent.per_mille)),
             None => Some(Instant::from_boot(Duration::ZERO)),
         }
     }
 
-    /// §6.8.4. The local receive interval is constant, so no change has to wait for a Poll Sequence.
+    /// The Detection Time (§6.8.4). The local receive interval is constant, so no change has to wait for a Poll
+    /// Sequence.
     fn detection_time(&self) -> Duration {
         self.config.rx.max(self.remote.desired_min_tx) * self.remote.multiplier.into()
     }
 
+    /// When the Detection Time expires. The timer runs only after a packet was received, and not in AdminDown.
     fn detect_at(&self) -> Option<Instant> {
         if self.state == State::AdminDown {
             return None;
@@ -370,7 +377,7 @@ impl Session {
     fn send(&mut self, now: Instant) {
         // §6.8.7: with a multiplier of 1 the next packet must come before the interval is over.
         let highest = if self.config.multiplier == 1 { 900 } else { 1000 };
-        self.sent = Some(Transmission { at: now, per_mille: self.jitter.per_mille(highest) });
+        self.last_transmission = Some(Transmission { at: now, per_mille: self.jitter.per_mille(highest) });
         let packet = Packet { poll: self.polling, ..self.packet() };
         self.actions.push_back(Action::Send(packet));
     }

@@ -35,7 +35,7 @@ impl HopMode {
     pub(super) const fn min_ttl(self) -> u8 {
         match self {
             Self::Single => FULL_TTL,
-            Self::Multihop(least) => least,
+            Self::Multihop(min_ttl) => min_ttl,
         }
     }
 
@@ -72,7 +72,7 @@ impl Path {
     }
 
     /// Opens a transmit socket with a unique source port.
-    pub(super) fn sender(&self) -> io::Result<Sender> {
+    pub(super) fn open_sender(&self) -> io::Result<Sender> {
         let endpoint = self.endpoint();
         let socket = endpoint.open()?;
         if self.local.is_ipv4() {
@@ -83,15 +83,16 @@ impl Path {
             socket.set_tclass_v6(TRAFFIC_CLASS)?;
         }
 
-        let mut taken = io::Error::from(io::ErrorKind::AddrInUse);
+        let mut last_error = io::Error::from(io::ErrorKind::AddrInUse);
         for _ in 0..MAX_BIND_ATTEMPTS {
-            match socket.bind(&address(self.local, rand::random_range(SOURCE_PORTS), self.scope)) {
-                Ok(()) => return Ok(Sender { socket, to: address(self.remote, endpoint.port, self.scope) }),
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => taken = error,
+            let port = rand::random_range(SOURCE_PORTS);
+            match socket.bind(&socket_address(self.local, port, self.scope)) {
+                Ok(()) => return Ok(Sender { socket, to: socket_address(self.remote, endpoint.port, self.scope) }),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => last_error = error,
                 Err(error) => return Err(error),
             }
         }
-        Err(taken)
+        Err(last_error)
     }
 }
 
@@ -118,11 +119,11 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn listener(&self) -> io::Result<Listener> {
+    pub(super) fn open_listener(&self) -> io::Result<Listener> {
         let socket = self.open()?;
         datagram::enable_hop_limit(&socket, self.local.is_ipv4())?;
         // No SO_REUSEADDR: two BFD daemons on one port would receive each other's packets.
-        socket.bind(&address(self.local, self.port, self.scope))?;
+        socket.bind(&socket_address(self.local, self.port, self.scope))?;
         Ok(Listener { socket, is_ipv4: self.local.is_ipv4() })
     }
 
@@ -157,7 +158,7 @@ impl Listener {
     }
 }
 
-fn address(ip: IpAddr, port: u16, scope: u32) -> SockAddr {
+fn socket_address(ip: IpAddr, port: u16, scope: u32) -> SockAddr {
     match ip {
         IpAddr::V4(v4) => SocketAddr::new(v4.into(), port).into(),
         IpAddr::V6(v6) => SocketAddrV6::new(v6, port, 0, scope).into(),

@@ -51,7 +51,9 @@ enum SocketError {
 /// All sessions and their sockets.
 pub(super) struct Thread {
     shared: Arc<Shared>,
+    /// The sessions that have a path, by the number of their handle.
     sessions: BTreeMap<u64, RunningSession>,
+    /// The receive sockets. Each is opened by the first send of a session that needs it.
     listeners: BTreeMap<Endpoint, Listener>,
 }
 
@@ -60,6 +62,7 @@ struct RunningSession {
     session: Session,
     path: Path,
     endpoint: Endpoint,
+    /// The transmit socket. It is opened by the first send, and again after a send has failed in Down.
     sender: Option<Sender>,
     status: publish::Sender<SessionStatus>,
 }
@@ -163,11 +166,11 @@ impl Thread {
 
     fn config(&self, settings: BfdSettings) -> Config {
         let BfdSettings { tx, rx, multiplier, strict: _ } = settings;
-        Config { tx, rx, multiplier, discriminator: self.discriminator(), seed: rand::random() }
+        Config { tx, rx, multiplier, discriminator: self.unused_discriminator(), seed: rand::random() }
     }
 
     /// Picks a random unused discriminator.
-    fn discriminator(&self) -> NonZeroU32 {
+    fn unused_discriminator(&self) -> NonZeroU32 {
         loop {
             let Some(number) = NonZeroU32::new(rand::random()) else { continue };
             if self.sessions.values().all(|running| running.session.discriminator() != number) {
@@ -211,7 +214,7 @@ impl Thread {
 
         let packet = match decode(datagram.bytes()) {
             Ok(packet) => packet,
-            Err(why) => return running.report_discard(&why.to_string()),
+            Err(reason) => return running.report_discard(&reason.to_string()),
         };
 
         if packet.your_discriminator.is_some_and(|number| number != running.session.discriminator()) {
@@ -294,7 +297,7 @@ impl RunningSession {
     /// Sends a packet, opening the sockets if needed. A failed send is not retried, as the next packet is due soon.
     fn send(&mut self, packet: &Packet, listeners: &mut BTreeMap<Endpoint, Listener>) -> Result<(), SocketError> {
         if !listeners.contains_key(&self.endpoint) {
-            let listener = self.endpoint.listener().map_err(|error| self.bind_error(error))?;
+            let listener = self.endpoint.open_listener().map_err(|error| self.bind_error(error))?;
             listeners.insert(self.endpoint.clone(), listener);
         }
 
@@ -302,7 +305,7 @@ impl RunningSession {
             Some(sender) => sender,
             None => {
                 let sender =
-                    self.path.sender().map_err(|source| SocketError::Open { local: self.path.local, source })?;
+                    self.path.open_sender().map_err(|source| SocketError::Open { local: self.path.local, source })?;
                 self.sender.insert(sender)
             }
         };
@@ -334,11 +337,11 @@ impl RunningSession {
     }
 
     /// Reports the first discarded packet since the last state change.
-    fn report_discard(&self, why: &str) {
+    fn report_discard(&self, reason: &str) {
         self.status.update_if(|status| {
             let is_first = status.ignored.is_none();
             if is_first {
-                status.ignored = Some(why.to_owned());
+                status.ignored = Some(reason.to_owned());
             }
             is_first
         });

@@ -66,11 +66,12 @@ pub struct Advertised {
 
 /// An advertised route.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentRoute {
     path: Arc<Path>,
     /// When the prefix was first advertised.
     since: Instant,
-    /// Fixed once the route is no longer desired, so that renewals do not extend it.
+    /// When the route expires. It becomes a fixed time once the route is no longer desired, so that lease renewals do
+    /// not extend it.
     deadline: Deadline,
     /// The leadership term that requested these attributes.
     term: Option<u64>,
@@ -80,7 +81,7 @@ struct Sent {
 
 /// A withdrawn route.
 #[derive(Clone, Debug)]
-struct Withdrawn {
+struct WithdrawnRoute {
     /// The deadline that the route had when it ceased to be desired.
     deadline: Deadline,
     /// The stream offset just past the withdrawal, once known.
@@ -95,34 +96,35 @@ struct Batch {
     prefixes: Vec<IpNetwork>,
 }
 
-/// The routes of one session.
+/// The routes that one session should advertise, those that it has advertised, and the updates in between.
 #[derive(Clone, Debug)]
 pub(crate) struct AdjOut {
     /// The policy for the next route set.
     policy: Policy,
     desired: DesiredRoutes,
 
-    /// Pending updates.
+    /// The prefixes whose withdrawal has not been polled yet.
     to_withdraw: BTreeSet<IpNetwork>,
+    /// The prefixes whose advertisement has not been polled yet.
     to_announce: BTreeSet<IpNetwork>,
     pending_end_of_rib: BTreeSet<Family>,
     /// Families with a pending route refresh. Repeated requests are coalesced.
     to_resend: BTreeSet<Family>,
 
     /// The routes advertised to the peer.
-    sent: BTreeMap<IpNetwork, Sent>,
+    sent: BTreeMap<IpNetwork, SentRoute>,
     /// Withdrawals that the peer may not have received yet.
-    withdrawn: BTreeMap<IpNetwork, Withdrawn>,
+    withdrawn: BTreeMap<IpNetwork, WithdrawnRoute>,
     /// The deadlines of `sent` and `withdrawn`.
-    held: DeadlineCounts,
-    /// The earliest of them, cached because every write checks it.
+    deadline_counts: DeadlineCounts,
+    /// The earliest expiry in `deadline_counts`, cached because every write checks it.
     expiry: Option<Instant>,
 
     /// The prefixes of polled updates without a stream offset.
     without_offset: Vec<IpNetwork>,
     /// Whether one of those updates is a withdrawal.
     has_withdrawals_without_offset: bool,
-    /// Ordered by offset. The connection's buffers bound the length.
+    /// The batches that the peer has not acknowledged, ordered by offset. The connection's buffers bound their number.
     unacknowledged: VecDeque<Batch>,
     /// The stream offset that the peer has acknowledged at the TCP level.
     acknowledged: u64,
@@ -147,7 +149,7 @@ impl AdjOut {
             to_resend: BTreeSet::new(),
             sent: BTreeMap::new(),
             withdrawn: BTreeMap::new(),
-            held: DeadlineCounts::default(),
+            deadline_counts: DeadlineCounts::default(),
             expiry: None,
             without_offset: Vec::new(),
             has_withdrawals_without_offset: false,
@@ -214,7 +216,7 @@ impl AdjOut {
         };
 
         // Another deadline needs no UPDATE: a lease covers the prefix regardless of its current attributes.
-        self.held.replace(&mut sent.deadline, route.deadline);
+        self.deadline_counts.replace(&mut sent.deadline, route.deadline);
         if *sent.path == route.path {
             sent.term = route.term;
         } else {
@@ -232,7 +234,7 @@ impl AdjOut {
         // The route keeps the time that it had while it was desired. A renewal for other routes must not extend it, and
         // a grant that has disappeared must not reset the session before the withdrawal can arrive.
         let fixed = Deadline::Fixed(previous.resolve(&sent.deadline));
-        self.held.replace(&mut sent.deadline, fixed);
+        self.deadline_counts.replace(&mut sent.deadline, fixed);
     }
 
     /// Handles a ROUTE-REFRESH (RFC 2918): queues the family's routes, followed by an End-of-RIB.
@@ -285,7 +287,7 @@ impl AdjOut {
     /// Moves a route from `sent` to `withdrawn`. Its deadline stays in force until the withdrawal is delivered.
     fn withdraw(&mut self, prefix: IpNetwork) -> PendingUpdate {
         if let Some(sent) = self.sent.remove(&prefix) {
-            self.withdrawn.insert(prefix, Withdrawn { deadline: sent.deadline, offset: None });
+            self.withdrawn.insert(prefix, WithdrawnRoute { deadline: sent.deadline, offset: None });
             self.without_offset.push(prefix);
             self.has_withdrawals_without_offset = true;
         }
@@ -301,15 +303,15 @@ impl AdjOut {
 
         let until = self.desired.deadlines().resolve(&deadline);
         self.expiry = [self.expiry, until.end()].into_iter().flatten().min();
-        self.held.add(&deadline);
+        self.deadline_counts.add(&deadline);
 
-        let path = self.share(prefix, path);
-        if let Some(replaced) = self.sent.insert(prefix, Sent { path, since, deadline, term, offset: None }) {
-            self.held.remove(&replaced.deadline);
+        let path = self.share_path(prefix, path);
+        if let Some(replaced) = self.sent.insert(prefix, SentRoute { path, since, deadline, term, offset: None }) {
+            self.deadline_counts.remove(&replaced.deadline);
         }
         if let Some(withdrawn) = self.withdrawn.remove(&prefix) {
             // The withdrawn route may have had the earliest expiry.
-            self.held.remove(&withdrawn.deadline);
+            self.deadline_counts.remove(&withdrawn.deadline);
             self.update_expiry();
         }
 
@@ -319,7 +321,7 @@ impl AdjOut {
     }
 
     /// Reuses the attributes of an adjacent route if they are equal, as they usually are.
-    fn share(&self, prefix: IpNetwork, path: Path) -> Arc<Path> {
+    fn share_path(&self, prefix: IpNetwork, path: Path) -> Arc<Path> {
         let below = self.sent.range(..prefix).next_back();
         let above = self.sent.range(prefix..).next();
         let equal = below.into_iter().chain(above).find(|(_, sent)| *sent.path == path);
@@ -367,7 +369,7 @@ impl AdjOut {
             if let Some(withdrawn) = self.withdrawn.get(&prefix)
                 && withdrawn.offset.is_some_and(|offset| offset <= acknowledged)
             {
-                self.held.remove(&withdrawn.deadline);
+                self.deadline_counts.remove(&withdrawn.deadline);
                 self.withdrawn.remove(&prefix);
             }
             self.update_status(prefix);
@@ -393,7 +395,7 @@ impl AdjOut {
     }
 
     fn update_expiry(&mut self) {
-        self.expiry = self.held.earliest(self.desired.deadlines());
+        self.expiry = self.deadline_counts.earliest(self.desired.deadlines());
     }
 
     /// The prefixes that the peer holds, may still hold, or is about to receive.

@@ -33,7 +33,7 @@ impl Changes {
         let mut changes = Self::default();
         for peer in &after.peers {
             let former = before.peers.iter().find(|former| former.key() == peer.key());
-            let list = match former.map(|former| effect(before, former, after, peer)) {
+            let list = match former.map(|former| classify_change(before, former, after, peer)) {
                 None => &mut changes.added,
                 Some(Effect::Restarted) => &mut changes.restarted,
                 Some(Effect::Adjusted) => &mut changes.adjusted,
@@ -60,7 +60,7 @@ impl Changes {
 }
 
 /// Classifies the change to one peer, given its old and new speaker and peer settings.
-pub(super) fn effect(
+pub(super) fn classify_change(
     old_config: &SpeakerConfig,
     old_peer: &PeerSettings,
     new_config: &SpeakerConfig,
@@ -127,7 +127,7 @@ mod tests {
         change(&mut after);
         let before = config(vec![before]);
         let after = config(vec![after]);
-        effect(&before, &before.peers[0], &after, &after.peers[0])
+        classify_change(&before, &before.peers[0], &after, &after.peers[0])
     }
 
     #[test]

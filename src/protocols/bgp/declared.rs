@@ -10,14 +10,15 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::changes::{Effect, effect};
+use super::changes::{Effect, classify_change};
 use super::error::Error;
 use super::settings::{LocalEnd, PeerKey, PeerSettings, SpeakerConfig};
 use crate::base::peer::{DeclaredPeer, PeerName, PeerNames, PeerProblems};
 
 /// Why a declared peer may not get Graceful Restart.
-const NO_RESTART: &str = "Graceful Restart is not offered, because the router would keep the route of the \
-                          control-plane VIP after this node has given it up; disable enableGracefulRestart";
+const RESTART_NOT_OFFERED: &str = "Graceful Restart is not offered, because the router would keep the route of \
+                                   the control-plane VIP after this node has given it up; disable \
+                                   enableGracefulRestart";
 
 /// Why a declared peer gets no session.
 #[derive(Debug, thiserror::Error)]
@@ -33,15 +34,16 @@ enum Rejection {
 pub(super) struct SessionOptions {
     /// The declarations that share the session.
     pub(super) names: PeerNames,
-    /// `None` if the flags configure the session.
-    pub(super) own: Option<OwnParameters>,
+    /// The speaker settings of the declaration. `None` if the flags configure the session.
+    pub(super) overrides: Option<SpeakerOverrides>,
+    /// A fixed pause between connection attempts, which replaces the backoff.
     pub(super) connect_retry: Option<Duration>,
     pub(super) vrf: Option<String>,
 }
 
-/// A declared peer's values for what flags set for all peers.
+/// The settings that a declared peer chooses for itself, and that the flags set for all of their peers at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OwnParameters {
+pub(super) struct SpeakerOverrides {
     pub(super) local_as: u32,
     router_id: Option<Ipv4Addr>,
     hold_time: Duration,
@@ -52,24 +54,31 @@ pub(super) struct OwnParameters {
 impl SessionOptions {
     fn of(peer: &DeclaredPeer) -> Self {
         let DeclaredPeer { local_as, router_id, hold_time, keepalive, graceful_restart, connect_retry, .. } = *peer;
-        let own = OwnParameters { local_as, router_id, hold_time, keepalive, graceful_restart };
-        Self { names: Arc::new([peer.name.clone()].into()), own: Some(own), connect_retry, vrf: peer.vrf.clone() }
+        let overrides = SpeakerOverrides { local_as, router_id, hold_time, keepalive, graceful_restart };
+        Self {
+            names: Arc::new([peer.name.clone()].into()),
+            overrides: Some(overrides),
+            connect_retry,
+            vrf: peer.vrf.clone(),
+        }
     }
 
     /// The speaker's settings as they apply to this session, without peers.
-    pub(super) fn speaker(&self, config: &SpeakerConfig) -> SpeakerConfig {
+    pub(super) fn speaker_config(&self, config: &SpeakerConfig) -> SpeakerConfig {
         let shared = SpeakerConfig { peers: Vec::new(), ..*config };
-        let Some(OwnParameters { local_as, router_id, hold_time, keepalive, .. }) = self.own else { return shared };
+        let Some(SpeakerOverrides { local_as, router_id, hold_time, keepalive, .. }) = self.overrides else {
+            return shared;
+        };
         SpeakerConfig { local_as, router_id: router_id.unwrap_or(config.router_id), hold_time, keepalive, ..shared }
     }
 
-    /// Whether the change to `other` resets the session, apart from what [`Self::speaker`] covers.
+    /// Whether the change to `other` resets the session, apart from what [`Self::speaker_config`] covers.
     pub(super) fn needs_reset(&self, other: &Self) -> bool {
         self.vrf != other.vrf || self.requests_graceful_restart() != other.requests_graceful_restart()
     }
 
     fn requests_graceful_restart(&self) -> bool {
-        self.own.is_some_and(|own| own.graceful_restart)
+        self.overrides.is_some_and(|overrides| overrides.graceful_restart)
     }
 }
 
@@ -110,7 +119,7 @@ impl Sessions {
         declared: &[DeclaredPeer],
         allows_graceful_restart: bool,
     ) -> Self {
-        // The first declaration of a session decides its settings, so a newcomer must not precede it.
+        // The first declaration of a session decides its settings, so those already in effect are sorted first.
         let mut declared: Vec<&DeclaredPeer> = declared.iter().collect();
         declared.sort_by_key(|peer| !self.is_in_effect(peer));
 
@@ -133,9 +142,9 @@ impl Sessions {
 
     /// Whether a declaration already decides the settings of its session, and has no new cause for a conflict.
     fn is_in_effect(&self, peer: &DeclaredPeer) -> bool {
-        let Some(known) = self.accepted.get(&peer.name) else { return false };
-        let is_same_path = known.settings.key() == peer.settings.key() && known.vrf == peer.vrf;
-        let has_same_bfd = known.settings.bfd.is_some() == peer.settings.bfd.is_some();
+        let Some(accepted) = self.accepted.get(&peer.name) else { return false };
+        let is_same_path = accepted.settings.key() == peer.settings.key() && accepted.vrf == peer.vrf;
+        let has_same_bfd = accepted.settings.bfd.is_some() == peer.settings.bfd.is_some();
         is_same_path && has_same_bfd && !self.overruled.contains(&peer.name)
     }
 
@@ -157,12 +166,16 @@ impl Sessions {
         let key = settings.key();
         let existing = self.config.peers.iter().find(|session| session.key() == key).cloned();
         let problem = match existing {
-            Some(session) => self.share(&session, peer, &settings, &options)?,
+            Some(session) => self.join_session(&session, peer, &settings, &options)?,
             None => {
                 self.config.check_bfd(&settings)?;
                 self.config.peers.push(settings);
                 self.options.insert(key, options);
-                if peer.graceful_restart && !allows_graceful_restart { Some(NO_RESTART.to_owned()) } else { None }
+                if peer.graceful_restart && !allows_graceful_restart {
+                    Some(RESTART_NOT_OFFERED.to_owned())
+                } else {
+                    None
+                }
             }
         };
 
@@ -173,8 +186,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Adds a name to an existing session. Returns a warning if that has other settings.
-    fn share(
+    /// Adds a declaration's name to an existing session. Returns a warning if the session has different settings.
+    fn join_session(
         &mut self,
         session: &PeerSettings,
         peer: &DeclaredPeer,
@@ -189,16 +202,21 @@ impl Sessions {
 
         // A different description does not justify a warning.
         let settings = PeerSettings { description: session.description.clone(), ..settings.clone() };
-        let change = effect(&shared.speaker(&self.config), session, &options.speaker(&self.config), &settings);
+        let change = classify_change(
+            &shared.speaker_config(&self.config),
+            session,
+            &options.speaker_config(&self.config),
+            &settings,
+        );
         let differs =
             change != Effect::Nothing || shared.needs_reset(options) || shared.connect_retry != options.connect_retry;
-        let source = if shared.own.is_some() { "another BGPPeer" } else { "the flags" };
+        let source = if shared.overrides.is_some() { "another BGPPeer" } else { "the flags" };
         let warning = format!("the session with {key} is shared with {source}, whose different settings apply");
 
         Arc::make_mut(&mut shared.names).insert(peer.name.clone());
         self.options.insert(key, shared);
         self.overruled.insert(peer.name.clone());
-        Ok(differs.then_some(warning))
+        Ok(if differs { Some(warning) } else { None })
     }
 }
 
@@ -215,7 +233,7 @@ fn validated_settings(
     }
 
     // Validate the peer as the only one of a speaker, so that any error is its own.
-    let mut alone = SpeakerConfig { peers: vec![settings], ..options.speaker(config) };
-    alone.check()?;
-    Ok(alone.peers.remove(0))
+    let mut single_peer = SpeakerConfig { peers: vec![settings], ..options.speaker_config(config) };
+    single_peer.check()?;
+    Ok(single_peer.peers.remove(0))
 }

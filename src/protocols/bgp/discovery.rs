@@ -26,7 +26,7 @@ use crate::wire::ndp::{self, Message};
 const ADVERTISE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two advertisements.
 const MIN_DELAY_BETWEEN_RAS: Duration = Duration::from_secs(1);
-/// The identifier of echo requests, followed by their sequence numbers.
+/// The identifier of all echo requests. The sequence number of a reply shows which multicast group was asked.
 const ECHO_ID: u16 = 0x7670;
 const SEQ_ROUTERS: u16 = 1;
 const SEQ_NODES: u16 = 2;
@@ -58,19 +58,19 @@ fn hint(error: &io::Error) -> &'static str {
 }
 
 /// Where the task sends the result of a lookup.
-type Reply = oneshot::Sender<Result<Ipv6Addr, Error>>;
+type ReplySender = oneshot::Sender<Result<Ipv6Addr, Error>>;
 
 /// A lookup in progress.
 #[derive(Debug)]
 pub(super) struct Search {
     interface: String,
-    answer: oneshot::Receiver<Result<Ipv6Addr, Error>>,
+    reply: oneshot::Receiver<Result<Ipv6Addr, Error>>,
 }
 
 impl Search {
     /// Waits for the result. Cancel-safe, but must not be called again after it completes.
     pub(super) async fn outcome(&mut self) -> Result<Ipv6Addr, Error> {
-        match (&mut self.answer).await {
+        match (&mut self.reply).await {
             Ok(result) => result,
             Err(_) => Err(Error::Ended(self.interface.clone())),
         }
@@ -81,7 +81,7 @@ impl Search {
 #[derive(Debug)]
 pub(super) struct Discovery {
     interface: String,
-    requests: mpsc::Sender<Reply>,
+    requests: mpsc::Sender<ReplySender>,
     _task: JoinSet<()>,
 }
 
@@ -101,11 +101,11 @@ impl Discovery {
 
     /// Starts a lookup, cancelling any in progress.
     pub(super) fn find(&self) -> Search {
-        let (answer, outcome) = oneshot::channel();
+        let (reply, outcome) = oneshot::channel();
         // The queue is full only if the task has not run since the previous, now abandoned, request. This request then
         // fails, and the next connection attempt retries it.
-        let _ = self.requests.try_send(answer);
-        Search { interface: self.interface.clone(), answer: outcome }
+        let _ = self.requests.try_send(reply);
+        Search { interface: self.interface.clone(), reply: outcome }
     }
 }
 
@@ -117,12 +117,13 @@ struct DiscoveryTask {
     socket: Option<IcmpSocket>,
     lookup: Lookup,
     /// Receives the result of the lookup in progress.
-    answer: Option<Reply>,
+    reply: Option<ReplySender>,
     next_advertisement: Instant,
     last_advertisement: Option<Instant>,
     timer: Timer,
 }
 
+/// A raw ICMPv6 socket, and the index of the interface that it is bound to.
 #[derive(Debug)]
 struct IcmpSocket {
     socket: AsyncFd<Socket>,
@@ -137,20 +138,20 @@ impl DiscoveryTask {
             interface,
             socket: None,
             lookup,
-            answer: None,
+            reply: None,
             next_advertisement: now(),
             last_advertisement: None,
             timer,
         })
     }
 
-    async fn run(mut self, mut request_rx: mpsc::Receiver<Reply>) {
+    async fn run(mut self, mut request_rx: mpsc::Receiver<ReplySender>) {
         loop {
             self.run_timers(now());
             let deadline = self.lookup.next_deadline().into_iter().chain([self.next_advertisement]).min();
             tokio::select! {
-                answer = request_rx.recv() => match answer {
-                    Some(answer) => self.begin(answer),
+                reply = request_rx.recv() => match reply {
+                    Some(reply) => self.begin(reply),
                     None => return,
                 },
                 datagrams = IcmpSocket::receive(self.socket.as_ref()) => self.handle_datagrams(datagrams),
@@ -160,40 +161,40 @@ impl DiscoveryTask {
     }
 
     /// Starts a lookup. A requester that was still waiting sees its lookup as cancelled.
-    fn begin(&mut self, answer: Reply) {
+    fn begin(&mut self, reply: ReplySender) {
         match self.open() {
             Ok(()) => {
                 let now = now();
                 self.lookup.begin(now);
-                self.answer = Some(answer);
+                self.reply = Some(reply);
                 self.advertise_soon(now);
             }
             Err(error) => {
                 // The requester may have been cancelled.
-                let _ = answer.send(Err(error));
+                let _ = reply.send(Err(error));
             }
         }
     }
 
     /// Opens the socket, or reopens it if the interface was recreated under the same name.
     fn open(&mut self) -> Result<(), Error> {
-        let failed = |error| Error::Socket(self.interface.clone(), error);
+        let socket_error = |error| Error::Socket(self.interface.clone(), error);
         let socket = Socket::new(Domain::IPV6, Type::RAW.nonblocking().cloexec(), Some(Protocol::ICMPV6));
-        let socket = socket.map_err(failed)?;
+        let socket = socket.map_err(socket_error)?;
         let name = primary_name(&self.interface);
         let Ok(index) = rustix::net::netdevice::name_to_index(&socket, &name) else {
             self.socket = None;
             return Err(Error::NoInterface(self.interface.clone()));
         };
 
-        if !has_link_local_address(&name, index).map_err(failed)? {
+        if !has_link_local_address(&name, index).map_err(socket_error)? {
             return Err(Error::NoAddress(self.interface.clone()));
         }
 
         if self.socket.as_ref().is_none_or(|icmp| icmp.index != index) {
-            prepare(&socket, &name, index).map_err(failed)?;
+            configure_socket(&socket, &name, index).map_err(socket_error)?;
             #[expect(deprecated, reason = "a Socket owns its descriptor; the replacement is an unsafe function")]
-            let socket = AsyncFd::new(socket).map_err(failed)?;
+            let socket = AsyncFd::new(socket).map_err(socket_error)?;
             self.socket = Some(IcmpSocket { socket, index });
         }
         Ok(())
@@ -258,11 +259,11 @@ impl DiscoveryTask {
         }
 
         if let Some(result) = self.lookup.outcome(now)
-            && let Some(answer) = self.answer.take()
+            && let Some(reply) = self.reply.take()
         {
             let interface = self.interface.clone();
             // The requester may have been cancelled.
-            let _ = answer.send(result.map_err(|error| Error::Lookup(interface, error)));
+            let _ = reply.send(result.map_err(|error| Error::Lookup(interface, error)));
         }
     }
 
@@ -304,7 +305,7 @@ fn has_link_local_address(interface: &str, index: u32) -> io::Result<bool> {
 
 /// Configures the socket to receive only the required ICMPv6 types on this interface, and to send with hop limit 255
 /// (RFC 4861 §4.1) without multicast loopback.
-fn prepare(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
+fn configure_socket(socket: &Socket, interface: &str, index: u32) -> io::Result<()> {
     sockopt::filter_icmpv6(socket, &[ndp::ECHO_REPLY, ndp::ROUTER_SOLICITATION, ndp::ROUTER_ADVERTISEMENT])?;
     socket.bind_device(Some(interface.as_bytes()))?;
     socket.set_multicast_hops_v6(u8::MAX.into())?;

@@ -313,7 +313,7 @@ pub struct Fsm {
     backoff: Backoff,
     /// A fixed pause between attempts, which replaces the backoff.
     connect_retry: Option<Duration>,
-    /// When the last session with the peer was lost.
+    /// When the last established session with the peer was lost. This starts the [`RECOVERY_PERIOD`].
     lost_at: Option<Instant>,
     jitter: Jitter,
     actions: VecDeque<Action>,

@@ -41,21 +41,21 @@ pub struct Diagnosis {
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lowest = lowest_ttl(self.hops);
-        let away =
+        let distance =
             if self.hops == 1 { "not directly connected".to_owned() } else { format!("over {} hops away", self.hops) };
         match self.dropped {
             Some(0) => write!(f, "ttl-security is on: no segment was received, not even with a TTL below {lowest}"),
             Some(dropped) => write!(
                 f,
                 "ttl-security is on: {dropped} segment{} with a TTL below {lowest} {} dropped: the peer does not use \
-                 ttl-security, or is {away}, or its port is closed (a reset has the default TTL)",
+                 ttl-security, or is {distance}, or its port is closed (a reset has the default TTL)",
                 if dropped == 1 { "" } else { "s" },
                 if dropped == 1 { "was" } else { "were" },
             ),
             None => write!(
                 f,
                 "ttl-security is on: segments with a TTL below {lowest} are dropped, which happens if the peer does \
-                 not use ttl-security or is {away}"
+                 not use ttl-security or is {distance}"
             ),
         }
     }

@@ -10,8 +10,9 @@ use secrecy::{ExposeSecret, SecretString};
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
     configured: Option<SecretString>,
+    /// The last password with which a connection succeeded.
     verified: Option<SecretString>,
-    /// Use `verified` instead of `configured`.
+    /// Whether connections use `verified` instead of `configured`.
     uses_previous: bool,
 }
 
@@ -80,8 +81,8 @@ impl Keys {
     }
 }
 
-fn is_same(one: Option<&SecretString>, other: Option<&SecretString>) -> bool {
-    one.map(ExposeSecret::expose_secret) == other.map(ExposeSecret::expose_secret)
+fn is_same(first: Option<&SecretString>, second: Option<&SecretString>) -> bool {
+    first.map(ExposeSecret::expose_secret) == second.map(ExposeSecret::expose_secret)
 }
 
 #[cfg(test)]

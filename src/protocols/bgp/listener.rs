@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use self::accept::{PeerQueue, PeerQueues, accept_loop};
-use self::bindings::{Bindings, bindings, md5_addresses, overlap};
+use self::bindings::{Bindings, addresses_overlap, bindings, md5_addresses};
 use self::open::{listen, set_key};
 use super::error::Error;
 use super::settings::{PeerKey, PeerSettings, SpeakerConfig};
@@ -37,9 +37,11 @@ type Sockets = Arc<Mutex<BTreeMap<SocketAddr, Socket>>>;
 #[derive(Debug)]
 pub(super) struct Listener {
     sockets: Sockets,
+    /// The connection queue of each peer, which the accept tasks read.
     queues: publish::Sender<PeerQueues>,
     /// The accept task of each socket, aborted on drop.
-    accepting: BTreeMap<SocketAddr, JoinSet<()>>,
+    accept_tasks: BTreeMap<SocketAddr, JoinSet<()>>,
+    /// The addresses that the sockets are bound to. They differ from the requested ones if the port is 0.
     addresses: publish::Sender<Vec<SocketAddr>>,
     /// The error message if permission to bind the port was denied.
     denied: Option<String>,
@@ -55,7 +57,7 @@ impl Listener {
         let mut listener = Self {
             sockets: Arc::default(),
             queues: publish::Sender::default(),
-            accepting: BTreeMap::new(),
+            accept_tasks: BTreeMap::new(),
             addresses: publish::Sender::default(),
             denied: None,
         };
@@ -125,13 +127,13 @@ impl Listener {
     /// Fails if a socket cannot be registered with the runtime.
     pub(super) fn accept(&mut self) -> io::Result<()> {
         for (at, socket) in &*lock(&self.sockets) {
-            if self.accepting.contains_key(at) {
+            if self.accept_tasks.contains_key(at) {
                 continue;
             }
             let listener = TcpListener::from_std(socket.try_clone()?.into())?;
             let mut task = JoinSet::new();
             task.spawn(accept_loop(listener, self.queues.subscribe()));
-            self.accepting.insert(*at, task);
+            self.accept_tasks.insert(*at, task);
         }
         Ok(())
     }
@@ -144,27 +146,27 @@ impl Listener {
     pub(super) async fn reconfigure(&mut self, before: &SpeakerConfig, after: &SpeakerConfig) -> Result<(), Error> {
         let previous = bindings(before)?;
         let desired = bindings(after)?;
-        let new: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
+        let added: Vec<SocketAddr> = desired.keys().filter(|at| !previous.contains_key(at)).copied().collect();
         let removed: Vec<SocketAddr> = previous.keys().filter(|at| !desired.contains_key(at)).copied().collect();
 
         // A wildcard and a specific address cannot listen on the same port, so these must close first. The other
         // removed sockets stay open until the change has succeeded.
         let mut overlapping = removed.clone();
-        overlapping.retain(|old| new.iter().any(|new| overlap(old, new)));
+        overlapping.retain(|old| added.iter().any(|new| addresses_overlap(old, new)));
         self.close(&overlapping).await;
 
         // `listen_at` clears the permission error, which still applies if no address is new.
-        let bound = if new.is_empty() {
+        let bound = if added.is_empty() {
             Ok(Vec::new())
         } else {
-            self.listen_at(desired.iter().filter(|(at, _)| new.contains(at)))
+            self.listen_at(desired.iter().filter(|(at, _)| added.contains(at)))
         };
 
         let result = bound.and_then(|bound| self.activate(bound, md5_addresses(before), &desired));
         match &result {
             Ok(()) => self.close(&removed).await,
             Err(_) => {
-                self.close(&new).await;
+                self.close(&added).await;
                 self.restore_keys(&previous, after);
                 self.reopen(&overlapping, &previous);
             }
@@ -220,7 +222,7 @@ impl Listener {
 
     async fn close(&mut self, bindings: &[SocketAddr]) {
         for at in bindings {
-            if let Some(mut task) = self.accepting.remove(at) {
+            if let Some(mut task) = self.accept_tasks.remove(at) {
                 // Wait until the task has closed its descriptor.
                 task.shutdown().await;
             }

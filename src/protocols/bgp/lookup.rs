@@ -58,9 +58,9 @@ impl fmt::Display for LookupError {
             Self::Nobody => {
                 f.write_str("no router answered: no router advertisement (RFC 4861) and no echo reply from ff02::2")
             }
-            Self::Several(all) => {
+            Self::Several(addresses) => {
                 f.write_str("several neighbours could be the router: ")?;
-                for (n, address) in all.iter().enumerate() {
+                for (n, address) in addresses.iter().enumerate() {
                     write!(f, "{}{address}", if n == 0 { "" } else { ", " })?;
                 }
                 f.write_str(
@@ -75,23 +75,27 @@ impl fmt::Display for LookupError {
 #[derive(Clone, Debug, Default)]
 pub struct Lookup {
     /// The advertised default routers and their expiry times.
-    advertised: BTreeMap<Ipv6Addr, Instant>,
+    default_routers: BTreeMap<Ipv6Addr, Instant>,
     search: Option<Search>,
 }
 
+/// One lookup in progress.
 #[derive(Clone, Debug)]
 struct Search {
+    /// When the next round of probes is due.
     probe_at: Instant,
     /// When a sole candidate is selected. `None` until a router has responded.
     settled_at: Option<Instant>,
+    /// When the lookup times out.
     ends_at: Instant,
+    /// The highest rank that each neighbour has shown.
     responses: BTreeMap<Ipv6Addr, Rank>,
 }
 
 impl Lookup {
     /// Starts a lookup, cancelling any in progress.
     pub fn begin(&mut self, now: Instant) {
-        self.advertised.retain(|_, until| *until > now);
+        self.default_routers.retain(|_, until| *until > now);
         self.search =
             Some(Search { probe_at: now, settled_at: None, ends_at: now + TIMEOUT, responses: BTreeMap::new() });
     }
@@ -103,7 +107,7 @@ impl Lookup {
             Response::RouterEcho | Response::NodeEcho => false,
         };
 
-        let is_default_router = self.advertised.get(&from).is_some_and(|until| *until > now);
+        let is_default_router = self.default_routers.get(&from).is_some_and(|until| *until > now);
         let rank = match response {
             _ if is_default_router => Rank::DefaultRouter,
             Response::Advertisement { .. } | Response::RouterEcho => Rank::Router,
@@ -119,17 +123,17 @@ impl Lookup {
     /// Updates the default routers. Returns whether `from` has just become one.
     fn record_advertisement(&mut self, now: Instant, from: Ipv6Addr, lifetime: Duration) -> bool {
         if lifetime.is_zero() {
-            self.advertised.remove(&from);
+            self.default_routers.remove(&from);
             return false;
         }
-        if self.advertised.len() >= MAX_NEIGHBOURS && !self.advertised.contains_key(&from) {
-            self.advertised.retain(|_, until| *until > now);
-            if self.advertised.len() >= MAX_NEIGHBOURS {
+        if self.default_routers.len() >= MAX_NEIGHBOURS && !self.default_routers.contains_key(&from) {
+            self.default_routers.retain(|_, until| *until > now);
+            if self.default_routers.len() >= MAX_NEIGHBOURS {
                 return false;
             }
         }
 
-        let previous_expiry = self.advertised.insert(from, now + lifetime);
+        let previous_expiry = self.default_routers.insert(from, now + lifetime);
         previous_expiry.is_none_or(|until| until <= now)
     }
 
@@ -145,9 +149,9 @@ impl Lookup {
 
     /// Returns the result once it is available, and ends the lookup.
     pub fn outcome(&mut self, now: Instant) -> Option<Result<Ipv6Addr, LookupError>> {
-        let found = self.search.as_ref()?.outcome(now)?;
+        let outcome = self.search.as_ref()?.outcome(now)?;
         self.search = None;
-        Some(found)
+        Some(outcome)
     }
 
     /// When the next probe or the result is due.
@@ -165,8 +169,8 @@ impl Search {
         if self.responses.len() >= MAX_NEIGHBOURS && !self.responses.contains_key(&from) {
             return;
         }
-        let known = self.responses.entry(from).or_insert(rank);
-        *known = rank.max(*known);
+        let best_rank = self.responses.entry(from).or_insert(rank);
+        *best_rank = rank.max(*best_rank);
         if rank > Rank::Node {
             self.settled_at.get_or_insert(now + SETTLE_TIME);
         }
@@ -231,19 +235,19 @@ mod tests {
                 _ => deadline,
             };
             lookup.poll_probe(now);
-            if let Some(found) = lookup.outcome(now) {
-                return (u64::try_from((now - from).as_millis()).unwrap(), found);
+            if let Some(outcome) = lookup.outcome(now) {
+                return (u64::try_from((now - from).as_millis()).unwrap(), outcome);
             }
         }
     }
 
-    fn found(responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
+    fn outcome(responses: &[TimedResponse]) -> (u64, Result<Ipv6Addr, LookupError>) {
         run(&mut Lookup::default(), START, responses)
     }
 
     #[test]
     fn the_highest_ranked_neighbour_is_selected() {
-        let several = |all: &[u16]| Err(LookupError::Several(all.iter().map(|last| ip(*last)).collect()));
+        let several = |addresses: &[u16]| Err(LookupError::Several(addresses.iter().map(|last| ip(*last)).collect()));
         let cases: [(&[TimedResponse], _); 9] = [
             (&[], (3600, Err(LookupError::Nobody))),
             (&[(1, 1, Response::RouterEcho)], (201, Ok(ip(1)))),
@@ -257,7 +261,7 @@ mod tests {
             (&[(1, 7, Response::NodeEcho), (2, 8, Response::NodeEcho)], (3600, several(&[7, 8]))),
         ];
         for (responses, expected) in cases {
-            assert_eq!(found(responses), expected, "{responses:?}");
+            assert_eq!(outcome(responses), expected, "{responses:?}");
         }
     }
 
@@ -299,7 +303,10 @@ mod tests {
         for last in 0..1000 {
             lookup.handle_response(START, ip(last), ROUTER);
         }
-        assert_eq!((lookup.advertised.len(), lookup.search.unwrap().responses.len()), (MAX_NEIGHBOURS, MAX_NEIGHBOURS));
+        assert_eq!(
+            (lookup.default_routers.len(), lookup.search.unwrap().responses.len()),
+            (MAX_NEIGHBOURS, MAX_NEIGHBOURS)
+        );
     }
 
     #[test]

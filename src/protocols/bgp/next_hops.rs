@@ -33,7 +33,7 @@ impl OwnAddresses {
         host: &HostAddresses,
         is_eligible: impl Fn(IpAddr) -> bool,
     ) -> Self {
-        let mut own: Vec<IpNetwork> = Vec::new();
+        let mut link_networks: Vec<IpNetwork> = Vec::new();
         for (name, networks) in host.iter() {
             // Several interfaces may have one link-local address: VLANs share that of their device.
             let may_be_link = !is_link_local(local) || interface.is_none_or(|bound| bound == name.as_str());
@@ -41,15 +41,16 @@ impl OwnAddresses {
             let has_local =
                 networks.iter().map(IpNetwork::ip).any(|ip| ip == local || (local.is_loopback() && ip.is_loopback()));
             if may_be_link && has_local {
-                own.extend(networks.iter().copied());
+                link_networks.extend(networks.iter().copied());
             }
         }
 
-        let others = own.iter().map(IpNetwork::ip).filter(|other| other.is_ipv4() != local.is_ipv4());
+        let others = link_networks.iter().map(IpNetwork::ip).filter(|other| other.is_ipv4() != local.is_ipv4());
         let beside = others.filter(|other| !is_link_local(*other)).find(|other| is_eligible(*other));
-        Self { session: local, beside, link_local: link_local_beside(local, peer, &own) }
+        Self { session: local, beside, link_local: link_local_beside(local, peer, &link_networks) }
     }
 
+    /// The first address that `of_family` accepts: the session's, or else that of the other family.
     fn find<A>(&self, of_family: impl Fn(IpAddr) -> Option<A>) -> Option<A> {
         [Some(self.session), self.beside].into_iter().flatten().find_map(of_family)
     }
@@ -59,23 +60,23 @@ impl OwnAddresses {
     fn v6(&self) -> Option<NextHop> {
         match (self.find(global), self.link_local) {
             (Some(global), link_local) => Some(NextHop::V6 { global, link_local }),
-            (None, Some(alone)) => Some(NextHop::V6 { global: alone, link_local: None }),
+            (None, Some(link_local)) => Some(NextHop::V6 { global: link_local, link_local: None }),
             (None, None) => None,
         }
     }
 }
 
 /// The link-local address on the link of `local`, if the session uses IPv6 and `peer` is on-link.
-fn link_local_beside(local: IpAddr, peer: IpAddr, own: &[IpNetwork]) -> Option<Ipv6Addr> {
+fn link_local_beside(local: IpAddr, peer: IpAddr, link_networks: &[IpNetwork]) -> Option<Ipv6Addr> {
     let IpAddr::V6(v6) = local else { return None };
     if v6.is_unicast_link_local() {
         return Some(v6);
     }
-    let is_on_link = own.iter().any(|network| network.ip() == local && network.contains(peer));
+    let is_on_link = link_networks.iter().any(|network| network.ip() == local && network.contains(peer));
     if !is_on_link {
         return None;
     }
-    own.iter().find_map(|network| match network.ip() {
+    link_networks.iter().find_map(|network| match network.ip() {
         IpAddr::V6(v6) => Some(v6).filter(Ipv6Addr::is_unicast_link_local),
         IpAddr::V4(_) => None,
     })

@@ -69,11 +69,11 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
 
     // This process opens and closes sockets concurrently. Only one that is listed both before and after reading the
     // descriptors is certain to be another process's if it is not among them.
-    let own = own_sockets()?;
+    let own_inodes = own_sockets()?;
     let mut others = ends.connections(listen_port)?;
     others.retain(|socket| {
-        let was_listed = before.iter().any(|known| known.inode == socket.inode);
-        was_listed && !own.contains(&socket.inode)
+        let was_listed = before.iter().any(|earlier| earlier.inode == socket.inode);
+        was_listed && !own_inodes.contains(&socket.inode)
     });
 
     // Prefer an established connection to one that is still connecting.
@@ -82,7 +82,8 @@ pub(super) fn find(ends: Ends, listen_port: u16) -> io::Result<Option<OtherSpeak
     };
 
     // A pod cannot see other processes, so the cgroup shows whether a listener belongs to the same speaker.
-    let is_its_listener = |listener: &TcpSocket| listener.cgroup == socket.cgroup && !own.contains(&listener.inode);
+    let is_its_listener =
+        |listener: &TcpSocket| listener.cgroup == socket.cgroup && !own_inodes.contains(&listener.inode);
     Ok(Some(OtherSpeaker {
         inode: socket.inode,
         is_connected: socket.state == TcpState::Established,
@@ -99,7 +100,7 @@ pub(super) async fn rejected_attempt(ends: Ends) -> io::Result<()> {
     let closed = ClosedSockets::to_port(ends.remote.port())?;
     loop {
         let socket = closed.next().await?;
-        let is_new = existing.iter().all(|known| known.local != socket.local);
+        let is_new = existing.iter().all(|earlier| earlier.local != socket.local);
         if is_new && socket.has_sent_data && ends.has_addresses_of(&socket) {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! One peer: drives its state machine and its Adj-RIB-Out over a socket.
 //!
 //! ```text
-//! loop { turn: lease expiry, timers, routes, write, delivery, shutdown   until no actions remain
+//! loop { work: lease expiry, timers, routes, write, delivery, shutdown   until no actions remain
 //!        wait: deadline, routes, commands, socket }
 //! ```
 //!
@@ -88,13 +88,14 @@ pub(super) struct PeerContext {
     pub(super) passwords: publish::Receiver<Passwords>,
     /// This host's addresses, VIPs among them.
     pub(super) addresses: publish::Receiver<HostAddresses>,
+    /// The speaker-wide stop request, once there is one.
     pub(super) stop: publish::Receiver<Option<StopRequest>>,
     /// The desired state of this peer.
     pub(super) desired: publish::Receiver<DesiredPeer>,
     /// Whether routes should carry GRACEFUL_SHUTDOWN, if that is enabled for the peer.
     pub(super) draining: publish::Receiver<bool>,
     /// Publishes this peer's status.
-    pub(super) report: StatusWriter,
+    pub(super) status: StatusWriter,
     pub(super) watchdog: Watchdog,
     /// The BFD service, if any peer uses BFD.
     pub(super) bfd: Option<Service>,
@@ -113,6 +114,7 @@ pub(super) struct Peer {
     /// Where and how to connect.
     target: Target,
     settings: PeerSettings,
+    /// What API objects add to `settings`.
     options: SessionOptions,
     local_as: u32,
     ibgp: bool,
@@ -133,8 +135,10 @@ pub(super) struct Peer {
     /// Probes the new password while the session uses the old one.
     password_probe: Option<PasswordProbe>,
     repeated_failure: RepeatedFailure,
+    /// Keeps the session down for other BGP speakers on this node.
     conflict: Conflict,
     bfd: Option<Bfd>,
+    /// The Graceful Restart state, if it is enabled.
     restart: Option<Restart>,
     /// The desired routes may have changed since the Adj-RIB-Out was last updated.
     routes_changed: bool,
@@ -169,7 +173,7 @@ impl Peer {
             target,
             discovery: settings.host.interface().map(Discovery::start).transpose()?,
             settings,
-            traffic: context.report.traffic(),
+            traffic: context.status.traffic(),
             restart: context.graceful_restart.clone().map(Restart::new),
             context,
             links: BySide::default(),
@@ -191,12 +195,12 @@ impl Peer {
     pub(super) async fn run(mut self) {
         self.fsm.handle_both(clock::now(), &Input::Start);
         loop {
-            self.turn();
+            self.run_ready_work();
             // BFD signals AdminDown only after the BGP session has closed.
             if self.is_session_shut_down() && self.take_down_bfd() {
                 return;
             }
-            self.wait().await;
+            self.wait_for_event().await;
         }
     }
 
@@ -206,7 +210,7 @@ impl Peer {
     }
 
     /// Performs all work that is ready, starting with timers.
-    fn turn(&mut self) {
+    fn run_ready_work(&mut self) {
         loop {
             let now = clock::now();
             self.check_timers(now);
@@ -232,7 +236,7 @@ impl Peer {
     }
 
     /// Waits for one event and handles it. The branches are in order of priority.
-    async fn wait(&mut self) {
+    async fn wait_for_event(&mut self) {
         let can_admit = self.can_admit(clock::now());
         let deadline = self.next_deadline();
         let (side, event) = tokio::select! {
@@ -256,8 +260,8 @@ impl Peer {
             Ok(()) = self.context.addresses.changed() => return self.update_next_hops(),
             () = Restart::changed(&mut self.restart) => return,
             () = Bfd::changed(&mut self.bfd) => return self.on_bfd_change(clock::now()),
-            answer = PasswordProbe::answer(&mut self.password_probe) => {
-                return self.on_probe_result(clock::now(), answer);
+            result = PasswordProbe::wait(&mut self.password_probe) => {
+                return self.on_probe_result(clock::now(), result);
             }
             result = self.conflict.watch_result() => return self.on_watch_result(clock::now(), result),
             stream = next_incoming(&mut self.context.incoming), if can_admit => {
@@ -274,7 +278,7 @@ impl Peer {
     /// Whether UPDATEs are pending and the write buffer has room. If it is full, socket readiness wakes the task.
     fn has_pending_updates(&self) -> bool {
         self.links.iter().any(|link| match link {
-            Link::Live(live) if live.closing.is_none() && live.connection.has_room(0) => {
+            Link::Live(live) if live.close_deadline.is_none() && live.connection.has_room(0) => {
                 live.adj_out.as_ref().is_some_and(|adj| !adj.is_drained())
             }
             Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => false,
@@ -321,8 +325,8 @@ impl Peer {
         let Link::Live(live) = &mut self.links[side] else { return };
         if let Outgoing::Notification(notification) = &message {
             let record = StatusMessage { at: now, text: notification.to_string() };
-            self.context.report.update(|status| status.last_sent = Some(record));
-            self.traffic.notified(Direction::Sent, notification);
+            self.context.status.update(|status| status.last_sent = Some(record));
+            self.traffic.record_notification(Direction::Sent, notification);
         }
 
         // A KEEPALIVE behind pending output is redundant, and skipping it keeps the buffer bounded. Before Established
@@ -330,7 +334,7 @@ impl Peer {
         let is_redundant = message == Outgoing::Keepalive && live.adj_out.is_some() && !live.connection.is_flushed();
         if !is_redundant {
             live.connection.queue(&message, &session);
-            self.traffic.sent(message.kind(), 1);
+            self.traffic.record_sent(message.kind(), 1);
             tracing::debug!(peer = %self.settings.key(), event = "bgp_sent", "sent {}", message.kind().name());
         }
     }

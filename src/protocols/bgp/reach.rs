@@ -48,7 +48,11 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if the socket cannot be configured, for example if the source address or TCP-MD5 is unavailable.
-pub(crate) async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration) -> Result<Reach, Error> {
+pub(crate) async fn reach(
+    peer: &PeerSettings,
+    config: &SpeakerConfig,
+    connect_timeout: Duration,
+) -> Result<Reach, Error> {
     let target = peer.target(config);
     if target.is_out_of_reach() {
         return Ok(Reach::OutOfReach);
@@ -61,7 +65,7 @@ pub(crate) async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Du
         stream => stream?,
     };
 
-    let Ok(writable) = timeout(limit, stream.writable()).await else { return Ok(Reach::TimedOut) };
+    let Ok(writable) = timeout(connect_timeout, stream.writable()).await else { return Ok(Reach::TimedOut) };
 
     // A failed connection attempt also makes the socket writable.
     let result = match writable.and_then(|()| stream.take_error()) {
@@ -79,9 +83,9 @@ pub(crate) fn connected_speaker(peer: &PeerSettings, config: &SpeakerConfig) -> 
         return Ok(None);
     };
     for listen_port in BTreeSet::from([BGP_PORT, config.listen_port]) {
-        let found = other_speaker::find(Ends { local, remote }, listen_port)?;
-        if found.is_some_and(|other| other.is_connected) {
-            return Ok(found);
+        let speaker = other_speaker::find(Ends { local, remote }, listen_port)?;
+        if speaker.is_some_and(|other| other.is_connected) {
+            return Ok(speaker);
         }
     }
     Ok(None)
@@ -101,7 +105,7 @@ async fn read_first_message(mut stream: TcpStream, from: SocketAddr) -> Reach {
         if let Ok(Some(frame)) = inbox.next_frame() {
             return match decode(frame, &Session::default()) {
                 Ok(Message::Open(open)) => Reach::Answers { from, asn: Some(open.asn) },
-                Ok(Message::Notification(why)) => Reach::Rejects(why.to_string()),
+                Ok(Message::Notification(notification)) => Reach::Rejects(notification.to_string()),
                 Ok(_) | Err(_) => Reach::Answers { from, asn: None },
             };
         }

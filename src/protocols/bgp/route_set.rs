@@ -18,14 +18,14 @@ pub(crate) struct RouteSet {
 impl RouteSet {
     /// Sets or removes a route. It shares its announcement with an adjacent route if they are equal, as most are.
     pub(crate) fn put(&mut self, prefix: IpNetwork, announcement: Option<&Announcement>) {
-        let shared = announcement.map(|announcement| self.share(prefix, announcement));
+        let shared = announcement.map(|announcement| self.share_announcement(prefix, announcement));
         self.routes.put(prefix, shared);
     }
 
-    fn share(&self, prefix: IpNetwork, announcement: &Announcement) -> Arc<Announcement> {
+    fn share_announcement(&self, prefix: IpNetwork, announcement: &Announcement) -> Arc<Announcement> {
         let mut adjacent = self.routes.get_prev(&prefix).into_iter().chain(self.routes.get_next(&prefix));
-        match adjacent.find(|(_, known)| known.as_ref() == announcement) {
-            Some((_, known)) => known.clone(),
+        match adjacent.find(|(_, existing)| existing.as_ref() == announcement) {
+            Some((_, existing)) => existing.clone(),
             None => Arc::new(announcement.clone()),
         }
     }

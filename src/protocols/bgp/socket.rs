@@ -58,21 +58,21 @@ impl Target {
 
     /// Like [`Self::connect`], in this VRF.
     pub(super) fn connect_in(&self, vrf: Option<&str>, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<TcpStream, Error> {
-        let socket = self.socket()?;
+        let socket = self.open_socket()?;
         self.bind_device(&socket, vrf)?;
 
         if let Some(source) = self.source_address(is_vip)? {
             socket
                 .bind(&SocketAddr::new(source, 0).into())
-                .map_err(|e| self.failed("bind to the source address", e))?;
+                .map_err(|e| self.socket_error("bind to the source address", e))?;
         }
 
         match socket.connect(&self.remote()?) {
             Ok(()) => {}
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INPROGRESS.raw_os_error()) => {}
-            Err(e) => return Err(self.failed(STEP_CONNECT, e)),
+            Err(e) => return Err(self.socket_error(STEP_CONNECT, e)),
         }
-        TcpStream::from_std(socket.into()).map_err(|e| self.failed("register the socket", e))
+        TcpStream::from_std(socket.into()).map_err(|e| self.socket_error("register the socket", e))
     }
 
     /// Binds the socket to the source interface or the VRF. The interface takes precedence, because it belongs to a VRF
@@ -82,11 +82,11 @@ impl Target {
             && Some(name.as_str()) != vrf
         {
             let result = socket.bind_device(Some(primary_name(name).as_bytes()));
-            return result.map_err(|e| self.failed("bind to the source interface", e));
+            return result.map_err(|e| self.socket_error("bind to the source interface", e));
         }
 
         let Some(vrf) = vrf else { return Ok(()) };
-        socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.failed("bind to the VRF device", e))
+        socket.bind_device(Some(vrf.as_bytes())).map_err(|e| self.socket_error("bind to the VRF device", e))
     }
 
     /// The local and remote addresses that a new connection would use. The ports are not meaningful.
@@ -96,7 +96,7 @@ impl Target {
     pub fn ends(&self, is_vip: &dyn Fn(IpAddr) -> bool) -> Result<(SocketAddr, SocketAddr), Error> {
         let local = match self.source_address(is_vip)? {
             Some(address) => address,
-            None => self.route_from(None).map_err(|e| self.failed(STEP_FIND_ROUTE, e))?,
+            None => self.lookup_source(None).map_err(|e| self.socket_error(STEP_FIND_ROUTE, e))?,
         };
         let remote = self.remote()?.as_socket().unwrap_or(self.peer);
         let local = match (local, remote) {
@@ -111,7 +111,7 @@ impl Target {
     /// # Errors
     /// Fails if the socket cannot be configured with the key.
     pub fn probe(&self) -> Result<(), Error> {
-        if self.password.is_some() { self.socket().map(|_| ()) } else { Ok(()) }
+        if self.password.is_some() { self.open_socket().map(|_| ()) } else { Ok(()) }
     }
 
     /// Whether the peer is not directly connected although TTL 1 or GTSM limits the session to one hop.
@@ -131,13 +131,13 @@ impl Target {
     }
 
     /// Creates an unbound socket of the peer's address family, with all options set.
-    fn socket(&self) -> Result<Socket, Error> {
+    fn open_socket(&self) -> Result<Socket, Error> {
         let domain = Domain::for_address(self.peer);
         let socket = Socket::new(domain, Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))
-            .map_err(|e| self.failed("open a socket", e))?;
+            .map_err(|e| self.socket_error("open a socket", e))?;
         if self.peer.is_ipv6() {
             // An IPv4-mapped peer address would bypass the key, which is set for the native address.
-            socket.set_only_v6(true).map_err(|e| self.failed("set IPv6 only", e))?;
+            socket.set_only_v6(true).map_err(|e| self.socket_error("set IPv6 only", e))?;
         }
 
         self.set_options(&socket)?;
@@ -153,12 +153,12 @@ impl Target {
     }
 
     fn set_options(&self, socket: &Socket) -> Result<(), Error> {
-        self.set_hops(socket).map_err(|e| self.failed("set the TTL", e))?;
+        self.set_hops(socket).map_err(|e| self.socket_error("set the TTL", e))?;
         if let Some(lowest) = self.lowest_ttl {
             sockopt::set_min_ttl(socket, self.peer.ip(), lowest).map_err(|e| Error::TtlRefused(self.peer.into(), e))?;
         }
-        socket.set_tcp_keepalive(&KEEPALIVE).map_err(|e| self.failed("set TCP options", e))?;
-        socket.set_tcp_nodelay(true).map_err(|e| self.failed("set TCP options", e))
+        socket.set_tcp_keepalive(&KEEPALIVE).map_err(|e| self.socket_error("set TCP options", e))?;
+        socket.set_tcp_nodelay(true).map_err(|e| self.socket_error("set TCP options", e))
     }
 
     fn set_hops(&self, socket: &Socket) -> io::Result<()> {
@@ -179,12 +179,12 @@ impl Target {
         let (SocketAddr::V6(v6), LocalEnd::Interface(name)) = (self.peer, &self.source) else {
             return Ok(self.peer.into());
         };
-        let index = interface_index(name).map_err(|e| self.failed("find the source interface", e))?;
+        let index = interface_index(name).map_err(|e| self.socket_error("find the source interface", e))?;
         let scope = if v6.ip().is_unicast_link_local() { index } else { 0 };
         Ok(SocketAddrV6::new(*v6.ip(), v6.port(), 0, scope).into())
     }
 
-    fn failed(&self, step: &'static str, source: io::Error) -> Error {
+    fn socket_error(&self, step: &'static str, source: io::Error) -> Error {
         Error::Socket { peer: self.peer.into(), step, source }
     }
 }

@@ -47,16 +47,17 @@ struct WakeOnDrop(Arc<OwnedFd>);
 
 /// A monitored connection.
 #[derive(Debug)]
-struct Guarded {
+struct GuardedSocket {
     /// A duplicate descriptor, because the session's may be closed and its number reused at any time.
     socket: OwnedFd,
+    /// Whether the watchdog has reset the connection.
     fired: AtomicBool,
 }
 
 /// The thread's view of a connection, which does not keep the socket open.
 #[derive(Debug)]
 struct Registration {
-    guarded: Weak<Guarded>,
+    guarded: Weak<GuardedSocket>,
     timer: Arc<OwnedFd>,
 }
 
@@ -64,7 +65,7 @@ struct Registration {
 #[derive(Debug)]
 pub struct Guard {
     // Drop order matters, as in `Watchdog`.
-    guarded: Arc<Guarded>,
+    guarded: Arc<GuardedSocket>,
     timer: Arc<OwnedFd>,
     _waker: WakeOnDrop,
 }
@@ -75,9 +76,9 @@ impl Watchdog {
     /// # Errors
     /// Fails if a descriptor or the thread cannot be created.
     pub fn start() -> io::Result<Self> {
-        let (connections, new) = sync_channel(REGISTRATION_QUEUE);
+        let (connections, registrations) = sync_channel(REGISTRATION_QUEUE);
         let wakeup = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?);
-        let worker = WatchdogThread { new, connections: Vec::new(), wakeup: wakeup.clone() };
+        let worker = WatchdogThread { registrations, connections: Vec::new(), wakeup: wakeup.clone() };
         thread::Builder::new().name("watchdog".into()).spawn(|| worker.run())?;
         Ok(Self { connections, waker: WakeOnDrop(wakeup) })
     }
@@ -88,7 +89,7 @@ impl Watchdog {
     /// Fails if a descriptor cannot be created or the thread no longer accepts registrations.
     pub fn guard(&self, socket: &impl AsFd) -> io::Result<Guard> {
         let socket = rustix::io::fcntl_dupfd_cloexec(socket, 0)?;
-        let guarded = Arc::new(Guarded { socket, fired: AtomicBool::new(false) });
+        let guarded = Arc::new(GuardedSocket { socket, fired: AtomicBool::new(false) });
         let timer = Arc::new(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?);
         let registration = Registration { guarded: Arc::downgrade(&guarded), timer: timer.clone() };
         self.connections.try_send(registration).map_err(|_| io::Error::other("the watchdog has stopped"))?;
@@ -111,7 +112,7 @@ impl Drop for WakeOnDrop {
     }
 }
 
-impl Guarded {
+impl GuardedSocket {
     fn reset(&self) {
         // Do not log here, as that could block the watchdog. The session logs the reset, so the flag must be set before
         // it sees the socket error.
@@ -145,7 +146,8 @@ impl Guard {
 
 /// The state of the watchdog thread.
 struct WatchdogThread {
-    new: Receiver<Registration>,
+    /// The connections that have not been added to `connections` yet.
+    registrations: Receiver<Registration>,
     connections: Vec<Registration>,
     wakeup: Arc<OwnedFd>,
 }
@@ -161,7 +163,7 @@ impl WatchdogThread {
     /// Adds new connections and removes closed ones. Returns false once no handles or connections remain.
     fn update_connections(&mut self) -> bool {
         let is_open = loop {
-            match self.new.try_recv() {
+            match self.registrations.try_recv() {
                 Ok(connection) => self.connections.push(connection),
                 Err(error) => break error == TryRecvError::Empty,
             }
@@ -173,9 +175,8 @@ impl WatchdogThread {
     fn reset_overdue(&self) {
         for connection in &self.connections {
             // Setting a timer clears its count, so only the current deadline can show here.
-            if take_count(&connection.timer)
-                && let Some(guarded) = connection.guarded.upgrade()
-            {
+            let has_expired = take_count(&connection.timer);
+            if has_expired && let Some(guarded) = connection.guarded.upgrade() {
                 guarded.reset();
             }
         }

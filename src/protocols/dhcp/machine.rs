@@ -31,14 +31,15 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between renewal attempts.
 const MAX_RENEWAL_PAUSE: Duration = Duration::from_secs(60);
 /// How long other servers have to respond after the first offer or refusal.
-const COLLECT_V4: Duration = Duration::from_millis(300);
-const COLLECT_V6: Duration = Duration::from_secs(1);
+const COLLECT_TIME_V4: Duration = Duration::from_millis(300);
+const COLLECT_TIME_V6: Duration = Duration::from_secs(1);
 /// How long the caller probes an address.
 pub(super) const PROBE_TIME: Duration = Duration::from_millis(450);
 /// The allowance for scheduling delays in [`ClientState::Settling`].
 const SETTLE_MARGIN: Duration = Duration::from_millis(700);
 /// How many times one attempt may start over.
 const MAX_RESTARTS: u8 = 5;
+/// The bounds of the renewal time, whatever the server grants.
 const MIN_T1: Duration = Duration::from_secs(1);
 const MAX_T1: Duration = Duration::from_secs(24 * 3600);
 /// A new address is renewed early, so that nodes that disagree about it find out soon.
@@ -77,6 +78,7 @@ pub(super) enum Probe {
     Conflict,
 }
 
+/// An address, and the server that has offered it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Offer {
     server: Server,
@@ -149,22 +151,24 @@ enum Query {
 struct Exchange {
     started: Instant,
     transmissions: usize,
-    /// Takes effect at the deadline, unless another server responds positively first.
+    /// The message of a refusal. It takes effect at the deadline, unless another server responds positively first.
     refusal: Option<String>,
 }
 
-/// The client for one address.
+/// The DHCP client state machine for one address.
 #[derive(Debug)]
 pub(super) struct Machine {
     is_v6: bool,
     state: ClientState,
+    /// When the current state or transmission times out.
     deadline: Instant,
+    /// The current exchange, or the last one in a state that has none.
     exchange: Exchange,
     xid: u32,
     /// The address that the VIP has or last had. It is requested again, and never probed.
-    known: Option<IpAddr>,
+    last_address: Option<IpAddr>,
     /// The server's message, if it has refused an address during this attempt.
-    revoked: Option<String>,
+    revocation: Option<String>,
     /// How often this attempt has started over.
     restarts: u8,
     jitter: Jitter,
@@ -173,15 +177,15 @@ pub(super) struct Machine {
 
 impl Machine {
     /// `seed` determines the transaction IDs and the jitter.
-    pub(super) fn new(is_v6: bool, known: Option<IpAddr>, seed: u32, now: Instant) -> Self {
+    pub(super) fn new(is_v6: bool, last_address: Option<IpAddr>, seed: u32, now: Instant) -> Self {
         Self {
             is_v6,
             state: ClientState::Init,
             deadline: now,
             exchange: Exchange { started: now, transmissions: 0, refusal: None },
             xid: seed,
-            known,
-            revoked: None,
+            last_address,
+            revocation: None,
             restarts: 0,
             jitter: Jitter::new(seed.into()),
             actions: VecDeque::new(),
@@ -210,7 +214,7 @@ impl Machine {
     /// The leased address, if there is nothing to do before the deadline.
     pub(super) fn idle_address(&self, now: Instant) -> Option<IpAddr> {
         let is_idle = matches!(self.state, ClientState::Bound(_)) && now < self.deadline;
-        if is_idle { self.known } else { None }
+        if is_idle { self.last_address } else { None }
     }
 
     /// Starts to release the lease. Returns false if there is none.
@@ -222,7 +226,7 @@ impl Machine {
         else {
             return false;
         };
-        self.begin(ClientState::Releasing(lease.clone()), now);
+        self.begin_exchange(ClientState::Releasing(lease.clone()), now);
         true
     }
 
@@ -233,7 +237,7 @@ impl Machine {
             Probe::InUse => ClientState::Verifying(offer, if self.is_v6 { Query::Discover } else { Query::Reboot }),
             Probe::Conflict => ClientState::Requesting { offer, conflict: true },
         };
-        self.begin(next, now);
+        self.begin_exchange(next, now);
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
@@ -244,15 +248,15 @@ impl Machine {
         let refusal = self.exchange.refusal.take();
         match self.state.clone() {
             ClientState::Init => {
-                let first = self.known.map_or(ClientState::Selecting(None), ClientState::Rebooting);
-                self.begin(first, now);
+                let first = self.last_address.map_or(ClientState::Selecting(None), ClientState::Rebooting);
+                self.begin_exchange(first, now);
             }
             ClientState::Selecting(Some(best)) => self.probe_or_request(best.offer, now),
             ClientState::Probing(_) => {}
-            ClientState::Settling(lease) => self.begin(ClientState::Confirming(lease), now),
-            ClientState::Bound(lease) if now < lease.t1 => self.begin(ClientState::Checking(lease), now),
-            ClientState::Bound(lease) if now < lease.t2 => self.begin(ClientState::Renewing(lease), now),
-            ClientState::Bound(lease) => self.begin(ClientState::Rebinding(lease), now),
+            ClientState::Settling(lease) => self.begin_exchange(ClientState::Confirming(lease), now),
+            ClientState::Bound(lease) if now < lease.t1 => self.begin_exchange(ClientState::Checking(lease), now),
+            ClientState::Bound(lease) if now < lease.t2 => self.begin_exchange(ClientState::Renewing(lease), now),
+            ClientState::Bound(lease) => self.begin_exchange(ClientState::Rebinding(lease), now),
             // The remaining states have an exchange that got no positive reply.
             state => match refusal {
                 Some(text) => self.handle_refusal(state, text, now),
@@ -267,13 +271,13 @@ impl Machine {
             ClientState::Selecting(_) => self.fail(Failure::Refused(text), now),
             ClientState::Verifying(offer, _) => {
                 // Only DHCPv4 asks about this very address, so only its refusal shows that the user is another host.
-                self.begin(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
+                self.begin_exchange(ClientState::Requesting { offer, conflict: !self.is_v6 }, now)
             }
             // A refused request starts over only if this attempt has not done so yet.
             ClientState::Requesting { .. } if self.restarts > 0 => self.fail(Failure::Refused(text), now),
             // In any other exchange, the server has refused an address, so discover another one.
             _ => {
-                self.revoked = Some(text);
+                self.revocation = Some(text);
                 self.restart(None, now);
             }
         }
@@ -284,27 +288,29 @@ impl Machine {
         match state {
             // A check is not repeated: the renewal at T1 follows anyway.
             ClientState::Checking(lease) => self.finish_check(lease),
-            ClientState::Renewing(lease) if now >= lease.t2 => self.begin(ClientState::Rebinding(lease), now),
+            ClientState::Renewing(lease) if now >= lease.t2 => self.begin_exchange(ClientState::Rebinding(lease), now),
             _ if self.exchange.transmissions < TIMEOUTS.len() => self.transmit(now),
 
             // No transmission got a reply.
-            ClientState::Rebooting(_) => self.begin(ClientState::Selecting(None), now),
+            ClientState::Rebooting(_) => self.begin_exchange(ClientState::Selecting(None), now),
             ClientState::Verifying(offer, Query::Reboot) => {
-                self.begin(ClientState::Verifying(offer, Query::Discover), now)
+                self.begin_exchange(ClientState::Verifying(offer, Query::Discover), now)
             }
             ClientState::Verifying(offer, Query::RebootAgain) => {
-                self.begin(ClientState::Requesting { offer, conflict: true }, now)
+                self.begin_exchange(ClientState::Requesting { offer, conflict: true }, now)
             }
             ClientState::Declining(offer) => self.fail(Failure::Declined(offer.address), now),
             ClientState::Confirming(lease) => self.bind(lease, now),
-            ClientState::Rebinding(lease) if now >= lease.expiry => self.begin(ClientState::Selecting(None), now),
+            ClientState::Rebinding(lease) if now >= lease.expiry => {
+                self.begin_exchange(ClientState::Selecting(None), now)
+            }
             ClientState::Renewing(lease) => self.pause_renewal(lease.t2, lease, now),
             ClientState::Rebinding(lease) => self.pause_renewal(lease.expiry, lease, now),
             ClientState::Selecting(_)
             | ClientState::Verifying(_, Query::Discover)
             | ClientState::Requesting { .. }
             | ClientState::Releasing(_) => {
-                let failure = self.revoked.take().map_or(Failure::Timeout, Failure::Refused);
+                let failure = self.revocation.take().map_or(Failure::Timeout, Failure::Refused);
                 self.fail(failure, now);
             }
 
@@ -378,10 +384,10 @@ impl Machine {
                 self.deadline = if preference == u8::MAX { now } else { self.deadline.min(now + self.collect_time()) };
             }
             ClientState::Verifying(first, Query::Discover) if !self.is_v6 && first == offer => {
-                self.begin(ClientState::Verifying(first, Query::RebootAgain), now);
+                self.begin_exchange(ClientState::Verifying(first, Query::RebootAgain), now);
             }
             ClientState::Verifying(first, Query::Discover) => {
-                self.begin(ClientState::Requesting { conflict: first != offer, offer: first }, now);
+                self.begin_exchange(ClientState::Requesting { conflict: first != offer, offer: first }, now);
             }
             // No other exchange asks for an offer.
             _ => {}
@@ -392,8 +398,12 @@ impl Machine {
         let lease = self.lease_from(server, grant, now);
         match self.state.clone() {
             // The server has already leased the address to this client, so its user is the VIP's owner.
-            ClientState::Verifying(offer, _) => self.begin(ClientState::Requesting { offer, conflict: false }, now),
-            ClientState::Requesting { offer, conflict: true } => self.begin(ClientState::Declining(offer), now),
+            ClientState::Verifying(offer, _) => {
+                self.begin_exchange(ClientState::Requesting { offer, conflict: false }, now)
+            }
+            ClientState::Requesting { offer, conflict: true } => {
+                self.begin_exchange(ClientState::Declining(offer), now)
+            }
             ClientState::Requesting { conflict: false, .. } => {
                 self.state = ClientState::Settling(lease);
                 self.deadline = now + self.collect_time() + PROBE_TIME + SETTLE_MARGIN;
@@ -409,14 +419,14 @@ impl Machine {
     fn lease_from(&self, server: Server, grant: Grant, now: Instant) -> Lease {
         // RFC 2131 §4.4.1: the lease counts from the time the request was sent.
         let at = |timer: Duration| (self.exchange.started + timer).max(now + MIN_T1);
-        let max_t1 = if self.known == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
+        let max_t1 = if self.last_address == Some(grant.address) { MAX_T1 } else { MAX_FIRST_T1 };
         let t1 = grant.t1.min(max_t1);
         Lease { server, address: grant.address, t1: at(t1), t2: at(grant.t2), expiry: at(grant.lifetime) }
     }
 
     fn probe_or_request(&mut self, offer: Offer, now: Instant) {
-        if self.known == Some(offer.address) {
-            self.begin(ClientState::Requesting { offer, conflict: false }, now);
+        if self.last_address == Some(offer.address) {
+            self.begin_exchange(ClientState::Requesting { offer, conflict: false }, now);
         } else {
             self.state = ClientState::Probing(offer);
         }
@@ -430,12 +440,12 @@ impl Machine {
         }
         match offer {
             Some(offer) => self.probe_or_request(offer, now),
-            None => self.begin(ClientState::Selecting(None), now),
+            None => self.begin_exchange(ClientState::Selecting(None), now),
         }
     }
 
     /// Enters a state and sends its message.
-    fn begin(&mut self, state: ClientState, now: Instant) {
+    fn begin_exchange(&mut self, state: ClientState, now: Instant) {
         // RFC 2131, table 5: a DHCPREQUEST continues the transaction of the offer.
         let follows_offer =
             matches!(self.state, ClientState::Selecting(_) | ClientState::Probing(_) | ClientState::Verifying(..));
@@ -458,8 +468,8 @@ impl Machine {
         let (request, limit) = match self.state.clone() {
             ClientState::Init | ClientState::Probing(_) | ClientState::Settling(_) | ClientState::Bound(_) => return,
             ClientState::Rebooting(address) => (Request::Reboot(address), None),
-            ClientState::Selecting(_) => (Request::Discover(self.known), None),
-            ClientState::Verifying(_, Query::Discover) => (Request::Discover(self.known), None),
+            ClientState::Selecting(_) => (Request::Discover(self.last_address), None),
+            ClientState::Verifying(_, Query::Discover) => (Request::Discover(self.last_address), None),
             ClientState::Verifying(offer, Query::Reboot | Query::RebootAgain) => (Request::Reboot(offer.address), None),
             ClientState::Requesting { offer, .. } => (Request::Select(offer.address, offer.server), None),
             ClientState::Declining(offer) => (Request::Decline(offer.address, offer.server), None),
@@ -503,7 +513,7 @@ impl Machine {
     }
 
     fn bind(&mut self, lease: Lease, now: Instant) {
-        self.known = Some(lease.address);
+        self.last_address = Some(lease.address);
         // DHCPv4 wakes up halfway to T1 for `ClientState::Checking`.
         let deadline = if self.is_v6 { lease.t1 } else { now + lease.t1.saturating_since(now) / 2 };
         self.report(Ok(lease.address), deadline, ClientState::Bound(lease));
@@ -528,13 +538,13 @@ impl Machine {
     fn report(&mut self, result: Result<IpAddr, Failure>, deadline: Instant, state: ClientState) {
         self.state = state;
         self.deadline = deadline;
-        self.revoked = None;
+        self.revocation = None;
         self.restarts = 0;
         self.actions.push_back(Action::Report(result));
     }
 
     const fn collect_time(&self) -> Duration {
-        if self.is_v6 { COLLECT_V6 } else { COLLECT_V4 }
+        if self.is_v6 { COLLECT_TIME_V6 } else { COLLECT_TIME_V4 }
     }
 }
 

@@ -15,12 +15,15 @@ const ALL_DHCP_RELAY_AGENTS_AND_SERVERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 
 /// RFC 5227 §1.1.
 const PROBE_NUM: u32 = 3;
 
-/// Opened for each attempt, so that an idle lease needs no socket and a recreated interface is picked up.
+/// The socket of one interface. It is opened for each attempt, so that an idle lease needs no socket and a recreated
+/// interface is picked up.
 pub(super) struct Transport {
+    /// Lists the node's addresses, to find out whether it has bound the VIP.
     host: Addresses,
     index: u32,
     link: Link,
     datagrams: Datagrams,
+    /// The source address of all messages except the DHCPv4 renewals of the node that has the VIP.
     source: IpAddr,
 }
 
@@ -31,9 +34,7 @@ impl Transport {
         let name = host.interface().to_owned();
         let (_, links) = LinkWatch::new().await?;
         let links = links.get();
-        let found = links.iter().find(|(_, link)| link.name == name);
-        let found = found.map(|(index, link)| (*index, link.clone()));
-        let Some((index, link)) = found else {
+        let Some((&index, link)) = links.iter().find(|(_, link)| link.name == name) else {
             return Err(Error::Link(name, io::Error::from_raw_os_error(libc::ENODEV)));
         };
 
@@ -48,7 +49,7 @@ impl Transport {
 
         let (client_port, _) = ports(is_v6);
         let datagrams = Datagrams::open(index, is_v6, client_port).map_err(|error| Error::Link(name, error))?;
-        Ok(Self { host, index, link, datagrams, source })
+        Ok(Self { host, index, link: link.clone(), datagrams, source })
     }
 
     pub(super) fn interface(&self) -> &str {
@@ -85,17 +86,17 @@ impl Transport {
 
         let all_servers =
             if source.is_ipv6() { ALL_DHCP_RELAY_AGENTS_AND_SERVERS.into() } else { Ipv4Addr::BROADCAST.into() };
-        self.datagrams.send(&datagram_to(all_servers)).map_err(|error| self.error(error))
+        self.datagrams.send(&datagram_to(all_servers)).map_err(|error| self.socket_error(error))
     }
 
     /// Waits for messages to the client port. Cancel-safe.
     pub(super) async fn receive(&self) -> Result<Vec<Vec<u8>>, Error> {
-        self.datagrams.received().await.map_err(|error| self.error(error))
+        self.datagrams.received().await.map_err(|error| self.socket_error(error))
     }
 
     /// Whether a host on the link uses `address`. A VIP on this node does not count.
     pub(super) async fn is_in_use(&self, address: IpAddr) -> Result<bool, Error> {
-        self.probe(address).await.map_err(|error| self.error(error))
+        self.probe(address).await.map_err(|error| self.socket_error(error))
     }
 
     async fn probe(&self, address: IpAddr) -> io::Result<bool> {
@@ -117,7 +118,7 @@ impl Transport {
         Ok(false)
     }
 
-    fn error(&self, error: io::Error) -> Error {
+    fn socket_error(&self, error: io::Error) -> Error {
         Error::Link(self.link.name.clone(), error)
     }
 }

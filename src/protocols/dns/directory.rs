@@ -23,7 +23,7 @@ impl Directory {
 
     /// Keeps the names among `hosts` current and calls `on_lookup` after each lookup. Returns only if there are none.
     pub async fn follow(&self, hosts: Vec<String>, on_lookup: impl Fn()) {
-        let names = names(&hosts);
+        let names = host_names(&hosts);
         let on_lookup = &on_lookup;
         // One watch per name, so that a name that times out does not delay the others.
         let watches = names.iter().map(|name| {
@@ -38,7 +38,7 @@ impl Directory {
 
     /// Resolves the names among `hosts` once.
     pub async fn look_up(&self, hosts: &[String]) {
-        let lookups = names(hosts).into_iter().map(|name: String| async move {
+        let lookups = host_names(hosts).into_iter().map(|name: String| async move {
             let addresses = super::lookup(&name).await.unwrap_or_default();
             self.store(&name, addresses);
         });
@@ -46,16 +46,16 @@ impl Directory {
     }
 
     /// Replaces the addresses of `name`. If the lookup failed or found none that is usable, the previous ones stay.
-    fn store(&self, name: &str, found: Vec<IpAddr>) {
+    fn store(&self, name: &str, resolved: Vec<IpAddr>) {
         // Debian maps a host's own name to 127.0.1.1, which other hosts cannot reach.
-        let found: Vec<IpAddr> = found.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
-        if !found.is_empty() {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), found);
+        let usable: Vec<IpAddr> = resolved.iter().map(IpAddr::to_canonical).filter(|ip| !ip.is_loopback()).collect();
+        if !usable.is_empty() {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), usable);
         }
     }
 }
 
 /// The hosts that are not IP literals.
-fn names(hosts: &[String]) -> Vec<String> {
+fn host_names(hosts: &[String]) -> Vec<String> {
     hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect()
 }

@@ -21,11 +21,12 @@ pub(super) fn find(file: impl Read, name: &str) -> io::Result<Vec<IpAddr>> {
     Ok(addresses)
 }
 
+/// The address of a line, if the line lists `name`.
 fn address_in(line: &str, name: &str) -> Option<IpAddr> {
     let mut fields = line.split('#').next()?.split_whitespace();
     let address = fields.next()?.parse().ok()?;
     let matches = |entry: &str| entry.trim_end_matches('.').eq_ignore_ascii_case(name.trim_end_matches('.'));
-    fields.any(matches).then_some(address)
+    if fields.any(matches) { Some(address) } else { None }
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ impl NameServers {
             search.extend(local_domain);
         }
 
-        let mut servers: Vec<_> = resolv_conf.lines().filter_map(name_server).take(MAX_SERVERS).collect();
+        let mut servers: Vec<_> = resolv_conf.lines().filter_map(parse_name_server).take(MAX_SERVERS).collect();
         // resolv.conf(5): the default is the name server on the local machine.
         if servers.is_empty() {
             servers.push(NameServerConfig::udp_and_tcp(Ipv4Addr::LOCALHOST.into()));
@@ -105,9 +105,11 @@ impl NameServers {
     async fn query_server(&self, server: &NameServerConfig, name: Name) -> Result<Answer, NetError> {
         let config = ResolverConfig::from_parts(None, self.search.clone(), vec![server.clone()]);
         let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
-        let found = builder.with_options(self.options.clone()).build()?.lookup_ip(name).await?;
-        let addresses: Vec<_> = found.iter().collect();
-        match found.as_lookup().answers().iter().map(|record| record.ttl).min() {
+        let resolver = builder.with_options(self.options.clone()).build()?;
+        let lookup = resolver.lookup_ip(name).await?;
+        let addresses: Vec<_> = lookup.iter().collect();
+        let lowest_ttl = lookup.as_lookup().answers().iter().map(|record| record.ttl).min();
+        match lowest_ttl {
             Some(ttl) if !addresses.is_empty() => Ok(Answer { addresses, ttl: Duration::from_secs(ttl.into()) }),
             _ => Err(NetError::Message("the response contains no address")),
         }
@@ -116,7 +118,7 @@ impl NameServers {
 
 /// Parses a `nameserver` line. hickory has no place for the zone of a link-local address, so the connections to such a
 /// server are bound to an address on its link.
-fn name_server(line: &str) -> Option<NameServerConfig> {
+fn parse_name_server(line: &str) -> Option<NameServerConfig> {
     let mut fields = line.split(['#', ';']).next()?.split_whitespace();
     if fields.next()? != "nameserver" {
         return None;

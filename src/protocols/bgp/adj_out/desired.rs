@@ -16,6 +16,7 @@ use crate::protocols::bgp::RouteSet;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) profile: Profile,
+    /// The names by which routes select this session.
     pub(super) names: PeerNames,
     /// Whether the routes carry GRACEFUL_SHUTDOWN.
     pub(super) graceful_shutdown: bool,
@@ -35,7 +36,8 @@ pub(super) struct DesiredRoute {
 pub(super) struct DesiredRoutes {
     policy: Policy,
     set: RouteSet,
-    /// When the set was applied. Routes that had expired by then are not desired.
+    /// When the set was applied. Routes that had expired by then are not desired. The initial set is empty, so the
+    /// initial value has no effect.
     applied_at: Instant,
     /// The deadlines of all routes in the set.
     counts: DeadlineCounts,
@@ -103,7 +105,7 @@ impl DesiredRoutes {
 
         let mut path = match self.policy.profile.path(prefix, announcement, &self.set, &self.policy.names) {
             Ok(path) => path,
-            Err(why) => return Some(Err(why)),
+            Err(reason) => return Some(Err(reason)),
         };
         if self.policy.graceful_shutdown {
             path = with_graceful_shutdown(path);

@@ -110,14 +110,17 @@ impl Profile {
                 attributes.communities.with(Community::link_bandwidth(self.local_as, weight.get()));
         }
 
-        // The preference fences an earlier leader's stale route. A configured MED or LOCAL_PREF replaces its value.
+        // The preference makes routers choose this route over an earlier leader's stale one. A configured MED or
+        // LOCAL_PREF takes precedence over it.
         let Preference { med, local_pref, prepend } = announcement.preference;
+        // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
+        let local_pref = attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF);
+        let local_pref = if self.ibgp { Some(local_pref) } else { None };
         Ok(Path {
             next_hop,
             as_path: self.as_path(attributes.prepend.unwrap_or(0), prepend),
             med: attributes.med.or(med),
-            // RFC 4271 §5.1.5: LOCAL_PREF is mandatory for internal peers and forbidden for external ones.
-            local_pref: self.ibgp.then(|| attributes.local_pref.or(local_pref).unwrap_or(DEFAULT_LOCAL_PREF)),
+            local_pref,
             communities: attributes.communities,
         })
     }
@@ -155,8 +158,8 @@ impl Profile {
 
     /// Builds the AS_PATH (RFC 4271 §5.1.2): empty for iBGP, the local AS for eBGP. The prepend counts of the
     /// configuration and of the route's preference are added together.
-    fn as_path(&self, configured_prepend: u8, fence_prepend: u8) -> Vec<u32> {
-        let times = if self.ibgp { 0 } else { 1 + usize::from(configured_prepend) + usize::from(fence_prepend) };
+    fn as_path(&self, configured_prepend: u8, preference_prepend: u8) -> Vec<u32> {
+        let times = if self.ibgp { 0 } else { 1 + usize::from(configured_prepend) + usize::from(preference_prepend) };
         vec![self.local_as; times]
     }
 }

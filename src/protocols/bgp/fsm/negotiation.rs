@@ -45,11 +45,11 @@ impl Config {
 
     /// Negotiates the session parameters, or returns the NOTIFICATION that rejects the peer's OPEN.
     pub(super) fn negotiate(&self, open: &Open) -> Result<Negotiated, Notification> {
-        self.check(open)?;
+        self.validate_open(open)?;
         // RFC 4271 §4.2: the smaller Hold Time applies, and zero disables the timers.
         let hold_time = self.hold_time.min(open.hold_time);
-        let hold_time = (hold_time != 0).then(|| Duration::from_secs(hold_time.into()));
-        let families = families(open).intersection(&self.families).copied().collect();
+        let hold_time = if hold_time == 0 { None } else { Some(Duration::from_secs(hold_time.into())) };
+        let families = peer_families(open).intersection(&self.families).copied().collect();
         let four_octet_as = open.capabilities.iter().any(|c| matches!(c, Capability::FourOctetAs(_)));
         Ok(Negotiated {
             hold_time,
@@ -62,7 +62,7 @@ impl Config {
         })
     }
 
-    fn check(&self, open: &Open) -> Result<(), Notification> {
+    fn validate_open(&self, open: &Open) -> Result<(), Notification> {
         // RFC 4271 §6.2, RFC 6793: the AS number must be the configured one, AS 0 and a bare AS_TRANS never are.
         let is_expected_as = match self.peer_as {
             Some(asn) => open.asn == asn,
@@ -77,7 +77,7 @@ impl Config {
             return Err(Notification::plain(error::BAD_IDENTIFIER));
         }
 
-        // RFC 4271 §6.2.
+        // RFC 4271 §6.2: hold times of one and two seconds must be rejected.
         if matches!(open.hold_time, 1 | 2) {
             return Err(Notification::plain(error::UNACCEPTABLE_HOLD_TIME));
         }
@@ -89,7 +89,7 @@ impl Config {
         if !self.require_families {
             return Ok(());
         }
-        let supported = families(open);
+        let supported = peer_families(open);
         let missing: Vec<_> = self.families.difference(&supported).copied().map(Capability::Multiprotocol).collect();
         if missing.is_empty() { Ok(()) } else { Err(Notification::unsupported_capability(&missing)) }
     }
@@ -100,18 +100,18 @@ impl Config {
 }
 
 /// The families that the peer supports: only IPv4 unicast if it sent no Multiprotocol capability (RFC 4760 §8).
-fn families(open: &Open) -> BTreeSet<Family> {
+fn peer_families(open: &Open) -> BTreeSet<Family> {
     if !open.capabilities.iter().any(is_multiprotocol) {
         return BTreeSet::from([Family::Ipv4Unicast]);
     }
-    let carried = open.capabilities.iter().filter_map(|capability| match capability {
+    let supported = open.capabilities.iter().filter_map(|capability| match capability {
         Capability::Multiprotocol(family) => Some(*family),
         Capability::RouteRefresh
         | Capability::FourOctetAs(_)
         | Capability::ExtendedNextHop
         | Capability::Other { .. } => None,
     });
-    carried.collect()
+    supported.collect()
 }
 
 /// Whether this is a Multiprotocol capability, for a supported family or not.

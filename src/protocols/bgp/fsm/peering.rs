@@ -28,6 +28,7 @@ pub enum Admission {
 #[derive(Clone, Debug)]
 pub struct Peering {
     config: Config,
+    /// Which directions are enabled.
     connect: Connect,
     machines: BySide<Fsm>,
     actions: VecDeque<(Side, Action)>,
@@ -46,9 +47,11 @@ impl Peering {
     /// Creates both state machines in Idle, waiting for [`Input::Start`].
     #[must_use]
     pub fn new(config: Config, connect: Connect) -> Self {
-        let other = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
-        let machines =
-            BySide { outgoing: Fsm::new(config.clone(), Side::Outgoing), incoming: Fsm::new(other, Side::Incoming) };
+        let incoming_config = Config { seed: config.seed.wrapping_add(1), ..config.clone() };
+        let machines = BySide {
+            outgoing: Fsm::new(config.clone(), Side::Outgoing),
+            incoming: Fsm::new(incoming_config, Side::Incoming),
+        };
         Self { config, connect, machines, actions: VecDeque::new() }
     }
 
@@ -84,8 +87,9 @@ impl Peering {
         }
 
         // The peer has chosen this connection and abandoned the session on the other one.
-        let confirms = input == Input::Received(Message::Keepalive) && self.side(side).name() == StateName::OpenConfirm;
-        if confirms && self.side(side.other()).name() == StateName::Established {
+        let confirms_open =
+            input == Input::Received(Message::Keepalive) && self.side(side).name() == StateName::OpenConfirm;
+        if confirms_open && self.side(side.other()).name() == StateName::Established {
             self.yield_side(now, side.other());
         }
 
@@ -177,7 +181,7 @@ impl Peering {
             return Resolution::Both;
         }
 
-        let preferred = self.preferred(open);
+        let preferred = self.preferred_side(open);
         match self.side(side.other()) {
             SessionState::Idle { .. } | SessionState::Active => Resolution::Both,
             // The other side is not connected yet. Cancelling it avoids a collision.
@@ -197,7 +201,7 @@ impl Peering {
 
     /// Prefers the connection initiated by the speaker with the higher BGP Identifier (RFC 4271 §6.8), or with the
     /// higher AS number if the identifiers are equal (RFC 6286 §2.3).
-    fn preferred(&self, open: &Open) -> Side {
+    fn preferred_side(&self, open: &Open) -> Side {
         let ours = (self.config.router_id, self.config.local_as);
         let theirs = (open.id, open.asn);
         if ours > theirs { Side::Outgoing } else { Side::Incoming }
@@ -221,7 +225,7 @@ impl Peering {
         let was_suspended = self.is_suspended(Side::Outgoing);
 
         event(&mut self.machines[side]);
-        self.collect(side);
+        self.collect_actions(side);
 
         if was_stable && self.side(side).name() != StateName::Established {
             self.machines[side.other()].reset_backoff();
@@ -233,11 +237,11 @@ impl Peering {
         if was_suspended && !self.is_suspended(Side::Outgoing) {
             // Process a retry that became due while attempts were suspended.
             self.machines.outgoing.handle_timeout(now);
-            self.collect(Side::Outgoing);
+            self.collect_actions(Side::Outgoing);
         }
     }
 
-    fn collect(&mut self, side: Side) {
+    fn collect_actions(&mut self, side: Side) {
         while let Some(action) = self.machines[side].poll_action() {
             self.actions.push_back((side, action));
         }

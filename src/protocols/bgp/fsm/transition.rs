@@ -15,13 +15,13 @@ impl Fsm {
     /// Processes an input event.
     pub fn handle(&mut self, now: Instant, input: Input) {
         self.step(|fsm, state| match state {
-            SessionState::Idle { retry_at } => fsm.idle(now, retry_at, input),
-            SessionState::Active => fsm.active(now, input),
-            SessionState::Connect { deadline } => fsm.connect(now, deadline, input),
-            SessionState::OpenSent { hold } => fsm.open_sent(now, hold, input),
-            SessionState::OpenConfirm { negotiated, timers } => fsm.open_confirm(now, negotiated, timers, input),
+            SessionState::Idle { retry_at } => fsm.in_idle(now, retry_at, input),
+            SessionState::Active => fsm.in_active(now, input),
+            SessionState::Connect { deadline } => fsm.in_connect(now, deadline, input),
+            SessionState::OpenSent { hold } => fsm.in_open_sent(now, hold, input),
+            SessionState::OpenConfirm { negotiated, timers } => fsm.in_open_confirm(now, negotiated, timers, input),
             SessionState::Established { negotiated, timers, since } => {
-                fsm.established(now, EstablishedState { negotiated, timers, since }, input)
+                fsm.in_established(now, EstablishedState { negotiated, timers, since }, input)
             }
         });
     }
@@ -33,11 +33,11 @@ impl Fsm {
         }
 
         self.step(|fsm, state| match state {
-            SessionState::Idle { .. } => fsm.begin(now, Reason::RetryDue),
+            SessionState::Idle { .. } => fsm.leave_idle(now, Reason::RetryDue),
             SessionState::Active => SessionState::Active,
             SessionState::Connect { .. } => {
-                fsm.act(Action::Close(Close::Drop));
-                fsm.retry(now, StateName::Connect, Reason::ConnectTimeout)
+                fsm.push_action(Action::Close(Close::Drop));
+                fsm.retry_after_failure(now, StateName::Connect, Reason::ConnectTimeout)
             }
             SessionState::OpenSent { .. } => {
                 fsm.close_with_error(now, StateName::OpenSent, Notification::hold_timer_expired())
@@ -69,12 +69,12 @@ impl Fsm {
         self.state = transition(self, state);
     }
 
-    fn idle(&mut self, now: Instant, retry_at: Option<Instant>, input: Input) -> SessionState {
+    fn in_idle(&mut self, now: Instant, retry_at: Option<Instant>, input: Input) -> SessionState {
         match input {
-            Input::Start => self.begin(now, Reason::Started),
+            Input::Start => self.leave_idle(now, Reason::Started),
             Input::Stop(_) => SessionState::Idle { retry_at: None },
             // Skip the backoff: the failure occurred with the old configuration.
-            Input::Reset(Reset::ConfigChange) if retry_at.is_some() => self.begin(now, Reason::ConfigChanged),
+            Input::Reset(Reset::ConfigChange) if retry_at.is_some() => self.leave_idle(now, Reason::ConfigChanged),
             // There is no connection, so these events are stale.
             Input::Reset(Reset::BfdDown | Reset::ConfigChange)
             | Input::Yield
@@ -87,10 +87,10 @@ impl Fsm {
         }
     }
 
-    fn active(&mut self, now: Instant, input: Input) -> SessionState {
+    fn in_active(&mut self, now: Instant, input: Input) -> SessionState {
         match input {
             Input::Stop(_) => self.enter(StateName::Active, SessionState::Idle { retry_at: None }, Reason::Stopped),
-            Input::Connected => self.open(now, StateName::Active),
+            Input::Connected => self.send_open(now, StateName::Active),
             // Already started, and the other events require a connection.
             Input::Start
             | Input::Reset(Reset::BfdDown | Reset::ConfigChange)
@@ -103,25 +103,25 @@ impl Fsm {
         }
     }
 
-    fn connect(&mut self, now: Instant, deadline: Instant, input: Input) -> SessionState {
+    fn in_connect(&mut self, now: Instant, deadline: Instant, input: Input) -> SessionState {
         match input {
             Input::Stop(_) => {
-                self.act(Action::Close(Close::Drop));
+                self.push_action(Action::Close(Close::Drop));
                 self.enter(StateName::Connect, SessionState::Idle { retry_at: None }, Reason::Stopped)
             }
             Input::Reset(Reset::ConfigChange) => {
-                self.act(Action::Close(Close::Drop));
-                self.changed(StateName::Connect, StateName::Idle, Reason::ConfigChanged);
-                self.begin(now, Reason::RetryDue)
+                self.push_action(Action::Close(Close::Drop));
+                self.report_change(StateName::Connect, StateName::Idle, Reason::ConfigChanged);
+                self.leave_idle(now, Reason::RetryDue)
             }
             Input::Yield => {
-                self.act(Action::Close(Close::Drop));
-                self.pause(now, StateName::Connect, Reason::Yielded)
+                self.push_action(Action::Close(Close::Drop));
+                self.retry_without_backoff(now, StateName::Connect, Reason::Yielded)
             }
-            Input::Connected => self.open(now, StateName::Connect),
-            Input::Down(why) => {
-                self.act(Action::Close(Close::Drop));
-                self.retry(now, StateName::Connect, Reason::Down(why))
+            Input::Connected => self.send_open(now, StateName::Connect),
+            Input::Down(reason) => {
+                self.push_action(Action::Close(Close::Drop));
+                self.retry_after_failure(now, StateName::Connect, Reason::Down(reason))
             }
             // Already started, and no I/O occurs before the connection is up. BFD Down lets the attempt continue.
             Input::Start
@@ -133,13 +133,13 @@ impl Fsm {
         }
     }
 
-    fn open_sent(&mut self, now: Instant, hold: Instant, input: Input) -> SessionState {
+    fn in_open_sent(&mut self, now: Instant, hold: Instant, input: Input) -> SessionState {
         const FROM: StateName = StateName::OpenSent;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
             Input::Reset(reset) => self.reset(now, FROM, reset),
             Input::Yield => self.close_collision(now, FROM),
-            Input::Down(why) => self.on_connection_lost(now, FROM, why),
+            Input::Down(reason) => self.on_connection_lost(now, FROM, reason),
             Input::Malformed(notification) => self.close_with_error(now, FROM, notification),
             Input::Received(Message::Open(open)) => self.on_open(now, &open),
             Input::Received(Message::Notification(notification)) => self.on_notification(now, FROM, notification),
@@ -151,17 +151,23 @@ impl Fsm {
         }
     }
 
-    fn open_confirm(&mut self, now: Instant, negotiated: Negotiated, mut timers: Timers, input: Input) -> SessionState {
+    fn in_open_confirm(
+        &mut self,
+        now: Instant,
+        negotiated: Negotiated,
+        mut timers: Timers,
+        input: Input,
+    ) -> SessionState {
         const FROM: StateName = StateName::OpenConfirm;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
             Input::Reset(reset) => self.reset(now, FROM, reset),
             Input::Yield => self.close_collision(now, FROM),
-            Input::Down(why) => self.on_connection_lost(now, FROM, why),
+            Input::Down(reason) => self.on_connection_lost(now, FROM, reason),
             Input::Malformed(notification) => self.close_with_error(now, FROM, notification),
             Input::Received(Message::Keepalive) => {
                 timers.hold = negotiated.hold_time.map(|hold| now + hold);
-                self.act(Action::Up(negotiated.clone()));
+                self.push_action(Action::Up(negotiated.clone()));
                 let up = SessionState::Established { negotiated, timers, since: now };
                 self.enter(FROM, up, Reason::KeepaliveReceived)
             }
@@ -182,7 +188,7 @@ impl Fsm {
         }
     }
 
-    fn established(&mut self, now: Instant, mut session: EstablishedState, input: Input) -> SessionState {
+    fn in_established(&mut self, now: Instant, mut session: EstablishedState, input: Input) -> SessionState {
         const FROM: StateName = StateName::Established;
         match input {
             Input::Stop(cease) => self.stop(FROM, cease),
@@ -192,9 +198,9 @@ impl Fsm {
             }
             // §8.2.2, event 23, with CollisionDetectEstablishedState.
             Input::Yield => self.close_collision(now, FROM),
-            Input::Down(why) => {
+            Input::Down(reason) => {
                 self.reset_backoff_if_stable(now, session.since);
-                self.on_connection_lost(now, FROM, why)
+                self.on_connection_lost(now, FROM, reason)
             }
             Input::Malformed(notification) => {
                 self.reset_backoff_if_stable(now, session.since);
@@ -204,7 +210,7 @@ impl Fsm {
             Input::Received(Message::RouteRefresh(family)) => {
                 // RFC 2918 §4: ignore a request for a family that was not negotiated.
                 if let Some(family) = family.filter(|family| session.negotiated.families.contains(family)) {
-                    self.act(Action::Resend(family));
+                    self.push_action(Action::Resend(family));
                 }
                 session.restart_hold_timer(now)
             }
@@ -229,10 +235,10 @@ impl Fsm {
     }
 
     /// Leaves Idle, either to connect or to wait for an incoming connection.
-    fn begin(&mut self, now: Instant, reason: Reason) -> SessionState {
+    fn leave_idle(&mut self, now: Instant, reason: Reason) -> SessionState {
         let state = match self.side {
             Side::Outgoing => {
-                self.act(Action::Dial);
+                self.push_action(Action::Dial);
                 SessionState::Connect { deadline: now + CONNECT_TIMEOUT }
             }
             Side::Incoming => SessionState::Active,
@@ -241,8 +247,8 @@ impl Fsm {
     }
 
     /// Sends the OPEN on a new connection.
-    fn open(&mut self, now: Instant, from: StateName) -> SessionState {
-        self.act(Action::Send(Outgoing::Open(self.config.open())));
+    fn send_open(&mut self, now: Instant, from: StateName) -> SessionState {
+        self.push_action(Action::Send(Outgoing::Open(self.config.open())));
         self.enter(from, SessionState::OpenSent { hold: now + OPEN_TIMEOUT }, Reason::Connected)
     }
 
@@ -252,7 +258,7 @@ impl Fsm {
             Ok(negotiated) => negotiated,
             Err(notification) => return self.close_with_error(now, StateName::OpenSent, notification),
         };
-        self.act(Action::Send(Outgoing::Keepalive));
+        self.push_action(Action::Send(Outgoing::Keepalive));
         let timers = Timers {
             hold: Some(now + negotiated.hold_time.unwrap_or(OPEN_TIMEOUT)),
             keepalive: self.next_keepalive(now, &negotiated),
@@ -263,15 +269,15 @@ impl Fsm {
 
     /// Processes the session timers. The hold timers are checked first, so that a dead peer gets no KEEPALIVE.
     fn tick(&mut self, now: Instant, negotiated: &Negotiated, mut timers: Timers) -> Tick {
-        let due = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
-        if due(timers.hold) {
+        let is_expired = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
+        if is_expired(timers.hold) {
             return Tick::HoldExpired;
         }
-        if due(timers.send) {
+        if is_expired(timers.send) {
             return Tick::SendHoldExpired;
         }
-        if due(timers.keepalive) {
-            self.act(Action::Send(Outgoing::Keepalive));
+        if is_expired(timers.keepalive) {
+            self.push_action(Action::Send(Outgoing::Keepalive));
             timers.keepalive = self.next_keepalive(now, negotiated);
         }
         Tick::Running(timers)
@@ -283,8 +289,8 @@ impl Fsm {
 
     /// Closes the session with a Cease and stays in Idle.
     fn stop(&mut self, from: StateName, cease: Notification) -> SessionState {
-        self.act(Action::Send(Outgoing::Notification(cease.clone())));
-        self.act(Action::Close(Close::Deliver));
+        self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
+        self.push_action(Action::Close(Close::Deliver));
         self.enter(from, SessionState::Idle { retry_at: None }, Reason::Sent(cease))
     }
 
@@ -294,10 +300,10 @@ impl Fsm {
             Reset::BfdDown => self.close_with_error(now, from, Notification::plain(error::CEASE_BFD_DOWN)),
             Reset::ConfigChange => {
                 let cease = Notification::plain(error::CEASE_CONFIGURATION_CHANGE);
-                self.act(Action::Send(Outgoing::Notification(cease.clone())));
-                self.act(Action::Close(Close::Deliver));
-                self.changed(from, StateName::Idle, Reason::Sent(cease));
-                self.begin(now, Reason::RetryDue)
+                self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
+                self.push_action(Action::Close(Close::Deliver));
+                self.report_change(from, StateName::Idle, Reason::Sent(cease));
+                self.leave_idle(now, Reason::RetryDue)
             }
         }
     }
@@ -305,33 +311,33 @@ impl Fsm {
     /// Closes the connection that lost collision resolution (§6.8).
     fn close_collision(&mut self, now: Instant, from: StateName) -> SessionState {
         let cease = Notification::plain(error::CEASE_COLLISION);
-        self.act(Action::Send(Outgoing::Notification(cease.clone())));
-        self.act(Action::Close(Close::Deliver));
-        self.pause(now, from, Reason::Sent(cease))
+        self.push_action(Action::Send(Outgoing::Notification(cease.clone())));
+        self.push_action(Action::Close(Close::Deliver));
+        self.retry_without_backoff(now, from, Reason::Sent(cease))
     }
 
     /// Closes the session with an error NOTIFICATION.
     fn close_with_error(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
-        self.act(Action::Send(Outgoing::Notification(notification.clone())));
-        self.act(Action::Close(Close::Deliver));
-        self.retry(now, from, Reason::Sent(notification))
+        self.push_action(Action::Send(Outgoing::Notification(notification.clone())));
+        self.push_action(Action::Close(Close::Deliver));
+        self.retry_after_failure(now, from, Reason::Sent(notification))
     }
 
     /// Handles a received NOTIFICATION, which is never answered, even if invalid (RFC 4271 §6.4).
     fn on_notification(&mut self, now: Instant, from: StateName, notification: Notification) -> SessionState {
-        self.act(Action::Close(Close::Drop));
-        self.retry(now, from, Reason::Received(notification))
+        self.push_action(Action::Close(Close::Drop));
+        self.retry_after_failure(now, from, Reason::Received(notification))
     }
 
-    fn on_connection_lost(&mut self, now: Instant, from: StateName, why: String) -> SessionState {
-        self.act(Action::Close(Close::Drop));
-        self.retry(now, from, Reason::Down(why))
+    fn on_connection_lost(&mut self, now: Instant, from: StateName, reason: String) -> SessionState {
+        self.push_action(Action::Close(Close::Drop));
+        self.retry_after_failure(now, from, Reason::Down(reason))
     }
 
     /// Handles SendHoldTimer expiry. No NOTIFICATION is sent, as the peer is not reading (RFC 9687 §3.2).
     fn on_send_hold_expired(&mut self, now: Instant, from: StateName) -> SessionState {
-        self.act(Action::Close(Close::Drop));
-        self.retry(now, from, Reason::SendHoldExpired)
+        self.push_action(Action::Close(Close::Drop));
+        self.retry_after_failure(now, from, Reason::SendHoldExpired)
     }
 
     /// Resets the backoff if the session was stable (RFC 4271 §8.1.1, DampPeerOscillations).
@@ -347,7 +353,7 @@ impl Fsm {
     }
 
     /// Restarts without increasing the backoff, because nothing failed.
-    fn pause(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
+    fn retry_without_backoff(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let state = match self.side {
             Side::Outgoing => SessionState::Idle { retry_at: Some(now + self.jitter.of(backoff::FIRST)) },
             Side::Incoming => SessionState::Active,
@@ -356,7 +362,7 @@ impl Fsm {
     }
 
     /// Enters Idle after a failure, and schedules the next attempt.
-    fn retry(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
+    fn retry_after_failure(&mut self, now: Instant, from: StateName, reason: Reason) -> SessionState {
         let is_recovering = self.lost_at.is_some_and(|at| now - at < RECOVERY_PERIOD);
         let is_unreachable =
             from != StateName::Established && matches!(reason, Reason::Down(_) | Reason::ConnectTimeout);
@@ -376,16 +382,17 @@ impl Fsm {
         self.enter(from, SessionState::Idle { retry_at: Some(now + delay) }, reason)
     }
 
+    /// Reports the transition to `state`, and returns that state.
     fn enter(&mut self, from: StateName, state: SessionState, reason: Reason) -> SessionState {
-        self.changed(from, state.name(), reason);
+        self.report_change(from, state.name(), reason);
         state
     }
 
-    fn changed(&mut self, from: StateName, to: StateName, reason: Reason) {
-        self.act(Action::Changed { from, to, reason });
+    fn report_change(&mut self, from: StateName, to: StateName, reason: Reason) {
+        self.push_action(Action::Changed { from, to, reason });
     }
 
-    fn act(&mut self, action: Action) {
+    fn push_action(&mut self, action: Action) {
         self.actions.push_back(action);
     }
 }

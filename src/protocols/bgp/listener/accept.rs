@@ -65,7 +65,7 @@ impl PeerQueue {
 
 fn interface_has_address(name: &str, address: IpAddr) -> bool {
     let Ok(addresses) = sockopt::local_addresses() else { return false };
-    addresses.iter().any(|own| own.address == address && own.interface == primary_name(name))
+    addresses.iter().any(|local| local.address == address && local.interface == primary_name(name))
 }
 
 /// Whether the link-local address `remote` is on the interface `name`.
@@ -85,11 +85,11 @@ pub(super) async fn accept_loop(listener: TcpListener, queues: publish::Receiver
             Ok((stream, remote)) => {
                 is_failing = false;
                 let result = dispatch(stream, remote, &queues.get());
-                if let Err(why) = result {
+                if let Err(reason) = result {
                     rejected += 1;
                     tracing::debug!(
                         address = %remote,
-                        reason = why,
+                        reason,
                         total = rejected,
                         event = "bgp_connection_rejected",
                         "rejected an incoming BGP connection"
@@ -122,7 +122,7 @@ fn is_connection_error(error: &io::Error) -> bool {
 /// Queues a connection for its peer, or rejects it with a Cease and returns the reason.
 fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Result<(), &'static str> {
     let local = stream.local_addr().map_err(|_| "the connection is already closed")?;
-    let (stream, why) = match queues.values().find(|queue| queue.is_for(remote, local)) {
+    let (stream, reason) = match queues.values().find(|queue| queue.is_for(remote, local)) {
         None => (stream, "no passive peer is configured for this source and destination address"),
         Some(queue) => match queue.sender.try_send(stream) {
             Ok(()) => return Ok(()),
@@ -130,12 +130,12 @@ fn dispatch(stream: TcpStream, remote: SocketAddr, queues: &PeerQueues) -> Resul
         },
     };
     refuse(&stream, &Notification::plain(error::CEASE_CONNECTION_REJECTED));
-    Err(why)
+    Err(reason)
 }
 
 /// Rejects a new connection with a NOTIFICATION, without blocking.
-pub(in crate::protocols::bgp) fn refuse(stream: &TcpStream, why: &Notification) {
-    let bytes = encode(&Outgoing::Notification(why.clone()), &Session::default());
+pub(in crate::protocols::bgp) fn refuse(stream: &TcpStream, notification: &Notification) {
+    let bytes = encode(&Outgoing::Notification(notification.clone()), &Session::default());
     // The empty send buffer has room for the message. Delivery is best effort.
     let _ = rustix::net::send(stream, &bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
     let _ = rustix::net::shutdown(stream, Shutdown::Write);

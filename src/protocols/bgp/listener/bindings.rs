@@ -34,7 +34,7 @@ pub(super) fn bindings(config: &SpeakerConfig) -> Result<Bindings<'_>, Error> {
             return Err(Error::SameHost(duplicate.key(), peer.key()));
         }
         // Validate before modifying any socket.
-        key_of(peer)?;
+        validated_key(peer)?;
     }
 
     let mut bindings = Bindings::new();
@@ -71,8 +71,8 @@ fn listen_ips(peers: &[&PeerSettings], version: IpVersion) -> BTreeSet<IpAddr> {
     sources
 }
 
-/// The address and the password of a peer that has one.
-pub(super) fn key_of(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
+/// The address and TCP-MD5 key of a peer that has a password. Fails if the listener cannot install that key.
+pub(super) fn validated_key(peer: &PeerSettings) -> Result<Option<(IpAddr, &SecretString)>, Error> {
     let Some(password) = &peer.password else { return Ok(None) };
     let key = peer.key();
     let PeerHost::Address(address) = peer.host else { return Err(Error::AwaitedUnnumbered(key)) };
@@ -95,7 +95,7 @@ pub(super) fn md5_addresses(config: &SpeakerConfig) -> BTreeSet<IpAddr> {
 }
 
 /// Whether two listen addresses conflict. Port 0 never does, as each bind allocates a new port.
-pub(super) fn overlap(one: &SocketAddr, other: &SocketAddr) -> bool {
-    let is_same_port = one.port() == other.port() && one.port() != 0 && one.is_ipv4() == other.is_ipv4();
-    is_same_port && (one.ip().is_unspecified() || other.ip().is_unspecified())
+pub(super) fn addresses_overlap(first: &SocketAddr, second: &SocketAddr) -> bool {
+    let is_same_port = first.port() == second.port() && first.port() != 0 && first.is_ipv4() == second.is_ipv4();
+    is_same_port && (first.ip().is_unspecified() || second.ip().is_unspecified())
 }

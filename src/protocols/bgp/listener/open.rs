@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::bindings::key_of;
+use super::bindings::validated_key;
 use crate::host::sockopt;
 use crate::protocols::bgp::error::Error;
 use crate::protocols::bgp::settings::PeerSettings;
@@ -55,6 +55,6 @@ fn set_options(socket: &Socket, at: SocketAddr) -> io::Result<()> {
 }
 
 pub(super) fn set_key(socket: &Socket, peer: &PeerSettings) -> Result<(), Error> {
-    let Some((address, password)) = key_of(peer)? else { return Ok(()) };
+    let Some((address, password)) = validated_key(peer)? else { return Ok(()) };
     sockopt::set_md5_key(socket, address, password).map_err(|error| Error::Md5Refused(peer.key(), error))
 }

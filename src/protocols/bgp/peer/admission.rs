@@ -94,7 +94,7 @@ impl Peer {
     fn set_up_incoming(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         self.target.adopt(connection.stream()).map_err(io::Error::other)?;
         self.identify_unnumbered(connection)?;
-        self.register(connection)
+        self.register_connection(connection)
     }
 
     /// Learns an unnumbered peer's address, and thus its BFD path, from an incoming connection. In strict mode,
@@ -107,7 +107,7 @@ impl Peer {
         let IpAddr::V6(address) = remote.ip() else { return Ok(()) };
         self.set_discovered_address(address);
         match self.blocked_by_bfd() {
-            Some(why) => Err(io::Error::other(why)),
+            Some(reason) => Err(io::Error::other(reason)),
             None => Ok(()),
         }
     }
@@ -126,18 +126,18 @@ impl Peer {
         drop(self.take_queued());
     }
 
-    fn reject(&self, stream: &TcpStream, why: &Notification, reason: &str) {
+    fn reject(&self, stream: &TcpStream, notification: &Notification, reason: &str) {
         let peer = self.settings.key();
         let description = self.settings.description();
         tracing::info!(
             %peer,
             description,
             reason,
-            told = %why,
+            told = %notification,
             event = "bgp_peer_rejected",
             "rejected an incoming connection from the peer"
         );
-        refuse(stream, why);
+        refuse(stream, notification);
     }
 }
 

@@ -16,11 +16,11 @@ use crate::protocols::bgp::socket::Target;
 /// An attempt to connect.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    began: Instant,
+    started_at: Instant,
     /// The TCP-MD5 counters at the start of the attempt.
-    before: Option<Counters>,
+    counters_before: Option<Counters>,
     /// An unsigned probe, if the peer has a password.
-    unsigned: Option<Probe>,
+    unsigned_probe: Option<Probe>,
 }
 
 impl Peer {
@@ -52,17 +52,17 @@ impl Peer {
     /// Selects the password for an outgoing attempt, and prepares the diagnosis of a timeout.
     fn begin_attempt(&mut self, now: Instant) {
         self.target.password = self.keys.in_use().cloned();
-        let unsigned = if self.target.password.is_some() {
+        let unsigned_probe = if self.target.password.is_some() {
             let target = Target { password: None, ..self.target.clone() };
             Some(Probe::start(target, self.options.vrf.clone(), PROBE_DELAY, self.is_vip()))
         } else {
             None
         };
 
-        let netstat = netstat();
+        let netstat = read_netstat();
         self.ttl_drops_before = gtsm::dropped(&netstat);
-        let before = Counters::parse(&netstat);
-        self.attempt = Some(Attempt { began: now, before, unsigned });
+        let counters_before = Counters::parse(&netstat);
+        self.attempt = Some(Attempt { started_at: now, counters_before, unsigned_probe });
     }
 
     /// Collects TCP-MD5 diagnostics for an attempt that timed out.
@@ -70,8 +70,8 @@ impl Peer {
         if *reason != Reason::ConnectTimeout {
             return None;
         }
-        let Attempt { began, before, unsigned } = self.attempt.as_mut()?;
-        let counters = match (*before, Counters::parse(&netstat())) {
+        let Attempt { started_at, counters_before, unsigned_probe } = self.attempt.as_mut()?;
+        let counters = match (*counters_before, Counters::parse(&read_netstat())) {
             (Some(before), Some(after)) => after.since(before),
             _ => Counters::default(),
         };
@@ -79,8 +79,8 @@ impl Peer {
         Some(Diagnosis {
             has_password,
             counters,
-            unsigned: unsigned.as_mut().and_then(Probe::answer),
-            others: self.context.report.unresponsive_since(*began, has_password),
+            unsigned: unsigned_probe.as_mut().and_then(Probe::take_result),
+            others: self.context.status.unresponsive_since(*started_at, has_password),
         })
     }
 
@@ -88,18 +88,18 @@ impl Peer {
     /// succeeds and only later segments are dropped.
     pub(super) fn ttl_diagnosis(&self, from: StateName, reason: &Reason) -> Option<gtsm::Diagnosis> {
         let Hops::Security(hops) = self.settings.hops else { return None };
-        let dropped = self.ttl_drops_before.zip(gtsm::dropped(&netstat()));
+        let dropped = self.ttl_drops_before.zip(gtsm::dropped(&read_netstat()));
         let dropped = dropped.map(|(before, after)| after.saturating_sub(before));
         let may_be_ttl_mismatch = match from {
             StateName::Connect => *reason == Reason::ConnectTimeout,
             StateName::OpenSent | StateName::OpenConfirm => dropped.is_some_and(|dropped| dropped > 0),
             StateName::Idle | StateName::Active | StateName::Established => false,
         };
-        may_be_ttl_mismatch.then_some(gtsm::Diagnosis { hops, dropped })
+        if may_be_ttl_mismatch { Some(gtsm::Diagnosis { hops, dropped }) } else { None }
     }
 }
 
 /// Reads the counters of this thread's network namespace. Returns an empty string on error.
-fn netstat() -> String {
+fn read_netstat() -> String {
     std::fs::read_to_string("/proc/thread-self/net/netstat").unwrap_or_default()
 }

@@ -47,6 +47,7 @@ pub(super) struct Bfd {
     is_strict: bool,
     /// The most recently set path.
     path: Option<Path>,
+    /// A new path on which BFD has not started yet.
     pending: Option<PendingStart>,
     /// Whether the path never failed, or was Up for [`STABLE_AFTER`] before its last failure. A flapping path is
     /// subject to the normal reconnect backoff.
@@ -98,7 +99,7 @@ impl Bfd {
 
     /// Handles a new BGP connection over `path`. BFD starts on a new path after a delay (see [`START_DELAY`]), except
     /// in strict mode, in which BGP waits for BFD.
-    fn connected(&mut self, now: Instant, path: Path) {
+    fn on_connected(&mut self, now: Instant, path: Path) {
         if self.is_strict || self.path.as_ref() == Some(&path) {
             return self.start(path);
         }
@@ -108,7 +109,7 @@ impl Bfd {
     }
 
     /// Handles the establishment of the BGP session.
-    pub(super) fn established(&mut self, now: Instant) {
+    pub(super) fn on_established(&mut self, now: Instant) {
         if let Some(pending) = &mut self.pending {
             pending.at = now + START_DELAY;
         }
@@ -149,7 +150,7 @@ impl Peer {
         };
         let reach = hop_mode(self.settings.hops, self.ibgp, || is_neighbour(remote.ip()));
         let path = Path { local: local.ip(), remote: remote.ip(), scope, interface, reach };
-        bfd.connected(now, path);
+        bfd.on_connected(now, path);
     }
 
     /// Returns the reason if strict mode blocks BGP because BFD is not Up. In that case it also refreshes the BFD path,
@@ -166,12 +167,12 @@ impl Peer {
         }
 
         let reported = &self.bfd.as_ref()?.reported;
-        let why = match (&reported.error, reported.last_cause) {
+        let obstacle = match (&reported.error, reported.last_cause) {
             (Some(error), _) => error.clone(),
             (None, Some(cause)) => cause.to_string(),
             (None, None) => "no packets received from the peer".to_owned(),
         };
-        Some(format!("BFD is {} in strict mode: {why}", reported.view.state))
+        Some(format!("BFD is {} in strict mode: {obstacle}", reported.view.state))
     }
 
     /// Whether strict mode blocks incoming connections. A passive peer has no outgoing attempts to log the reason and
@@ -182,12 +183,12 @@ impl Peer {
             return false;
         }
 
-        let why = self.blocked_by_bfd();
+        let obstacle = self.blocked_by_bfd();
         let Some(bfd) = &mut self.bfd else { return false };
         if self.settings.connect == Connect::Passive {
-            bfd.refresh_at = if why.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
-            if let Some(reason) = &why
-                && bfd.logged_reason != why
+            bfd.refresh_at = if obstacle.is_some() { Some(now + PATH_REFRESH_INTERVAL) } else { None };
+            if let Some(reason) = &obstacle
+                && bfd.logged_reason != obstacle
             {
                 let peer = self.settings.key();
                 let description = self.settings.description();
@@ -198,11 +199,11 @@ impl Peer {
                     event = "bfd_blocks_session",
                     "rejecting incoming connections until BFD is up"
                 );
-                self.context.report.update(|status| status.last_error = Some(reason.clone()));
+                self.context.status.update(|status| status.last_error = Some(reason.clone()));
             }
-            bfd.logged_reason.clone_from(&why);
+            bfd.logged_reason.clone_from(&obstacle);
         }
-        why.is_some()
+        obstacle.is_some()
     }
 
     /// Handles a BFD status change.
@@ -220,7 +221,7 @@ impl Peer {
         let is_stable = bfd.is_stable;
         self.log_bfd(&before, &status);
         let has_come_up = status.ups > before.ups && status.view.state == bfd::State::Up;
-        self.context.report.update(|peer_status| peer_status.bfd = Some(status));
+        self.context.status.update(|peer_status| peer_status.bfd = Some(status));
 
         if has_failed {
             self.fsm.handle_both(now, &Input::Reset(Reset::BfdDown));
@@ -242,7 +243,10 @@ impl Peer {
     /// Call this only after the BGP session has closed. FRR 8.4 treats AdminDown as a failure, contrary to RFC 5882
     /// §3.2, and would send Cease 6/10 before reading the local Cease.
     pub(super) fn take_down_bfd(&self) -> bool {
-        let Some(bfd) = self.bfd.as_ref().filter(|bfd| bfd.path.is_some()) else { return true };
+        let Some(bfd) = &self.bfd else { return true };
+        if bfd.path.is_none() {
+            return true;
+        }
         bfd.handle.take_down();
         bfd.handle.is_admin_down()
     }
@@ -285,7 +289,7 @@ mod tests {
             })
             .1,
             draining: publish::channel(false).1,
-            report: StatusWriter::new(statuses.clone(), key),
+            status: StatusWriter::new(statuses.clone(), key),
             watchdog: Watchdog::start().unwrap(),
             bfd: Some(Service::start().unwrap()),
             incoming: (connect != Connect::Active).then(|| tokio::sync::mpsc::channel(1).1),
@@ -329,19 +333,19 @@ mod tests {
         peer.settings.avoid_source.push(vip);
         let key = peer.settings.key();
         peer.fsm.handle_both(clock::now(), &Input::Start);
-        peer.turn();
+        peer.run_ready_work();
         assert_eq!(peer.next_deadline(), None);
         let no_end = format!(
             "source address {vip} for peer {key} is a VIP, which moves on failover; use one of the node's own \
              addresses"
         );
         let no_packets = "BFD is Down in strict mode: no packets received from the peer".to_owned();
-        for (source, path, why) in [(vip, None, no_end), (own, Some(own), no_packets)] {
+        for (source, path, obstacle) in [(vip, None, no_end), (own, Some(own), no_packets)] {
             peer.target.source = LocalEnd::Address(source);
             let now = clock::now();
             assert!(!peer.can_admit(now));
             assert_eq!(peer.next_deadline(), Some(now + PATH_REFRESH_INTERVAL));
-            assert_eq!((local(&peer), &statuses.get()[&key].last_error), (path, &Some(why)));
+            assert_eq!((local(&peer), &statuses.get()[&key].last_error), (path, &Some(obstacle)));
         }
         // A stop cancels the path refresh.
         peer.on_stop_request(false);
@@ -362,7 +366,7 @@ mod tests {
             peer.set_bfd_path(at(50), local_end, remote);
             let bfd = peer.bfd.as_mut().unwrap();
             if let Some(now) = established {
-                bfd.established(now);
+                bfd.on_established(now);
             }
             bfd.start_if_due(at(due - 1));
             assert_eq!((bfd.path.is_some(), bfd.next_deadline()), (false, Some(at(due))));

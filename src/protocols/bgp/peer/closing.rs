@@ -25,7 +25,7 @@ impl Peer {
         }
         let deadline = self.stopping.as_ref().map_or(now + NOTIFICATION_TIMEOUT, |stopping| stopping.deadline(now));
         match (how, &mut self.links[side]) {
-            (Close::Deliver, Link::Live(live)) => live.closing = Some(deadline),
+            (Close::Deliver, Link::Live(live)) => live.close_deadline = Some(deadline),
             (Close::Deliver | Close::Drop, _) => self.drop_link(side),
         }
     }
@@ -34,9 +34,9 @@ impl Peer {
     pub(super) fn check_closing(&mut self, side: Side) {
         let now = clock::now();
         let Link::Live(live) = &mut self.links[side] else { return };
-        let Some(deadline) = live.closing else { return };
-        if live.connection.is_flushed() && !live.is_shut {
-            live.is_shut = true;
+        let Some(deadline) = live.close_deadline else { return };
+        if live.connection.is_flushed() && !live.is_write_shut_down {
+            live.is_write_shut_down = true;
             if live.connection.shutdown().is_err() {
                 return self.finish_close(now, side);
             }
@@ -74,7 +74,7 @@ impl Peer {
     /// Drops the link, and publishes that the peer no longer holds its routes.
     fn forget_link(&mut self, side: Side) {
         self.links[side] = Link::None;
-        output::report_routes(&self.context.report, &self.links);
+        output::report_routes(&self.context.status, &self.links);
         self.report_local();
     }
 
@@ -91,7 +91,7 @@ impl Peer {
     /// Handles a connection that was lost or must be dropped.
     pub(super) fn on_connection_lost(&mut self, now: Instant, side: Side, why: &str) {
         if let Link::Live(live) = &self.links[side]
-            && live.closing.is_some()
+            && live.close_deadline.is_some()
         {
             tracing::debug!(
                 peer = %self.settings.key(),

@@ -43,10 +43,12 @@ const MIN_STALE_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Conflict {
     hold_off: HoldOff,
     /// How long the router may keep an earlier session of this node.
-    stale_for: Duration,
+    stale_session_time: Duration,
+    /// Set while the session stays down.
     blocked: Option<Blocked>,
     /// Watches for another speaker's attempts while the session is new. Holds at most one task.
     watch: JoinSet<io::Result<WatchResult>>,
+    /// Whether a failed search was logged, which happens only once.
     has_logged_failure: bool,
 }
 
@@ -70,7 +72,7 @@ impl Conflict {
     pub(super) fn new(hold_time: Duration) -> Self {
         Self {
             hold_off: HoldOff::default(),
-            stale_for: hold_time.max(MIN_STALE_TIME),
+            stale_session_time: hold_time.max(MIN_STALE_TIME),
             blocked: None,
             watch: JoinSet::new(),
             has_logged_failure: false,
@@ -171,14 +173,14 @@ impl Peer {
                 event = "bgp_speaker_conflict",
                 "keeping the session down for another BGP speaker"
             );
-            self.context.report.update(|status| status.last_error = Some(reason.clone()));
+            self.context.status.update(|status| status.last_error = Some(reason.clone()));
         }
 
         // The other speaker needs the BFD port as well. Dropping the handle releases it.
         let is_connected = self.fsm.state().name() >= StateName::OpenSent;
         if !is_connected && self.bfd.as_ref().is_some_and(Bfd::has_path) {
             self.bfd = Bfd::new(self.context.bfd.as_ref(), &self.settings, clock::now());
-            self.context.report.update(|status| status.bfd = None);
+            self.context.status.update(|status| status.bfd = None);
         }
         self.conflict.blocked = Some(blocked);
     }
@@ -218,7 +220,7 @@ impl Peer {
             return None;
         }
 
-        self.conflict.hold_off.collided(now, self.conflict.stale_for);
+        self.conflict.hold_off.record_collision(now, self.conflict.stale_session_time);
         Some(format!(
             "the router has another session with this address; if that persists, it is another BGP speaker's: {REMEDY}"
         ))

@@ -19,10 +19,12 @@ const WRITE_BUFFER: usize = 16 * 1024;
 /// The maximum read per iteration, so that a flooding peer cannot delay timers.
 const READ_CHUNK: usize = 16 * 1024;
 
+/// A TCP connection with its receive and write buffers.
 #[derive(Debug)]
 pub(super) struct Connection {
     stream: TcpStream,
     inbox: Inbox,
+    /// The encoded messages that the socket has not accepted yet.
     outbox: VecDeque<u8>,
     /// The total number of bytes written to the socket.
     written: u64,
@@ -51,8 +53,9 @@ impl Connection {
 
     /// Waits until the socket is readable, or writable if output is pending.
     pub(super) async fn ready(&self) -> io::Result<Ready> {
-        let writing = Interest::READABLE | Interest::WRITABLE;
-        self.stream.ready(if self.outbox.is_empty() { Interest::READABLE } else { writing }).await
+        let interest =
+            if self.outbox.is_empty() { Interest::READABLE } else { Interest::READABLE | Interest::WRITABLE };
+        self.stream.ready(interest).await
     }
 
     pub(super) fn queue(&mut self, message: &Outgoing, session: &Session) {
@@ -87,18 +90,18 @@ impl Connection {
     }
 
     /// The stream offset just past all queued data.
-    pub(super) fn queued(&self) -> u64 {
+    pub(super) fn queued_offset(&self) -> u64 {
         self.written + self.outbox.len() as u64
     }
 
     /// The stream offset that the peer has acknowledged at the TCP level.
-    pub(super) fn acknowledged(&self) -> io::Result<u64> {
+    pub(super) fn acknowledged_offset(&self) -> io::Result<u64> {
         Ok(self.written.saturating_sub(sockopt::unacknowledged(&self.stream)?))
     }
 
     /// Whether all queued data has been acknowledged.
     pub(super) fn is_delivered(&self) -> bool {
-        self.acknowledged().is_ok_and(|acknowledged| acknowledged == self.queued())
+        self.acknowledged_offset().is_ok_and(|acknowledged| acknowledged == self.queued_offset())
     }
 
     /// Reads once.
@@ -134,7 +137,7 @@ impl Connection {
 
     /// Returns the next complete message as a state machine input. A type that is unexpected in `state` yields an FSM
     /// Error without being decoded.
-    pub(super) fn message(&mut self, state: StateName, session: &Session) -> Option<Input> {
+    pub(super) fn next_input(&mut self, state: StateName, session: &Session) -> Option<Input> {
         let kind = self.inbox.next_type();
         let message = match self.inbox.next_frame() {
             Ok(None) => return None,

@@ -33,11 +33,11 @@ impl Peer {
         }));
         adj_out.set_names(self.options.names.clone());
         if let Some(restart) = &mut self.restart {
-            restart.established();
+            restart.on_established();
         }
 
         if let Some(bfd) = &mut self.bfd {
-            bfd.established(now);
+            bfd.on_established(now);
         }
         self.routes_changed = true;
     }

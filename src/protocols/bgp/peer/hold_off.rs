@@ -19,7 +19,8 @@ pub(super) enum SearchResult {
     RoutingDaemon,
 }
 
-/// What is known about other speakers on a session's addresses.
+/// Tracks other speakers on a session's addresses. The *hold-off* is the time after such a speaker has disconnected in
+/// which the session stays down, so that the speaker can reconnect.
 #[derive(Debug, Default)]
 pub(super) struct HoldOff {
     /// When a speaker that is expected to return was first seen.
@@ -52,11 +53,11 @@ impl HoldOff {
         self.until = Some(now + hold_off);
     }
 
-    /// Records a Cease, Connection Collision Resolution. For up to `stale_for`, the router's other session may be an
-    /// earlier one of this node that has not timed out.
-    pub(super) fn collided(&mut self, now: Instant, stale_for: Duration) {
+    /// Records a Cease, Connection Collision Resolution. For up to `stale_session_time`, the router's other session may
+    /// be an earlier one of this node that has not timed out.
+    pub(super) fn record_collision(&mut self, now: Instant, stale_session_time: Duration) {
         let since = *self.colliding_since.get_or_insert(now);
-        if now - since >= stale_for {
+        if now - since >= stale_session_time {
             self.start(now);
         }
     }
@@ -114,7 +115,7 @@ mod tests {
     fn collisions_count_only_if_they_outlast_a_stale_session() {
         let mut hold_off = HoldOff::default();
         let collide = |hold_off: &mut HoldOff, second| {
-            hold_off.collided(at(second), Duration::from_secs(30));
+            hold_off.record_collision(at(second), Duration::from_secs(30));
             end(hold_off, second)
         };
         assert_eq!([0, 29, 30, 70].map(|second| collide(&mut hold_off, second)), [0, 29, 40, 110]);

@@ -22,8 +22,8 @@ impl Peer {
     pub(super) fn on_event(&mut self, side: Side, event: Event) {
         let now = clock::now();
         match event {
-            Event::Found(Ok(address)) => self.on_discovered(now, address),
-            Event::Found(Err(error)) => self.fsm.handle(now, side, Input::Down(error.to_string())),
+            Event::Discovered(Ok(address)) => self.on_discovered(now, address),
+            Event::Discovered(Err(error)) => self.fsm.handle(now, side, Input::Down(error.to_string())),
             Event::Dialed(Ok(())) => self.on_connected(now),
             Event::Dialed(Err(error)) => self.fsm.handle(now, side, Input::Down(format!("connect: {error}"))),
             Event::Readable => self.read(now, side),
@@ -47,13 +47,13 @@ impl Peer {
             tracing::info!(%peer, description, %address, event = "router_discovered", "router discovered");
             self.target.peer.set_ip(IpAddr::V6(address));
         }
-        self.context.report.update(|status| status.found = Some(address));
+        self.context.status.update(|status| status.found = Some(address));
     }
 
     fn on_connected(&mut self, now: Instant) {
         let Link::Dialing(stream) = std::mem::take(&mut self.links.outgoing) else { return };
         let connection = Connection::new(stream);
-        match self.register(&connection) {
+        match self.register_connection(&connection) {
             Ok((guard, local)) => {
                 self.links.outgoing = Link::Live(Box::new(Live::new(connection, guard, local)));
                 self.fsm.handle(now, Side::Outgoing, Input::Connected);
@@ -63,7 +63,7 @@ impl Peer {
     }
 
     /// Checks that the local address is not a VIP, registers the connection with the watchdog and sets the BFD path.
-    pub(super) fn register(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
+    pub(super) fn register_connection(&mut self, connection: &Connection) -> io::Result<(Guard, SocketAddr)> {
         let local: SocketAddr = connection.local()?;
         if self.is_vip()(local.ip()) {
             return Err(io::Error::other(format!(
@@ -120,7 +120,7 @@ impl Peer {
     fn handle_read(&mut self, now: Instant, side: Side, read: io::Result<ReadOutcome>) {
         let Link::Live(live) = &mut self.links[side] else { return };
         match read {
-            Ok(ReadOutcome::Data) if live.closing.is_some() => live.connection.discard(),
+            Ok(ReadOutcome::Data) if live.close_deadline.is_some() => live.connection.discard(),
             Ok(ReadOutcome::Data) => self.handle_messages(now, side),
             Ok(ReadOutcome::NoData) => {}
             Ok(ReadOutcome::Eof) => self.on_connection_lost(now, side, "the peer closed the connection"),
@@ -134,10 +134,10 @@ impl Peer {
             let state = self.fsm.side(side).name();
             let session = self.fsm.session(side);
             let Link::Live(live) = &mut self.links[side] else { return };
-            if live.closing.is_some() {
+            if live.close_deadline.is_some() {
                 return live.connection.discard();
             }
-            let Some(input) = live.connection.message(state, &session) else { return };
+            let Some(input) = live.connection.next_input(state, &session) else { return };
             self.record_received(now, &input);
             self.fsm.handle(now, side, input);
             self.run_actions(now);
@@ -146,13 +146,13 @@ impl Peer {
 
     fn record_received(&mut self, now: Instant, input: &Input) {
         if let Input::Received(message) = input {
-            self.traffic.received(now, message.kind());
+            self.traffic.record_received(now, message.kind());
             tracing::debug!(peer = %self.settings.key(), event = "bgp_received", "received {}", message.kind().name());
         }
 
         match input {
             Input::Received(Message::Open(open)) => {
-                self.traffic.received_open(open.asn);
+                self.traffic.record_remote_as(open.asn);
                 if let Some(restart) = &mut self.restart {
                     restart.receive(open, &self.settings);
                 }
@@ -160,8 +160,8 @@ impl Peer {
             Input::Received(Message::Update(update)) => self.log_malformed_update(&update.outcome),
             Input::Received(Message::Notification(notification)) => {
                 let record = StatusMessage { at: now, text: notification.to_string() };
-                self.context.report.update(|status| status.last_received = Some(record));
-                self.traffic.notified(Direction::Received, notification);
+                self.context.status.update(|status| status.last_received = Some(record));
+                self.traffic.record_notification(Direction::Received, notification);
             }
             // The other inputs carry nothing to record.
             _ => {}
@@ -170,15 +170,15 @@ impl Peer {
 
     /// Logs a malformed UPDATE for troubleshooting. Received routes are otherwise ignored.
     fn log_malformed_update(&self, outcome: &Outcome) {
-        let (outcome, what) = match outcome {
+        let (outcome, reason) = match outcome {
             Outcome::Accepted => return,
-            Outcome::AttributeDiscard(what) => ("attribute discard", what),
-            Outcome::TreatAsWithdraw(what) => ("treat as withdraw", what),
+            Outcome::AttributeDiscard(reason) => ("attribute discard", reason),
+            Outcome::TreatAsWithdraw(reason) => ("treat as withdraw", reason),
         };
         tracing::debug!(
             peer = %self.settings.key(),
             outcome,
-            reason = %what,
+            reason = %reason,
             event = "bgp_update_malformed",
             "received a malformed UPDATE"
         );

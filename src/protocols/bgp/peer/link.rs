@@ -38,28 +38,28 @@ pub(super) struct Live {
     pub(super) local: SocketAddr,
     /// Present from Established until the connection closes, because the peer holds the routes until then.
     pub(super) adj_out: Option<AdjOut>,
-    pub(super) delivery: Delivery,
+    pub(super) delivery: DeliveryPoll,
     /// During a graceful close, the deadline for the peer to close its side.
-    pub(super) closing: Option<Instant>,
+    pub(super) close_deadline: Option<Instant>,
     /// The write half has been shut down.
-    pub(super) is_shut: bool,
+    pub(super) is_write_shut_down: bool,
     /// The deadline last set on the watchdog.
-    armed: Option<Instant>,
+    watchdog_deadline: Option<Instant>,
 }
 
 /// The schedule for polling TCP acknowledgements, which do not make the socket ready.
 #[derive(Debug, Default)]
-pub(super) struct Delivery {
+pub(super) struct DeliveryPoll {
     /// When the next poll is due.
     poll_at: Option<Instant>,
     /// The interval after that poll.
-    wait: Duration,
+    interval: Duration,
 }
 
-impl Delivery {
+impl DeliveryPoll {
     /// Restarts polling after an update is queued.
     pub(super) fn restart(&mut self) {
-        *self = Self { poll_at: None, wait: MIN_POLL_INTERVAL };
+        *self = Self { poll_at: None, interval: MIN_POLL_INTERVAL };
     }
 }
 
@@ -67,7 +67,7 @@ impl Delivery {
 #[derive(Debug)]
 pub(super) enum Event {
     /// Router discovery has ended.
-    Found(Result<Ipv6Addr, discovery::Error>),
+    Discovered(Result<Ipv6Addr, discovery::Error>),
     /// The outgoing connection attempt has ended.
     Dialed(io::Result<()>),
     Readable,
@@ -80,7 +80,7 @@ impl Link {
     pub(super) async fn event(&mut self) -> Event {
         match self {
             Self::None => std::future::pending().await,
-            Self::Discovering(search) => Event::Found(search.outcome().await),
+            Self::Discovering(search) => Event::Discovered(search.outcome().await),
             Self::Dialing(stream) => Event::Dialed(connect_result(stream).await),
             Self::Live(live) => match live.connection.ready().await {
                 Ok(ready) if ready.is_readable() || ready.is_error() => Event::Readable,
@@ -96,9 +96,9 @@ impl Link {
     }
 
     /// The connection, unless it is being closed.
-    pub(super) fn open(&mut self) -> Option<&mut Live> {
+    pub(super) fn unless_closing(&mut self) -> Option<&mut Live> {
         let Self::Live(live) = self else { return None };
-        if live.closing.is_some() {
+        if live.close_deadline.is_some() {
             return None;
         }
         Some(live.as_mut())
@@ -117,9 +117,9 @@ impl Link {
     }
 
     /// Whether no routes are outstanding, or the connection is closing.
-    pub(super) fn is_clear(&self) -> bool {
+    pub(super) fn has_no_outstanding_routes(&self) -> bool {
         match self {
-            Self::Live(live) if live.closing.is_some() => true,
+            Self::Live(live) if live.close_deadline.is_some() => true,
             Self::Live(live) => live.adj_out.as_ref().is_none_or(|adj| adj.outstanding().is_empty()),
             Self::None | Self::Discovering(_) | Self::Dialing(_) => true,
         }
@@ -130,26 +130,35 @@ impl Link {
         let Self::Live(live) = self else { return true };
         let Some(adj) = &live.adj_out else { return true };
         let is_acknowledged = adj.is_drained() && !adj.awaits_delivery();
-        is_acknowledged || live.closing.is_some()
+        is_acknowledged || live.close_deadline.is_some()
     }
 
     /// Limits a close in progress to `deadline`.
     pub(super) fn close_by(&mut self, deadline: Instant) {
         if let Self::Live(live) = self {
-            live.closing = live.closing.map(|at| at.min(deadline));
+            live.close_deadline = live.close_deadline.map(|at| at.min(deadline));
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let Self::Live(live) = self else { return None };
-        [live.expiry(), live.delivery.poll_at, live.closing].into_iter().flatten().min()
+        [live.expiry(), live.delivery.poll_at, live.close_deadline].into_iter().flatten().min()
     }
 }
 
 impl Live {
     pub(super) fn new(connection: Connection, guard: Guard, local: SocketAddr) -> Self {
-        let delivery = Delivery::default();
-        Self { connection, guard, local, adj_out: None, delivery, closing: None, is_shut: false, armed: None }
+        let delivery = DeliveryPoll::default();
+        Self {
+            connection,
+            guard,
+            local,
+            adj_out: None,
+            delivery,
+            close_deadline: None,
+            is_write_shut_down: false,
+            watchdog_deadline: None,
+        }
     }
 
     /// The earliest lease expiry among routes that the peer may hold.
@@ -162,33 +171,36 @@ impl Live {
     }
 
     /// Arms the watchdog with the earliest lease expiry. Must be called before the routes are written.
-    pub(super) fn arm(&mut self) {
+    pub(super) fn arm_watchdog(&mut self) {
         let expiry = self.expiry();
-        if expiry != self.armed {
+        if expiry != self.watchdog_deadline {
             self.guard.set(expiry);
-            self.armed = expiry;
+            self.watchdog_deadline = expiry;
         }
     }
 
     /// Polls TCP acknowledgements if due. Returns whether any update was newly delivered.
     pub(super) fn check_delivery(&mut self, now: Instant) -> bool {
-        let Some(adj) = self.adj_out.as_mut().filter(|adj| adj.awaits_delivery()) else {
-            self.delivery.poll_at = None;
-            return false;
+        let adj = match &mut self.adj_out {
+            Some(adj) if adj.awaits_delivery() => adj,
+            Some(_) | None => {
+                self.delivery.poll_at = None;
+                return false;
+            }
         };
 
         if self.delivery.poll_at.is_some_and(|at| now < at) {
             return false;
         }
 
-        let is_delivered = match self.connection.acknowledged() {
+        let is_delivered = match self.connection.acknowledged_offset() {
             Ok(acknowledged) => adj.delivered(acknowledged),
             Err(_) => false,
         };
-        self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.wait) } else { None };
-        self.delivery.wait = (self.delivery.wait * 2).min(MAX_POLL_INTERVAL);
+        self.delivery.poll_at = if adj.awaits_delivery() { Some(now + self.delivery.interval) } else { None };
+        self.delivery.interval = (self.delivery.interval * 2).min(MAX_POLL_INTERVAL);
         if is_delivered {
-            self.arm();
+            self.arm_watchdog();
         }
         is_delivered
     }

@@ -14,8 +14,8 @@ use crate::protocols::bgp::fsm::{BySide, Input, Side};
 use crate::wire::bgp::{MessageType, Packer, Update};
 
 // The reasons for a reset, as they appear in the log and the status.
-const EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
-const WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
+const REASON_EXPIRED: &str = "the lease expired before the withdrawal was delivered: connection reset";
+const REASON_WATCHDOG: &str = "the lease expired while vipcast was unresponsive: connection reset by the watchdog";
 
 impl Peer {
     /// Applies the desired routes to the Adj-RIB-Out and queues the resulting UPDATEs.
@@ -23,7 +23,7 @@ impl Peer {
         self.refresh_routes(now, side);
         let session = self.fsm.session(side);
         let defers_end_of_rib = self.restart.as_ref().is_some_and(Restart::defers_end_of_rib);
-        let Some(live) = self.links[side].open() else { return };
+        let Some(live) = self.links[side].unless_closing() else { return };
         let Some(adj) = &mut live.adj_out else { return };
 
         let mut messages = Packer::new(&session);
@@ -32,9 +32,9 @@ impl Peer {
             // Give withdrawals their own offset, so that their delivery does not wait for later advertisements.
             if adj.has_withdrawals_without_offset() && adj.is_withdrawn() {
                 let withdrawals = std::mem::replace(&mut messages, Packer::new(&session));
-                self.traffic.sent(MessageType::Update, withdrawals.messages());
+                self.traffic.record_sent(MessageType::Update, withdrawals.messages());
                 live.connection.queue_packed(withdrawals);
-                adj.record_offset(live.connection.queued());
+                adj.record_offset(live.connection.queued_offset());
             }
 
             let Some(next) = adj.poll(now) else { break };
@@ -49,9 +49,9 @@ impl Peer {
 
         let count = log.finish();
 
-        self.traffic.sent(MessageType::Update, messages.messages());
+        self.traffic.record_sent(MessageType::Update, messages.messages());
         live.connection.queue_packed(messages);
-        adj.record_offset(live.connection.queued());
+        adj.record_offset(live.connection.queued_offset());
         if count == 0 {
             return;
         }
@@ -59,13 +59,13 @@ impl Peer {
         live.delivery.restart();
         // Outstanding routes were published by `apply_routes`. Publish advertised routes once all are queued.
         if adj.is_drained() {
-            report_routes(&self.context.report, &self.links);
+            report_routes(&self.context.status, &self.links);
         }
     }
 
     /// Updates the Adj-RIB-Out of an established session if the desired routes may have changed.
     fn refresh_routes(&mut self, now: Instant, side: Side) {
-        let is_established = self.links[side].open().is_some_and(|live| live.adj_out.is_some());
+        let is_established = self.links[side].unless_closing().is_some_and(|live| live.adj_out.is_some());
         if !self.routes_changed || !is_established {
             return;
         }
@@ -92,20 +92,20 @@ impl Peer {
         if !advertises {
             adj.set_routes(now, &RouteSet::default());
         } else if let Some(restart) = &mut self.restart {
-            adj.set_routes(now, &restart.without_leased(routes, &self.settings));
+            adj.set_routes(now, &restart.without_leased_routes(routes, &self.settings));
         } else {
             adj.set_routes(now, routes);
         }
 
         log_newly_unsendable(&self.settings, adj, &unsendable_before);
-        report_routes(&self.context.report, &self.links);
+        report_routes(&self.context.status, &self.links);
     }
 
     /// Writes until the buffer is empty or the socket would block, checking lease expiry before each write.
     pub(super) fn write(&mut self, side: Side) {
         loop {
             let Link::Live(live) = &mut self.links[side] else { return };
-            live.arm();
+            live.arm_watchdog();
             if live.connection.is_flushed() {
                 return;
             }
@@ -124,28 +124,28 @@ impl Peer {
 
     /// Resets the connection if a route expired before its withdrawal was delivered, so that the peer drops it.
     pub(super) fn reset_if_expired(&mut self, now: Instant, side: Side) {
-        let why = match &self.links[side] {
-            Link::Live(live) if live.guard.fired() => WATCHDOG,
-            Link::Live(live) if live.is_expired(now) => EXPIRED,
+        let reason = match &self.links[side] {
+            Link::Live(live) if live.guard.fired() => REASON_WATCHDOG,
+            Link::Live(live) if live.is_expired(now) => REASON_EXPIRED,
             Link::Live(_) | Link::Discovering(_) | Link::Dialing(_) | Link::None => return,
         };
-        let is_closing = matches!(&self.links[side], Link::Live(live) if live.closing.is_some());
+        let is_closing = matches!(&self.links[side], Link::Live(live) if live.close_deadline.is_some());
         self.reset_link(side);
         // If the connection was closing, the FSM may already have started the next attempt.
-        if is_closing { self.finish_close(now, side) } else { self.on_connection_lost(now, side, why) }
+        if is_closing { self.finish_close(now, side) } else { self.on_connection_lost(now, side, reason) }
     }
 
     /// Publishes the routes if the peer has acknowledged further updates.
     pub(super) fn check_delivery(&mut self, side: Side) {
         let Link::Live(live) = &mut self.links[side] else { return };
         if live.check_delivery(clock::now()) {
-            report_routes(&self.context.report, &self.links);
+            report_routes(&self.context.status, &self.links);
         }
     }
 }
 
 /// Publishes the routes of both connections. The peer may hold a connection's routes until it closes.
-pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
+pub(super) fn report_routes(status_writer: &StatusWriter, links: &BySide<Link>) {
     let mut adj_outs = links.iter().filter_map(Link::adj_out);
     let first = adj_outs.next();
     let mut outstanding = first.map(AdjOut::outstanding).cloned().unwrap_or_default();
@@ -158,7 +158,7 @@ pub(super) fn report_routes(report: &StatusWriter, links: &BySide<Link>) {
         unsendable.extend(adj.unsendable().clone());
     }
 
-    report.update(|status| {
+    status_writer.update(|status| {
         status.outstanding = outstanding;
         status.announced = announced;
         status.unsendable = unsendable;

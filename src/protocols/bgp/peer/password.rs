@@ -34,7 +34,7 @@ enum ProbeRound {
 
 impl PasswordProbe {
     /// Waits for the result. Never completes if no probe is running.
-    pub(super) async fn answer(password_probe: &mut Option<Self>) -> ProbeResult {
+    pub(super) async fn wait(password_probe: &mut Option<Self>) -> ProbeResult {
         match password_probe {
             Some(password_probe) => password_probe.probe.wait().await,
             None => std::future::pending().await,
@@ -138,7 +138,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn on_probe_result(&mut self, now: Instant, answer: ProbeResult) {
+    pub(super) fn on_probe_result(&mut self, now: Instant, result: ProbeResult) {
         let round = self.password_probe.take().map(|finished| finished.round);
         // The result matters only if the session uses the old password and is not shutting down.
         if !self.keys.uses_previous() || self.stopping.is_some() {
@@ -147,7 +147,7 @@ impl Peer {
 
         let peer = self.settings.key();
         let description = self.settings.description();
-        if answer == ProbeResult::Accepted {
+        if result == ProbeResult::Accepted {
             tracing::info!(
                 %peer,
                 description,

@@ -38,7 +38,7 @@ impl Probe {
         task.spawn(async move {
             sleep_until(now() + delay).await;
             tokio::select! {
-                answer = connect(target, vrf, is_vip) => answer,
+                result = connect(target, vrf, is_vip) => result,
                 () = sleep_until(now() + TIMEOUT) => ProbeResult::Silence,
             }
         });
@@ -46,14 +46,14 @@ impl Probe {
     }
 
     /// Takes the result, if available.
-    pub(super) fn answer(&mut self) -> Option<ProbeResult> {
+    pub(super) fn take_result(&mut self) -> Option<ProbeResult> {
         self.0.try_join_next()?.ok()
     }
 
     /// Waits for the result. Cancel-safe. Never completes once the result has been taken.
     pub(super) async fn wait(&mut self) -> ProbeResult {
         match self.0.join_next().await {
-            Some(Ok(answer)) => answer,
+            Some(Ok(result)) => result,
             Some(Err(_)) => ProbeResult::Silence,
             None => std::future::pending().await,
         }

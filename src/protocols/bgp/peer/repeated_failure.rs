@@ -9,6 +9,7 @@ const LOGGED_REPEATS: u8 = 3;
 #[derive(Debug, Default)]
 pub(super) struct RepeatedFailure {
     reason: String,
+    /// How many consecutive attempts have failed with `reason`.
     count: u8,
 }
 

@@ -24,7 +24,7 @@ use crate::wire::bgp::{Open, RestartState};
 pub(crate) enum Loading {
     /// An End-of-RIB would make peers remove stale routes that are about to be advertised again.
     Incomplete,
-    /// This state is final.
+    /// All routes have been published. The state does not change again.
     Complete,
 }
 
@@ -33,7 +33,7 @@ pub(crate) enum Loading {
 pub(crate) struct GracefulRestart {
     /// How long peers retain the routes after the connection closes.
     pub(crate) time: Duration,
-    /// Must change only after the complete route set has been published.
+    /// Whether the route set is complete. It must change only after the complete set has been published.
     pub(crate) loading: publish::Receiver<Loading>,
 }
 
@@ -41,15 +41,16 @@ pub(crate) struct GracefulRestart {
 #[derive(Debug)]
 pub(super) struct Restart {
     settings: GracefulRestart,
+    /// The Restart State bit for the next OPEN.
     state: RestartState,
     /// Whether End-of-RIB markers are suppressed.
     defers_end_of_rib: bool,
     /// Whether the peer's last OPEN lacked the capability.
     is_unsupported: bool,
-    /// The last route set.
+    /// The last route set, against which the next one is compared.
     last_set: RouteSet,
-    /// Its routes that have a deadline, which are logged once.
-    refused: BTreeSet<IpNetwork>,
+    /// The routes of `last_set` that have a deadline. They are not advertised, and each is logged once.
+    leased_prefixes: BTreeSet<IpNetwork>,
 }
 
 impl Restart {
@@ -60,7 +61,7 @@ impl Restart {
             defers_end_of_rib: true,
             is_unsupported: false,
             last_set: RouteSet::default(),
-            refused: BTreeSet::new(),
+            leased_prefixes: BTreeSet::new(),
         }
     }
 
@@ -87,7 +88,7 @@ impl Restart {
     }
 
     /// Clears the Restart State bit for later sessions (RFC 4724 §4.1).
-    pub(super) const fn established(&mut self) {
+    pub(super) const fn on_established(&mut self) {
         self.state = RestartState::Running;
     }
 
@@ -96,17 +97,17 @@ impl Restart {
     }
 
     /// Removes the routes that have a deadline. The peer would retain them past it, even after a connection reset.
-    pub(super) fn without_leased(&mut self, set: &RouteSet, settings: &PeerSettings) -> RouteSet {
+    pub(super) fn without_leased_routes(&mut self, set: &RouteSet, settings: &PeerSettings) -> RouteSet {
         let before = std::mem::replace(&mut self.last_set, set.clone());
         for change in set.routes.changes_since(&before.routes) {
             let prefix = *change.key;
             let is_leased = change.new.is_some_and(|route| route.deadline != Deadline::Fixed(Until::Forever));
             if !is_leased {
-                self.refused.remove(&prefix);
+                self.leased_prefixes.remove(&prefix);
                 continue;
             }
 
-            let is_new = self.refused.insert(prefix);
+            let is_new = self.leased_prefixes.insert(prefix);
             if is_new {
                 let peer = settings.key();
                 let description = settings.description();
@@ -124,7 +125,7 @@ impl Restart {
 
         // Validation rejects configurations with such routes, so there are normally none.
         let mut allowed = set.clone();
-        for prefix in &self.refused {
+        for prefix in &self.leased_prefixes {
             allowed.put(*prefix, None);
         }
         allowed

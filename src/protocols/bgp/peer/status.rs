@@ -53,7 +53,7 @@ pub(crate) struct PeerStatus {
     pub(crate) last_down: Option<StatusMessage>,
     /// The last NOTIFICATION to the peer.
     pub(crate) last_sent: Option<StatusMessage>,
-    /// The last NOTIFICATION from it.
+    /// The last NOTIFICATION from the peer.
     pub(crate) last_received: Option<StatusMessage>,
     /// Message counters across all sessions with the peer.
     pub(crate) traffic: Traffic,
@@ -132,14 +132,14 @@ impl StatusWriter {
         self.statuses.get().get(&self.key).map(|status| status.traffic.clone()).unwrap_or_default()
     }
 
-    /// The other peers with the same `has_password` that are still connecting or have failed since `began`.
-    pub(super) fn unresponsive_since(&self, began: Instant, has_password: bool) -> Vec<PeerKey> {
+    /// The other peers with the same `has_password` that are still connecting or have failed since `started_at`.
+    pub(super) fn unresponsive_since(&self, started_at: Instant, has_password: bool) -> Vec<PeerKey> {
         let mut unresponsive = Vec::new();
         for (key, status) in self.statuses.get().iter() {
             let is_unresponsive = match status.state {
                 // Failed incoming attempts affect the same counters as outgoing ones.
                 StateName::Connect | StateName::Active => true,
-                StateName::Idle => status.since >= began,
+                StateName::Idle => status.since >= started_at,
                 StateName::OpenSent | StateName::OpenConfirm | StateName::Established => false,
             };
             if is_unresponsive && *key != self.key && status.has_password == has_password {

@@ -54,7 +54,7 @@ impl Peer {
             return stopping.skip_drain(now);
         }
 
-        let (request, graceful) = match request {
+        let (request, drain_period) = match request {
             Some(request) if is_requested => (request, self.settings.graceful_shutdown),
             // The last handle was dropped, so nothing waits for a graceful shutdown period.
             Some(_) | None => {
@@ -63,22 +63,22 @@ impl Peer {
             }
         };
 
-        let restarts = request.routes == Routes::Retain && self.may_retain_routes();
-        if !restarts {
-            self.log_graceful_shutdown(graceful);
+        let is_restart = request.routes == Routes::Retain && self.may_retain_routes();
+        if !is_restart {
+            self.log_graceful_shutdown(drain_period);
         }
 
-        let stopping = Stopping::begin(now, request, self.settings.shutdown_text.as_deref(), graceful);
-        self.stopping = Some(if restarts { stopping.for_restart(now) } else { stopping });
+        let stopping = Stopping::begin(now, request, self.settings.shutdown_text.as_deref(), drain_period);
+        self.stopping = Some(if is_restart { stopping.for_restart(now) } else { stopping });
     }
 
     /// Stops only this peer, for removal or restart.
-    pub(super) fn stop_peer(&mut self, now: Instant, end: ExitReason) {
-        match (end, &mut self.stopping) {
+    pub(super) fn stop_peer(&mut self, now: Instant, reason: ExitReason) {
+        match (reason, &mut self.stopping) {
             (ExitReason::Removed, None) => {
-                let graceful = self.settings.graceful_shutdown;
-                self.log_graceful_shutdown(graceful);
-                self.stopping = Some(Stopping::for_removal(now, graceful));
+                let drain_period = self.settings.graceful_shutdown;
+                self.log_graceful_shutdown(drain_period);
+                self.stopping = Some(Stopping::for_removal(now, drain_period));
                 self.routes_changed = true;
             }
             (ExitReason::Changed, None) => self.stopping = Some(Stopping::for_reset(now)),
@@ -98,9 +98,9 @@ impl Peer {
         }
     }
 
-    fn log_graceful_shutdown(&self, graceful: Option<Duration>) {
-        if let Some(time) = graceful
-            && !self.links.iter().all(Link::is_clear)
+    fn log_graceful_shutdown(&self, drain_period: Option<Duration>) {
+        if let Some(time) = drain_period
+            && !self.links.iter().all(Link::has_no_outstanding_routes)
         {
             let peer = self.settings.key();
             let description = self.settings.description();
@@ -127,16 +127,20 @@ impl Peer {
     /// A Graceful Restart closes the connection instead, because a NOTIFICATION makes the peer remove the routes.
     pub(super) fn finish_shutdown(&mut self, now: Instant) {
         let Some(stopping) = &mut self.stopping else { return };
-        if !stopping.is_pending() {
+        if !stopping.is_cease_pending() {
             return;
         }
 
-        let restarts = stopping.is_restarting();
-        let is_acknowledged =
-            if restarts { self.links.iter().all(Link::is_synchronized) } else { self.links.iter().all(Link::is_clear) };
-        let delivered = is_acknowledged && !self.routes_changed;
-        let is_due = delivered || stopping.is_late(now) || self.fsm.state().name() != StateName::Established;
-        if !is_due {
+        let is_restart = stopping.is_restarting();
+        let is_acknowledged = if is_restart {
+            self.links.iter().all(Link::is_synchronized)
+        } else {
+            self.links.iter().all(Link::has_no_outstanding_routes)
+        };
+        let is_delivered = is_acknowledged && !self.routes_changed;
+        let should_close =
+            is_delivered || stopping.is_delivery_overdue(now) || self.fsm.state().name() != StateName::Established;
+        if !should_close {
             return;
         }
 
@@ -145,7 +149,7 @@ impl Peer {
         for side in Side::ALL {
             self.links[side].close_by(deadline);
         }
-        if restarts {
+        if is_restart {
             // Without a connection, the stop that follows sends nothing.
             self.fsm.handle_both(now, &Input::Down("closed for a graceful restart".to_owned()));
         }

@@ -26,12 +26,12 @@ pub(crate) struct Counts {
     pub(crate) last_received_at: Option<Instant>,
 }
 
-/// The counts of one peer.
+/// The message counters of one peer. Clones share them, so the published status shows new counts without an update.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Traffic(Arc<Mutex<Observed>>);
+pub(crate) struct Traffic(Arc<Mutex<TrafficState>>);
 
 #[derive(Debug, Default)]
-struct Observed {
+struct TrafficState {
     counts: Counts,
     /// The AS number in the last OPEN that was received.
     remote_as: Option<u32>,
@@ -56,26 +56,26 @@ impl Traffic {
         self.lock().remote_as
     }
 
-    pub(super) fn received_open(&self, asn: u32) {
+    pub(super) fn record_remote_as(&self, asn: u32) {
         self.lock().remote_as = Some(asn);
     }
 
-    pub(super) fn sent(&self, kind: MessageType, count: u64) {
+    pub(super) fn record_sent(&self, kind: MessageType, count: u64) {
         *self.lock().counts.messages.entry((Direction::Sent, kind)).or_default() += count;
     }
 
-    pub(super) fn received(&self, now: Instant, kind: MessageType) {
+    pub(super) fn record_received(&self, now: Instant, kind: MessageType) {
         let counts = &mut self.lock().counts;
         counts.last_received_at = Some(now);
         *counts.messages.entry((Direction::Received, kind)).or_default() += 1;
     }
 
-    pub(super) fn notified(&self, direction: Direction, notification: &Notification) {
+    pub(super) fn record_notification(&self, direction: Direction, notification: &Notification) {
         let code = (notification.code, notification.subcode);
         *self.lock().counts.notifications.entry((direction, code)).or_default() += 1;
     }
 
-    fn lock(&self) -> MutexGuard<'_, Observed> {
+    fn lock(&self) -> MutexGuard<'_, TrafficState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

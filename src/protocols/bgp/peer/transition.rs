@@ -26,7 +26,7 @@ impl Peer {
     /// Publishes the local address of the connection that is closest to Established.
     pub(super) fn report_local(&self) {
         let local = self.links[self.fsm.furthest()].local();
-        self.context.report.update(|status| status.local = local);
+        self.context.status.update(|status| status.local = local);
     }
 
     /// Updates conflict detection and password rotation, and then logs and publishes the transition.
@@ -38,7 +38,7 @@ impl Peer {
         to: StateName,
         reason: &Reason,
     ) {
-        let mut text = self.explain(from, reason);
+        let mut text = self.describe_reason(from, reason);
         if let Some(hint) = self.track_conflict(now, to, reason) {
             text = format!("{text}; {hint}");
         }
@@ -115,7 +115,7 @@ impl Peer {
 
         let state = self.fsm.state().name();
         let local = self.links[self.fsm.furthest()].local();
-        self.context.report.update(|status| {
+        self.context.status.update(|status| {
             if status.state != state || to == StateName::Established {
                 status.since = now;
             }
@@ -135,7 +135,7 @@ impl Peer {
     }
 
     /// Formats the reason, with any diagnostics for a failed attempt.
-    fn explain(&mut self, from: StateName, reason: &Reason) -> String {
+    fn describe_reason(&mut self, from: StateName, reason: &Reason) -> String {
         let mut parts = vec![reason.to_string()];
 
         let ttl = self.ttl_diagnosis(from, reason);

@@ -24,19 +24,20 @@ impl Target {
             return Ok(Some(address));
         }
 
-        let vip = match self.route_from(None) {
+        let vip = match self.lookup_source(None) {
             Ok(address) if is_vip(address) => address,
             Ok(_) => return Ok(None),
-            Err(e) => return Err(self.failed(STEP_FIND_ROUTE, e)),
+            Err(e) => return Err(self.socket_error(STEP_FIND_ROUTE, e)),
         };
 
         // The kernel would choose a VIP, which moves on failover. Find another address with a route to the peer.
-        let addresses = sockopt::local_addresses().map_err(|e| self.failed("list the addresses of this node", e))?;
+        let addresses =
+            sockopt::local_addresses().map_err(|e| self.socket_error("list the addresses of this node", e))?;
         let mut candidates: Vec<_> =
             addresses.into_iter().filter(|local| self.is_usable_source(local, is_vip)).collect();
         // Prefer the peer's subnet, where it needs no route to the next hop. Addresses on `lo` come last.
         candidates.sort_by_key(|local| (!is_on_link(local, peer), local.interface == "lo"));
-        match candidates.iter().find(|local| self.route_from(Some(local.address)).is_ok()) {
+        match candidates.iter().find(|local| self.lookup_source(Some(local.address)).is_ok()) {
             Some(local) => Ok(Some(local.address)),
             None => Err(Error::NoSource(self.peer.into(), vip)),
         }
@@ -55,7 +56,7 @@ impl Target {
     }
 
     /// The kernel's source address for the peer, bound to `source` if given. Connecting a UDP socket sends nothing.
-    pub(super) fn route_from(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
+    pub(super) fn lookup_source(&self, source: Option<IpAddr>) -> io::Result<IpAddr> {
         let udp = Socket::new(Domain::for_address(self.peer), Type::DGRAM.cloexec(), Some(Protocol::UDP))?;
         if let LocalEnd::Interface(name) = &self.source {
             udp.bind_device(Some(primary_name(name).as_bytes()))?;

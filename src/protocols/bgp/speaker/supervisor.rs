@@ -31,14 +31,15 @@ use crate::protocols::bgp::watchdog::Watchdog;
 /// The peer tasks and their shared resources.
 #[derive(Debug)]
 pub(super) struct Supervisor {
-    /// What the flags configure.
+    /// The configuration from the command line and the configuration file.
     flags: SpeakerConfig,
-    /// What API objects declare.
+    /// The peers that API objects declare.
     declared: Vec<DeclaredPeer>,
     /// The result of merging `flags` and `declared`.
     sessions: Sessions,
     /// Publishes the configuration of `sessions`.
     pub(super) config: publish::Sender<SpeakerConfig>,
+    /// Publishes why declared peers are rejected or not fully honoured.
     pub(super) problems: publish::Sender<PeerProblems>,
     watchdog: Watchdog,
     /// Kept once started, because a second thread could not bind the ports while the first is signaling AdminDown.
@@ -47,14 +48,15 @@ pub(super) struct Supervisor {
     pub(super) statuses: Statuses,
     /// The passwords that are newer than the configuration.
     pub(super) passwords: publish::Sender<Passwords>,
-    /// For the flags' peers. `None` if they do not use Graceful Restart.
+    /// The Graceful Restart settings for the peers in `flags`. `None` if they do not use it.
     pub(super) graceful_restart: Option<GracefulRestart>,
-    /// For the declared peers that ask for Graceful Restart. `None` if they may not have it.
+    /// The Graceful Restart settings for the declared peers that request it. `None` if they may not use it.
     pub(super) declared_restart: Option<GracefulRestart>,
     stop: publish::Receiver<Option<StopRequest>>,
     draining: publish::Receiver<bool>,
     routes: publish::Receiver<RouteSet>,
     addresses: publish::Receiver<HostAddresses>,
+    /// The handle of each task in `tasks`, including tasks that are shutting down.
     peers: BTreeMap<PeerKey, PeerTask>,
     tasks: JoinSet<()>,
 }
@@ -147,7 +149,7 @@ impl Supervisor {
     ) -> Result<(PeerTask, Peer), Error> {
         let key = settings.key();
         let options = sessions.options_of(&key);
-        let config = options.speaker(&sessions.config);
+        let config = options.speaker_config(&sessions.config);
         let desired = DesiredPeer { settings: settings.clone(), options: options.clone(), end: None };
         let (desired, desired_rx) = publish::channel(desired);
 
@@ -166,11 +168,11 @@ impl Supervisor {
             stop: self.stop.clone(),
             desired: desired_rx,
             draining: self.draining.clone(),
-            report: StatusWriter::new(self.statuses.clone(), key.clone()),
+            status: StatusWriter::new(self.statuses.clone(), key.clone()),
             watchdog: self.watchdog.clone(),
             bfd: self.bfd.clone(),
             incoming,
-            listener: settings.accepts_incoming().then(|| self.listener.keys()),
+            listener: if settings.accepts_incoming() { Some(self.listener.keys()) } else { None },
             graceful_restart: self.restart_for(&options),
         };
 
@@ -190,9 +192,9 @@ impl Supervisor {
 
     /// The session's Graceful Restart settings: those of the flags, or those for a declared peer that requests it.
     fn restart_for(&self, options: &SessionOptions) -> Option<GracefulRestart> {
-        match options.own {
+        match options.overrides {
             None => self.graceful_restart.clone(),
-            Some(own) if own.graceful_restart => self.declared_restart.clone(),
+            Some(overrides) if overrides.graceful_restart => self.declared_restart.clone(),
             Some(_) => None,
         }
     }
@@ -281,7 +283,7 @@ impl Supervisor {
 
 fn with_password(settings: PeerSettings, passwords: &Passwords) -> PeerSettings {
     let key = settings.key();
-    let password = settings.password.map(|given| passwords.get(&key).cloned().unwrap_or(given));
+    let password = settings.password.map(|configured| passwords.get(&key).cloned().unwrap_or(configured));
     PeerSettings { password, ..settings }
 }
 

@@ -77,7 +77,7 @@ fn the_detection_time_in_each_state() {
         session.handle(at(10), Input::Received(theirs(received)));
         let before = session.view();
         assert_eq!(actions(&mut session), vec![], "{state}");
-        session.sent = Some(Transmission { at: at(1200), per_mille: 1000 });
+        session.last_transmission = Some(Transmission { at: at(1200), per_mille: 1000 });
         session.handle_timeout(at(1209));
         assert_eq!((actions(&mut session), session.view()), (vec![], before), "early in {state}");
         session.handle_timeout(at(1210));

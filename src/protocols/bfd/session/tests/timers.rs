@@ -78,7 +78,7 @@ fn the_transmit_interval_is_the_slower_of_local_tx_and_remote_rx() {
 fn a_shorter_remote_rx_interval_applies_immediately() {
     let mut session = session(State::Up);
     session.handle(at(0), Input::Received(Packet { required_min_rx: 60_000_000, ..theirs(State::Up) }));
-    session.sent = Some(Transmission { at: at(0), per_mille: 1000 });
+    session.last_transmission = Some(Transmission { at: at(0), per_mille: 1000 });
     assert_eq!(session.send_at(), Some(at(60_000)));
     session.handle(at(1000), Input::Received(theirs(State::Up)));
     assert_eq!(session.send_at(), Some(at(150)), "overdue: as soon as possible");

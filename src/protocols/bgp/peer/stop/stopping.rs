@@ -12,6 +12,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A shutdown in progress.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::protocols::bgp::peer) struct Stopping {
+    /// The NOTIFICATION that ends the session.
     cease: Notification,
     /// How long withdrawals and the Cease may take together.
     timeout: Duration,
@@ -33,9 +34,14 @@ enum Stage {
 
 impl Stopping {
     /// Starts an administrative shutdown, beginning with the graceful shutdown period if configured.
-    pub(super) fn begin(now: Instant, request: StopRequest, text: Option<&str>, graceful: Option<Duration>) -> Self {
+    pub(super) fn begin(
+        now: Instant,
+        request: StopRequest,
+        text: Option<&str>,
+        drain_period: Option<Duration>,
+    ) -> Self {
         let cease = Notification::administrative_shutdown(text.unwrap_or(&request.text));
-        Self::new(now, cease, request.deadline - now, graceful)
+        Self::new(now, cease, request.deadline - now, drain_period)
     }
 
     /// Turns a shutdown that has just begun into a Graceful Restart.
@@ -44,8 +50,8 @@ impl Stopping {
     }
 
     /// Starts the shutdown of a removed peer, ending with Cease, Peer De-configured.
-    pub(super) fn for_removal(now: Instant, graceful: Option<Duration>) -> Self {
-        Self::new(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, graceful)
+    pub(super) fn for_removal(now: Instant, drain_period: Option<Duration>) -> Self {
+        Self::new(now, Notification::plain(error::CEASE_PEER_DECONFIGURED), CLOSE_TIMEOUT, drain_period)
     }
 
     /// Starts a reset after a configuration change. Routes are not withdrawn first, as they will be re-advertised.
@@ -54,8 +60,8 @@ impl Stopping {
         Self { cease: Notification::plain(error::CEASE_CONFIGURATION_CHANGE), timeout: CLOSE_TIMEOUT, stage }
     }
 
-    fn new(now: Instant, cease: Notification, timeout: Duration, graceful: Option<Duration>) -> Self {
-        let stage = match graceful {
+    fn new(now: Instant, cease: Notification, timeout: Duration, drain_period: Option<Duration>) -> Self {
+        let stage = match drain_period {
             Some(time) => Stage::Draining(now + time),
             None => Stage::withdrawing(now, timeout),
         };
@@ -93,12 +99,12 @@ impl Stopping {
     }
 
     /// Whether the Cease is still to be sent.
-    pub(super) const fn is_pending(&self) -> bool {
+    pub(super) const fn is_cease_pending(&self) -> bool {
         !matches!(self.stage, Stage::Ceased { .. })
     }
 
     /// Whether there is no more time to wait for the withdrawals.
-    pub(super) fn is_late(&self, now: Instant) -> bool {
+    pub(super) fn is_delivery_overdue(&self, now: Instant) -> bool {
         match self.stage {
             Stage::Withdrawing { cease_by, .. } => now >= cease_by,
             Stage::Restarting { close_by } => now >= close_by,
@@ -147,9 +153,9 @@ mod tests {
         T0 + Duration::from_millis(millis)
     }
 
-    fn begin(own_text: Option<&str>, graceful: Option<u64>) -> Stopping {
+    fn begin(own_text: Option<&str>, drain_period: Option<u64>) -> Stopping {
         let request = StopRequest { text: "leaving".to_owned(), deadline: at(1000), routes: Routes::Withdraw };
-        Stopping::begin(T0, request, own_text, graceful.map(Duration::from_millis))
+        Stopping::begin(T0, request, own_text, drain_period.map(Duration::from_millis))
     }
 
     #[test]
@@ -157,16 +163,16 @@ mod tests {
         let mut stopping = begin(None, None);
         assert!(!stopping.is_draining() && !stopping.end_drain(at(1000)));
         assert_eq!((stopping.next_deadline(), stopping.deadline(T0)), (Some(at(500)), at(1000)));
-        assert_eq!([at(499), at(500)].map(|now| stopping.is_late(now)), [false, true]);
+        assert_eq!([at(499), at(500)].map(|now| stopping.is_delivery_overdue(now)), [false, true]);
         assert_eq!(stopping.cease(at(500)), Notification::administrative_shutdown("leaving"));
         assert_eq!((stopping.next_deadline(), stopping.deadline(at(500))), (None, at(1000)));
-        assert!(!stopping.is_pending());
+        assert!(!stopping.is_cease_pending());
     }
 
     #[test]
     fn a_graceful_shutdown_period_postpones_the_deadlines() {
         let mut stopping = begin(None, Some(3000));
-        assert!(stopping.is_draining() && !stopping.is_late(at(2999)) && !stopping.end_drain(at(2999)));
+        assert!(stopping.is_draining() && !stopping.is_delivery_overdue(at(2999)) && !stopping.end_drain(at(2999)));
         assert_eq!(stopping.next_deadline(), Some(at(3000)));
         assert!(stopping.end_drain(at(3001)) && !stopping.is_draining());
         assert_eq!((stopping.next_deadline(), stopping.deadline(at(3001))), (Some(at(3501)), at(4001)));
@@ -176,7 +182,7 @@ mod tests {
     #[test]
     fn a_reset_waits_for_no_withdrawals() {
         let mut stopping = Stopping::for_reset(T0);
-        assert!(!stopping.is_draining() && stopping.is_late(T0));
+        assert!(!stopping.is_draining() && stopping.is_delivery_overdue(T0));
         assert_eq!(stopping.cease(T0), Notification::plain((6, 6)));
         assert_eq!(stopping.deadline(T0), T0 + CLOSE_TIMEOUT);
     }

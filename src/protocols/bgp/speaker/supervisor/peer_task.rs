@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 use tokio::task::Id;
 
 use crate::base::publish;
-use crate::protocols::bgp::changes::{Effect, effect};
+use crate::protocols::bgp::changes::{Effect, classify_change};
 use crate::protocols::bgp::declared::{SessionOptions, Sessions};
 use crate::protocols::bgp::listener::Listener;
 use crate::protocols::bgp::peer::{DesiredPeer, ExitReason};
@@ -14,6 +14,7 @@ use crate::protocols::bgp::settings::{PeerSettings, SpeakerConfig};
 /// A running or prepared peer task.
 #[derive(Debug)]
 pub(super) struct PeerTask {
+    /// Sends new settings, or the request to exit, to the task.
     pub(super) desired: publish::Sender<DesiredPeer>,
     /// The speaker configuration that the task started with, against which changes are compared.
     pub(super) initial_config: SpeakerConfig,
@@ -30,8 +31,8 @@ impl PeerTask {
     /// Updates the task's desired state. If it must restart, incoming connections are queued for its replacement.
     pub(super) fn change(&mut self, sessions: &Sessions, settings: &PeerSettings, listener: &Listener) {
         let options = sessions.options_of(&settings.key());
-        let config = options.speaker(&sessions.config);
-        let effect = effect(&self.initial_config, &self.initial_settings, &config, settings);
+        let config = options.speaker_config(&sessions.config);
+        let effect = classify_change(&self.initial_config, &self.initial_settings, &config, settings);
         let needs_reset = effect == Effect::Restarted || self.initial_options.needs_reset(&options);
         // A task that was asked to exit has lost its connection queue, so it cannot resume.
         let must_exit = needs_reset || (self.desired.get().end.is_some() && settings.accepts_incoming());
@@ -41,7 +42,7 @@ impl PeerTask {
             listener.unregister(&settings.key());
             self.incoming = None;
         }
-        let end = must_exit.then_some(ExitReason::Changed);
+        let end = if must_exit { Some(ExitReason::Changed) } else { None };
         self.desired.send(DesiredPeer { settings: settings.clone(), options, end });
     }
 

@@ -96,7 +96,7 @@ impl Supervisor {
             match self.prepare(after, settings, None) {
                 Ok(peer) => prepared.push(peer),
                 // A declared peer affects only itself. The next change tries it again.
-                Err(error) if after.options_of(&settings.key()).own.is_some() => {
+                Err(error) if after.options_of(&settings.key()).overrides.is_some() => {
                     after.reject(&settings.key(), &format!("failed to {error}"));
                 }
                 Err(error) => return Err(error),
@@ -113,7 +113,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Gives each peer with a task, a configuration or a rejected declaration a status, and no other.
+    /// Keeps a status for exactly the peers that have a task, a configuration or a rejected declaration.
     fn reconcile_statuses(&self, statuses: &mut BTreeMap<PeerKey, PeerStatus>) {
         let Sessions { config, rejected, .. } = &self.sessions;
         let is_configured = |key: &PeerKey| config.peers.iter().any(|peer| peer.key() == *key);
@@ -125,15 +125,15 @@ impl Supervisor {
         }
         for (key, status) in statuses {
             let options = self.sessions.options_of(key);
-            status.local_as = options.own.map(|own| own.local_as);
+            status.local_as = options.overrides.map(|overrides| overrides.local_as);
             status.names = options.names;
         }
     }
 
     /// Publishes the problems of the declared peers, and logs the new ones.
     fn publish_problems(&self, problems: PeerProblems) {
-        let known = self.problems.get();
-        for (name, reason) in problems.iter().filter(|(name, reason)| known.get(*name) != Some(*reason)) {
+        let previous = self.problems.get();
+        for (name, reason) in problems.iter().filter(|(name, reason)| previous.get(*name) != Some(*reason)) {
             tracing::warn!(peer = %name, reason, event = "peer_not_honoured", "a BGPPeer is not applied as declared");
         }
         self.problems.set(problems);
