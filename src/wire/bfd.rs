@@ -184,24 +184,24 @@ pub enum Discard {
 pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     let short = || Discard::Short(bytes.len());
     let mut reader = Reader::new(bytes.get(..LEN).ok_or_else(short)?);
-    let [first, flags, multiplier, length] = reader.array().ok_or_else(short)?;
-    let mut word = || reader.array().map(u32::from_be_bytes).ok_or_else(short);
-    let my_discriminator = word()?;
-    let your_discriminator = word()?;
-    let desired_min_tx = word()?;
-    let required_min_rx = word()?;
-    let required_min_echo_rx = word()?;
+    let [version_and_diagnostic, flags, multiplier, length] = reader.array().ok_or_else(short)?;
+    let mut read_u32 = || reader.array().map(u32::from_be_bytes).ok_or_else(short);
+    let my_discriminator = read_u32()?;
+    let your_discriminator = read_u32()?;
+    let desired_min_tx = read_u32()?;
+    let required_min_rx = read_u32()?;
+    let required_min_echo_rx = read_u32()?;
 
     let has_flag = |bit: u8| flags & bit != 0;
     let state = State::from_bits(flags >> 6);
     let authenticated = has_flag(AUTHENTICATION_PRESENT);
 
-    let version = first >> 5;
+    let version = version_and_diagnostic >> 5;
     if version != VERSION {
         return Err(Discard::Version(version));
     }
-    let shortest = if authenticated { LEN_WITH_AUTHENTICATION } else { LEN_WITHOUT_AUTHENTICATION };
-    if length < shortest || usize::from(length) > bytes.len() {
+    let min_length = if authenticated { LEN_WITH_AUTHENTICATION } else { LEN_WITHOUT_AUTHENTICATION };
+    if length < min_length || usize::from(length) > bytes.len() {
         return Err(Discard::Length { length, octets: bytes.len() });
     }
     if multiplier == 0 {
@@ -221,7 +221,7 @@ pub fn decode(bytes: &[u8]) -> Result<Packet, Discard> {
     }
 
     Ok(Packet {
-        diagnostic: Diagnostic::new(first),
+        diagnostic: Diagnostic::new(version_and_diagnostic),
         state,
         poll: has_flag(POLL),
         is_final: has_flag(FINAL),

@@ -29,7 +29,7 @@ pub(super) fn decode_all(value: &[u8], into: &mut Vec<Capability>, limit: usize)
 
 /// Returns `None` if the value has the wrong length. An unsupported capability becomes [`Capability::Other`].
 fn decode(code: u8, value: &[u8]) -> Option<Capability> {
-    let known = match code {
+    let supported = match code {
         MULTIPROTOCOL => {
             let &[afi_high, afi_low, _, safi] = value else { return None };
             Family::from_afi_safi(u16::from_be_bytes([afi_high, afi_low]), safi).map(Capability::Multiprotocol)
@@ -49,7 +49,7 @@ fn decode(code: u8, value: &[u8]) -> Option<Capability> {
         }
         _ => None,
     };
-    Some(known.unwrap_or_else(|| Capability::Other { code, value: value.to_vec() }))
+    Some(supported.unwrap_or_else(|| Capability::Other { code, value: value.to_vec() }))
 }
 
 /// Encodes a list of capabilities, truncating each value to 255 octets.

@@ -243,7 +243,7 @@ fn with_long_administrator(kind: u8, subtype: u8, global: [u8; 4], local: &str) 
     Some(Community::Extended([kind, subtype, g0, g1, g2, g3, l0, l1]))
 }
 
-/// A sorted set of communities. The empty set does not allocate, and clones share their storage.
+/// A sorted set of communities. The empty set is always `None`, so it does not allocate. Clones share their storage.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Communities(Option<Arc<[Community]>>);
 
@@ -305,7 +305,7 @@ impl FromIterator<Community> for Communities {
         let mut list: Vec<Community> = communities.into_iter().collect();
         list.sort_unstable();
         list.dedup();
-        Self((!list.is_empty()).then(|| list.into()))
+        if list.is_empty() { Self(None) } else { Self(Some(list.into())) }
     }
 }
 

@@ -108,14 +108,17 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, Notification> {
     if !kind.is_valid_length(len) {
         return Err(bad_length(declared));
     }
-    Ok((buf.len() >= len).then_some(len))
+    if buf.len() < len {
+        return Ok(None);
+    }
+    Ok(Some(len))
 }
 
 /// Splits a complete message into its type and body.
 pub(super) fn split(frame: &[u8]) -> Result<(MessageType, &[u8]), Notification> {
-    let whole = frame_len(frame)? == Some(frame.len());
+    let is_complete = frame_len(frame)? == Some(frame.len());
     match (message_type(frame), frame.get(HEADER_LEN..)) {
-        (Some(kind), Some(body)) if whole => Ok((kind, body)),
+        (Some(kind), Some(body)) if is_complete => Ok((kind, body)),
         // Reachable only if the caller did not frame the stream with `frame_len`.
         _ => Err(bad_length(u16::try_from(frame.len()).unwrap_or(u16::MAX))),
     }

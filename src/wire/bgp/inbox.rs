@@ -7,21 +7,21 @@ use super::{MessageType, Notification, frame_len, message_type};
 pub struct Inbox {
     bytes: Vec<u8>,
     /// The number of bytes already consumed.
-    taken: usize,
+    consumed: usize,
 }
 
 impl Inbox {
     /// Appends received bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.bytes.drain(..self.taken);
-        self.taken = 0;
+        self.bytes.drain(..self.consumed);
+        self.consumed = 0;
         self.bytes.extend(bytes);
     }
 
     /// Discards all buffered bytes.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.taken = 0;
+        self.consumed = 0;
     }
 
     /// The type of the next message, or `None` if its header is incomplete or the type is unknown.
@@ -36,12 +36,12 @@ impl Inbox {
     /// See [`frame_len`]. Nothing is consumed, and the stream cannot be resynchronized.
     pub fn next_frame(&mut self) -> Result<Option<&[u8]>, Notification> {
         let Some(length) = frame_len(self.rest())? else { return Ok(None) };
-        let start = self.taken;
-        self.taken += length;
-        Ok(self.bytes.get(start..self.taken))
+        let start = self.consumed;
+        self.consumed += length;
+        Ok(self.bytes.get(start..self.consumed))
     }
 
     fn rest(&self) -> &[u8] {
-        self.bytes.get(self.taken..).unwrap_or_default()
+        self.bytes.get(self.consumed..).unwrap_or_default()
     }
 }

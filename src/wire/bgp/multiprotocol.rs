@@ -13,7 +13,7 @@ pub(super) struct Reach {
     /// The number of prefixes.
     pub(super) count: usize,
     /// Whether the next hop is a martian address.
-    pub(super) martian: bool,
+    pub(super) has_martian_next_hop: bool,
 }
 
 /// An unrecoverable error (RFC 7606 §7.11): a truncated field, an invalid next hop length or malformed NLRI.
@@ -25,10 +25,10 @@ pub(super) fn decode_reach(value: &[u8]) -> Result<Option<Reach>, Malformed> {
     let mut reader = Reader::new(value);
     let Some(family) = decode_family(&mut reader)? else { return Ok(None) };
     let field = reader.field8().ok_or(Malformed)?;
-    let next_hop = next_hop(field, family).ok_or(Malformed)?;
+    let next_hop = decode_next_hop(field, family).ok_or(Malformed)?;
     let _reserved = reader.u8().ok_or(Malformed)?;
     let count = prefix::count(reader.rest(), family).ok_or(Malformed)?;
-    Ok(Some(Reach { count, martian: is_martian(next_hop) }))
+    Ok(Some(Reach { count, has_martian_next_hop: is_martian(next_hop) }))
 }
 
 /// Counts the prefixes of an MP_UNREACH_NLRI. Those of an unsupported family are not counted.
@@ -46,7 +46,7 @@ fn decode_family(reader: &mut Reader<'_>) -> Result<Option<Family>, Malformed> {
 
 /// Decodes a next hop. An IPv6 address may be followed by a link-local one (RFC 2545 §3). That form is accepted for
 /// IPv4 prefixes (RFC 8950 §3) even if it was not negotiated, because the NLRI can still be parsed.
-fn next_hop(bytes: &[u8], family: Family) -> Option<IpAddr> {
+fn decode_next_hop(bytes: &[u8], family: Family) -> Option<IpAddr> {
     match (bytes.len(), family) {
         (4, Family::Ipv4Unicast) => bytes.first_chunk::<4>().map(|&octets| IpAddr::from(octets)),
         (16 | 32, _) => bytes.first_chunk::<16>().map(|&octets| IpAddr::from(octets)),

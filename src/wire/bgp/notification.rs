@@ -96,7 +96,7 @@ impl Notification {
     /// Cease 6/2 with a Shutdown Communication (RFC 9003), truncated to 255 octets at a character boundary.
     #[must_use]
     pub fn administrative_shutdown(text: &str) -> Self {
-        Self::with_data(error::CEASE_ADMINISTRATIVE_SHUTDOWN, communication(text))
+        Self::with_data(error::CEASE_ADMINISTRATIVE_SHUTDOWN, encode_shutdown_communication(text))
     }
 
     /// Hold Timer Expired.
@@ -138,7 +138,7 @@ impl Notification {
 }
 
 /// RFC 9003 §2: length octet, then UTF-8.
-fn communication(text: &str) -> Vec<u8> {
+fn encode_shutdown_communication(text: &str) -> Vec<u8> {
     let text = text.get(..text.floor_char_boundary(MAX_TEXT)).unwrap_or_default();
     let mut data = Vec::with_capacity(1 + text.len());
     data.push(super::header::len8(text.len()));

@@ -18,6 +18,8 @@ const PARAMETER_EXTENDED: u8 = 255;
 /// The maximum number of capabilities stored per OPEN. The standard encoding allows 127, the extended one thousands.
 const MAX_CAPABILITIES: usize = 256;
 
+/// Decodes the body of an OPEN.
+///
 /// # Errors
 /// The first rule of RFC 4271 §6.2 that the OPEN breaks.
 pub(super) fn decode(body: &[u8]) -> Result<Open, Notification> {
@@ -92,12 +94,18 @@ fn parameter_list(mut reader: Reader<'_>) -> Option<ParameterList<'_>> {
     let len = reader.u8()?;
     // RFC 9072 §2: with any nonzero length, the type octet alone selects the extended encoding.
     if len != 0 && reader.rest().first() == Some(&PARAMETER_EXTENDED) {
-        reader.u8()?;
+        let _extended_marker = reader.u8()?;
         let list = reader.field16()?;
-        return reader.is_empty().then_some(ParameterList { list, is_extended: true });
+        if !reader.is_empty() {
+            return None;
+        }
+        return Some(ParameterList { list, is_extended: true });
     }
     let list = reader.rest();
-    (list.len() == usize::from(len)).then_some(ParameterList { list, is_extended: false })
+    if list.len() != usize::from(len) {
+        return None;
+    }
+    Some(ParameterList { list, is_extended: false })
 }
 
 /// Encodes the body with all capabilities in one parameter, omitting those that exceed its 255 octets.

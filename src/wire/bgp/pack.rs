@@ -9,17 +9,20 @@ use super::{Family, MessageType, Route, Session, Update, prefix, update};
 #[derive(Debug)]
 pub struct Packer<'a> {
     session: &'a Session,
+    /// The finished messages.
     bytes: Vec<u8>,
     partial: Option<PartialMessage>,
+    /// The number of messages, including `partial`.
     messages: u64,
 }
 
 /// A message that can still accept prefixes.
 #[derive(Debug)]
 struct PartialMessage {
+    /// The update that started the message. Later ones contribute only their prefix.
     first: Update,
     /// The encoding of `first` on its own.
-    alone: Vec<u8>,
+    first_encoded: Vec<u8>,
     /// All prefixes, including that of `first`.
     prefixes: Vec<IpNetwork>,
     /// The message's length so far.
@@ -43,15 +46,15 @@ impl<'a> Packer<'a> {
             return;
         }
 
-        self.close();
+        self.flush_partial();
         self.messages += 1;
-        let alone = header::frame(MessageType::Update, &update::encode(&update, self.session));
+        let first_encoded = header::frame(MessageType::Update, &update::encode(&update, self.session));
         match prefix_of(&update) {
             Some(prefix) => {
-                let len = alone.len();
-                self.partial = Some(PartialMessage { first: update, alone, prefixes: vec![prefix], len });
+                let len = first_encoded.len();
+                self.partial = Some(PartialMessage { first: update, first_encoded, prefixes: vec![prefix], len });
             }
-            None => self.bytes.extend(alone),
+            None => self.bytes.extend(first_encoded),
         }
     }
 
@@ -76,14 +79,14 @@ impl<'a> Packer<'a> {
     /// Returns the encoded messages.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
-        self.close();
+        self.flush_partial();
         self.bytes
     }
 
-    fn close(&mut self) {
-        let Some(PartialMessage { first, alone, prefixes, .. }) = self.partial.take() else { return };
+    fn flush_partial(&mut self) {
+        let Some(PartialMessage { first, first_encoded, prefixes, .. }) = self.partial.take() else { return };
         if prefixes.len() == 1 {
-            return self.bytes.extend(alone);
+            return self.bytes.extend(first_encoded);
         }
         self.bytes.extend(header::frame(MessageType::Update, &update::encode_all(&first, &prefixes, self.session)));
     }
@@ -92,13 +95,13 @@ impl<'a> Packer<'a> {
 impl PartialMessage {
     fn can_append(&self, update: &Update, prefix: IpNetwork) -> bool {
         /// An attribute longer than 255 octets needs a second length octet (RFC 4271 §4.3).
-        const EXTENDED: usize = 1;
-        let is_alike = match (&self.first, update) {
+        const EXTENDED_LENGTH_OCTET: usize = 1;
+        let is_compatible = match (&self.first, update) {
             (Update::Announce(first), Update::Announce(route)) => has_same_attributes(first, route),
             (Update::Withdraw(first), Update::Withdraw(_)) => Family::of(*first) == Family::of(prefix),
             (Update::Announce(_) | Update::Withdraw(_) | Update::EndOfRib(_), _) => false,
         };
-        is_alike && self.len + prefix::len(prefix) + EXTENDED <= MAX_LEN
+        is_compatible && self.len + prefix::len(prefix) + EXTENDED_LENGTH_OCTET <= MAX_LEN
     }
 }
 

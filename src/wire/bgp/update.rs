@@ -30,9 +30,9 @@ pub(super) fn encode(update: &Update, session: &Session) -> Vec<u8> {
 pub(super) fn encode_all(update: &Update, prefixes: &[IpNetwork], session: &Session) -> Vec<u8> {
     match update {
         Update::Announce(route) => encode_announcement(route, prefixes, session),
-        Update::Withdraw(IpNetwork::V4(_)) => body(&encode_prefixes(prefixes), &[], &[]),
+        Update::Withdraw(IpNetwork::V4(_)) => join_fields(&encode_prefixes(prefixes), &[], &[]),
         Update::Withdraw(IpNetwork::V6(_)) => encode_mp_withdrawal(Family::Ipv6Unicast, prefixes),
-        Update::EndOfRib(Family::Ipv4Unicast) => body(&[], &[], &[]),
+        Update::EndOfRib(Family::Ipv4Unicast) => join_fields(&[], &[], &[]),
         Update::EndOfRib(Family::Ipv6Unicast) => encode_mp_withdrawal(Family::Ipv6Unicast, &[]),
     }
 }
@@ -68,7 +68,7 @@ fn encode_announcement(route: &Route, prefixes: &[IpNetwork], session: &Session)
 
     let nlri = if ipv4_next_hop.is_some() { encode_prefixes(prefixes) } else { Vec::new() };
     push_last_attributes(&mut attributes, nlri.len(), route, session);
-    body(&[], &attributes, &nlri)
+    join_fields(&[], &attributes, &nlri)
 }
 
 /// Appends the attributes from COMMUNITIES (8) onwards, including AS4_PATH (17), in type code order.
@@ -79,8 +79,8 @@ fn push_last_attributes(attributes: &mut Vec<u8>, nlri_len: usize, route: &Route
     }
 
     // Communities get the room that the rest of the message leaves.
-    let taken = header::HEADER_LEN + LENGTH_FIELDS_LEN + attributes.len() + as4_path.len() + nlri_len;
-    let mut room = header::MAX_LEN.saturating_sub(taken);
+    let used = header::HEADER_LEN + LENGTH_FIELDS_LEN + attributes.len() + as4_path.len() + nlri_len;
+    let mut room = header::MAX_LEN.saturating_sub(used);
     let CommunityValues { standard, extended, large } = community_values(&route.communities, session);
     push_list(attributes, &mut room, attribute::COMMUNITIES, &standard, attribute::COMMUNITY_LEN);
     push_list(attributes, &mut room, attribute::EXTENDED_COMMUNITIES, &extended, attribute::EXTENDED_COMMUNITY_LEN);
@@ -140,7 +140,7 @@ fn four_octet_path(path: &[u32]) -> Vec<u8> {
 fn encode_mp_withdrawal(family: Family, withdrawn: &[IpNetwork]) -> Vec<u8> {
     let mut attributes = Vec::new();
     attribute::push(&mut attributes, attribute::MP_UNREACH_NLRI, &multiprotocol::encode_unreach(family, withdrawn));
-    body(&[], &attributes, &[])
+    join_fields(&[], &attributes, &[])
 }
 
 fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
@@ -152,7 +152,7 @@ fn encode_prefixes(prefixes: &[IpNetwork]) -> Vec<u8> {
 }
 
 /// Joins the three fields of an UPDATE.
-fn body(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
+fn join_fields(withdrawn: &[u8], attributes: &[u8], nlri: &[u8]) -> Vec<u8> {
     let mut body = Vec::with_capacity(LENGTH_FIELDS_LEN + withdrawn.len() + attributes.len() + nlri.len());
     body.extend(header::len16(withdrawn.len()));
     body.extend(withdrawn);

@@ -47,6 +47,7 @@ impl Reply {
     }
 }
 
+/// What a server message says about the client's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyKind {
     /// DHCPOFFER or Advertise. The preference is 0 in DHCPv4.

@@ -60,8 +60,8 @@ impl<'a> Fields<'a> {
 pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Request) -> EncodeResult<Vec<u8>> {
     let Fields { kind, ciaddr, requested, server } = Fields::of(request);
 
-    let none = Ipv4Addr::UNSPECIFIED;
-    let mut header = Message::new_with_id(xid, none, none, none, none, &client.mac.0);
+    let unspecified = Ipv4Addr::UNSPECIFIED;
+    let mut header = Message::new_with_id(xid, unspecified, unspecified, unspecified, unspecified, &client.mac.0);
     if let Some(IpAddr::V4(address)) = ciaddr {
         header.set_ciaddr(*address);
     }
@@ -116,7 +116,7 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
     }
 
     let address = IpAddr::V4(message.yiaddr());
-    let server = value(&options, OptionCode::ServerIdentifier).unwrap_or_default();
+    let server = option_value(&options, OptionCode::ServerIdentifier).unwrap_or_default();
     // Requesting and renewing a lease needs the server identifier, which is an IPv4 address.
     let is_usable = is_assignable(address) && server.len() == size_of::<Ipv4Addr>();
     let kind = reply_kind(&options, is_usable.then_some(address))?;
@@ -125,24 +125,24 @@ pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
 
 /// The value of the Option Overload option, or zero without one.
 fn overload_bits(options: &[borrowed::DhcpOption<'_>]) -> u8 {
-    let octets = value(options, OptionCode::OptionOverload).unwrap_or_default();
+    let octets = option_value(options, OptionCode::OptionOverload).unwrap_or_default();
     octets.first().copied().unwrap_or(0)
 }
 
 /// Interprets a reply. An offer or acknowledgment without a `usable_address` is discarded.
 fn reply_kind(options: &[borrowed::DhcpOption<'_>], usable_address: Option<IpAddr>) -> Option<ReplyKind> {
-    let message_type = *value(options, OptionCode::MessageType)?.first()?;
+    let message_type = *option_value(options, OptionCode::MessageType)?.first()?;
     match MessageType::from(message_type) {
         MessageType::Offer => Some(ReplyKind::Offer { address: usable_address?, preference: 0 }),
         MessageType::Ack => {
             let address = usable_address?;
-            let t1 = seconds(options, OptionCode::Renewal).unwrap_or(0);
-            let t2 = seconds(options, OptionCode::Rebinding).unwrap_or(0);
-            let lease_time = seconds(options, OptionCode::AddressLeaseTime)?;
+            let t1 = option_seconds(options, OptionCode::Renewal).unwrap_or(0);
+            let t2 = option_seconds(options, OptionCode::Rebinding).unwrap_or(0);
+            let lease_time = option_seconds(options, OptionCode::AddressLeaseTime)?;
             Some(ReplyKind::Ack(vec![Grant::new(address, t1, t2, lease_time)]))
         }
         MessageType::Nak => {
-            let text = value(options, OptionCode::Message).unwrap_or_default();
+            let text = option_value(options, OptionCode::Message).unwrap_or_default();
             Some(ReplyKind::Nak(printable(text)))
         }
         // The other types are not replies to these requests.
@@ -151,12 +151,12 @@ fn reply_kind(options: &[borrowed::DhcpOption<'_>], usable_address: Option<IpAdd
 }
 
 /// The value of the first option with this code.
-fn value<'a>(options: &'a [borrowed::DhcpOption<'_>], code: OptionCode) -> Option<&'a [u8]> {
+fn option_value<'a>(options: &'a [borrowed::DhcpOption<'_>], code: OptionCode) -> Option<&'a [u8]> {
     let option = options.iter().find(|option| option.code() == code)?;
     Some(option.data())
 }
 
-fn seconds(options: &[borrowed::DhcpOption<'_>], code: OptionCode) -> Option<u32> {
-    let octets = value(options, code)?.try_into().ok()?;
+fn option_seconds(options: &[borrowed::DhcpOption<'_>], code: OptionCode) -> Option<u32> {
+    let octets = option_value(options, code)?.try_into().ok()?;
     Some(u32::from_be_bytes(octets))
 }

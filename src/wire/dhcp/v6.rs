@@ -63,16 +63,16 @@ pub(super) fn encode(client: &Client, xid: u32, elapsed: Duration, request: &Req
 }
 
 pub(super) fn decode(client: &Client, xid: u32, bytes: &[u8]) -> Option<Reply> {
-    let (header, options) = split::<Message>(bytes, HEADER_LENGTH)?;
+    let (header, options) = decode_fixed_fields::<Message>(bytes, HEADER_LENGTH)?;
 
     // RFC 8415 §16.3 and §16.10.
     let is_response = matches!(header.msg_type(), MessageType::Advertise | MessageType::Reply);
-    let client_id = values(options, OptionCode::ClientId).next()?;
+    let client_id = option_values(options, OptionCode::ClientId).next()?;
     if !is_response || header.xid() != transaction_id(xid) || client_id != duid(client) {
         return None;
     }
 
-    let server = values(options, OptionCode::ServerId).next()?.to_vec();
+    let server = option_values(options, OptionCode::ServerId).next()?.to_vec();
     Some(Reply { server, kind: reply_kind(header.msg_type(), options) })
 }
 
@@ -97,7 +97,7 @@ fn reply_kind(message_type: MessageType, options: &[u8]) -> ReplyKind {
         return ReplyKind::Ack(grants);
     }
 
-    let option = values(options, OptionCode::Preference).next().unwrap_or_default();
+    let option = option_values(options, OptionCode::Preference).next().unwrap_or_default();
     let preference = option.first().copied().unwrap_or(0);
     ReplyKind::Offer { address: last.address, preference }
 }
@@ -113,16 +113,17 @@ struct Association<'a> {
 
 impl<'a> Association<'a> {
     fn find(options: &'a [u8]) -> Option<Self> {
-        let mut all = values(options, OptionCode::IANA).filter_map(|value| split::<IANA>(value, IA_NA_LENGTH));
-        let (fields, options) = all.find(|(fields, _)| fields.id == IAID)?;
+        let mut associations = option_values(options, OptionCode::IANA)
+            .filter_map(|value| decode_fixed_fields::<IANA>(value, IA_NA_LENGTH));
+        let (fields, options) = associations.find(|(fields, _)| fields.id == IAID)?;
         Some(Self { t1: fields.t1, t2: fields.t2, options })
     }
 
     /// The addresses that a host can have.
     fn grants(&self) -> Vec<Grant> {
         let mut grants = Vec::new();
-        for value in values(self.options, OptionCode::IAAddr) {
-            let Some((fields, _)) = split::<IAAddr>(value, IA_ADDRESS_LENGTH) else { continue };
+        for value in option_values(self.options, OptionCode::IAAddr) {
+            let Some((fields, _)) = decode_fixed_fields::<IAAddr>(value, IA_ADDRESS_LENGTH) else { continue };
             let address = IpAddr::V6(fields.addr);
             if is_assignable(address) {
                 grants.push(Grant::new(address, self.t1, self.t2, fields.valid_life));
@@ -144,21 +145,21 @@ const fn transaction_id(xid: u32) -> [u8; 3] {
 
 /// Decodes the fixed fields of a message or option and returns its nested options unparsed. dhcproto's option decoder
 /// must not see them: it subtracts from unchecked lengths and recurses without a limit.
-fn split<T: Decodable>(bytes: &[u8], fixed_length: usize) -> Option<(T, &[u8])> {
+fn decode_fixed_fields<T: Decodable>(bytes: &[u8], fixed_length: usize) -> Option<(T, &[u8])> {
     let (fixed, options) = bytes.split_at_checked(fixed_length)?;
     Some((T::decode(&mut Decoder::new(fixed)).ok()?, options))
 }
 
-/// The values of all options with the code `wanted`.
-fn values(options: &[u8], wanted: OptionCode) -> impl Iterator<Item = &[u8]> {
+/// The values of all options with this code. Each option is a code, a length and a value (RFC 8415 §21.1).
+fn option_values(options: &[u8], code: OptionCode) -> impl Iterator<Item = &[u8]> {
     let mut reader = Reader::new(options);
-    std::iter::from_fn(move || Some((reader.u16()?, reader.field16()?)))
-        .filter_map(move |(code, value)| (OptionCode::from(code) == wanted).then_some(value))
+    let options = std::iter::from_fn(move || Some((reader.u16()?, reader.field16()?)));
+    options.filter(move |(number, _)| OptionCode::from(*number) == code).map(|(_, value)| value)
 }
 
 /// The code and message of the Status Code option, unless it is absent or reports success.
 fn error_status(options: &[u8]) -> Option<(Status, String)> {
-    let (code, text) = values(options, OptionCode::StatusCode).next()?.split_first_chunk()?;
+    let (code, text) = option_values(options, OptionCode::StatusCode).next()?.split_first_chunk()?;
     let status = Status::from(u16::from_be_bytes(*code));
     if status == Status::Success {
         return None;

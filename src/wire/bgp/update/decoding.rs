@@ -20,14 +20,14 @@ pub(in crate::wire::bgp) fn decode(body: &[u8], session: &Session) -> Result<Rec
     let announced = prefix::count(reader.rest(), Family::Ipv4Unicast).ok_or_else(invalid)?;
     let withdrawn = prefix::count(withdrawn, Family::Ipv4Unicast).ok_or_else(invalid)?;
 
-    let mut scan = Scan::new(announced, withdrawn);
+    let mut scan = AttributeScan::new(announced, withdrawn);
     scan.read_attributes(attributes, session)?;
     let has_nlri = announced != 0;
     scan.finish(has_nlri, session)
 }
 
 /// The state accumulated while parsing an UPDATE's attributes.
-struct Scan {
+struct AttributeScan {
     /// Which attributes have occurred, indexed by type code.
     seen: [bool; 256],
     /// An MP_REACH_NLRI for a supported family was seen.
@@ -37,7 +37,7 @@ struct Scan {
     outcome: Outcome,
 }
 
-impl Scan {
+impl AttributeScan {
     const fn new(announced: usize, withdrawn: usize) -> Self {
         Self { seen: [false; 256], has_supported_reach: false, announced, withdrawn, outcome: Outcome::Accepted }
     }
@@ -93,7 +93,7 @@ impl Scan {
                 if let Some(reach) = multiprotocol::decode_reach(attribute.value).map_err(unreadable)? {
                     self.has_supported_reach = true;
                     self.announced += reach.count;
-                    if reach.martian {
+                    if reach.has_martian_next_hop {
                         self.treat_as_withdraw(format!("{} has no usable next hop", attribute::label(attribute.code)));
                     }
                 }
