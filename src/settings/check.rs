@@ -1,8 +1,9 @@
 //! Validation: turns raw options into a [`Config`], or reports all errors at once.
 //!
-//! Each submodule validates the options of one feature. A validator is a function that is named after the setting it
-//! returns. It reads options through the [`Reader`], and returns `None` after it has recorded an error there. For an
-//! optional feature, `Some(None)` means that the options are valid and the feature is off.
+//! Each submodule validates the options of one feature. Its validators read options through the [`Reader`], record
+//! their errors there, and return a [`Validated`] setting. A validator keeps such results in variables and applies `?`
+//! as late as it can, so that one error does not hide the next. A function that merely consults another setting takes
+//! it as an `Option`, which is `None` if that setting is invalid.
 
 mod addresses;
 mod balancers;
@@ -52,7 +53,7 @@ use super::options::{
     KUBERNETES_ADDRESS, NODE_LABELING, PORT, PRESERVE, RETURN_PATH, SERVICES_HOLDOVER, SHARE_VIP,
 };
 use super::{Config, ConfigErrors, Finding, MetalConfig, ProviderConfig, RawConfig};
-use reader::Reader;
+use reader::{Invalid, Reader, Validated};
 use vips::ControlPlaneVips;
 
 /// Which of the daemon's subcommands was given.
@@ -104,9 +105,9 @@ fn check_strictly(raw: &RawConfig, command: Command, facts: &HostFacts) -> Resul
     reader.finish(config)
 }
 
-fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
+fn validate(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     if !enabled::check_mode_switches(reader) || !modes::check_modes(reader, command) {
-        return None;
+        return Err(Invalid);
     }
     let mut config = assemble(reader, command)?;
 
@@ -117,64 +118,64 @@ fn validate(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     failover::restrict_holdover(reader, &mut config);
     priority::reset_without_election(reader, &mut config);
     hooks::warn_of_pitfalls(reader, &config);
-    Some(config)
+    Ok(config)
 }
 
-/// Runs every validator before it gives up, so that all errors are reported at once. A validator that returns `None`
-/// has recorded its error.
+/// Runs every validator before it gives up, so that all errors are reported at once.
 #[expect(clippy::too_many_lines, reason = "two lines for each field, without logic")]
-fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
+fn assemble(reader: &mut Reader<'_>, command: Command) -> Validated<Config> {
     let has_control_plane = enabled::has_control_plane(reader, command);
-    let ControlPlaneVips { vips, names } = if has_control_plane { vips::vips(reader) } else { ControlPlaneVips::NONE };
-    let prefix_lengths = local_modes::prefix_lengths(reader);
+    let ControlPlaneVips { vips, names } =
+        if has_control_plane { vips::parse_control_plane_vips(reader) } else { ControlPlaneVips::NONE };
+    let prefix_lengths = local_modes::parse_prefix_lengths(reader);
     let interface = reader.interface(&INTERFACE);
     let api_port = reader.number(&PORT);
-    let arp = local_modes::arp(reader);
-    let table = local_modes::table(reader);
+    let arp = local_modes::parse_arp(reader);
+    let table = local_modes::parse_table(reader);
 
-    let election = if has_control_plane { lease::lease(reader) } else { Some(None) };
-    let store = lease_store::lease_store(reader);
-    let balancers = balancers::balancers(reader, store.as_ref());
-    let valid_election = election.as_ref().and_then(Option::as_ref);
-    let services = services::services(reader, command, valid_election);
+    let election = if has_control_plane { lease::parse_control_plane_lease(reader) } else { Ok(None) };
+    let store = lease_store::parse_lease_store(reader);
+    let balancers = balancers::parse_balancers(reader, store.as_ref().ok());
+    let valid_election = election.as_ref().ok().and_then(Option::as_ref);
+    let services = services::parse_services(reader, command, valid_election);
     let valid_vips = vips.as_deref().unwrap_or_default();
-    let health = if has_control_plane { health::health(reader, api_port, valid_vips) } else { Some(None) };
+    let health = if has_control_plane { health::parse_health_check(reader, api_port, valid_vips) } else { Ok(None) };
 
-    let vip_options = vip_options::vip_options(reader, vips.as_deref());
-    let vip_leases = lease::vip_leases(reader, vip_options.as_ref(), election.as_ref());
-    let annotations = provided::annotations(reader);
-    let bgp = bgp::bgp(reader, valid_vips, vip_options.as_ref());
+    let vip_options = vip_options::parse_vip_options(reader, &vips);
+    let vip_leases = lease::resolve_vip_leases(reader, &vip_options, &election);
+    let annotations = provided::parse_annotations(reader);
+    let bgp = bgp::parse_bgp(reader, valid_vips, vip_options.as_ref().ok());
 
-    let node_name = identity::node_name(reader);
+    let node_name = identity::resolve_node_name(reader);
     node_names::check_overrides(reader, node_name.as_deref().unwrap_or_default());
-    let metal = metal::metal(reader, node_name.as_deref());
-    let eip = metal::eip(reader, metal.as_ref(), election.as_ref());
-    let kubeconfig = PathBuf::from(reader.text(&KUBECONFIG)?);
-    let control_socket = control::socket(reader);
-    let health_port = control::health_port(reader);
-    let http = control::http(reader);
+    let metal = metal::parse_metal(reader, node_name.as_deref().ok());
+    let eip = metal::resolve_eip(reader, &metal, &election);
+    let kubeconfig = PathBuf::from(reader.required_text(&KUBECONFIG)?);
+    let control_socket = control::parse_socket_path(reader);
+    let health_port = control::parse_health_port(reader);
+    let http = control::parse_metrics_address(reader);
     let labels_node = reader.switch(&NODE_LABELING);
     let drain_on_cordon = reader.switch(&DRAIN_ON_CORDON);
-    let log = logging::log(reader);
+    let log = logging::parse_log_config(reader);
 
     let arp_burst_rate = reader.number(&ARP_BURST_RATE);
-    let graceful_restart = failover::graceful_restart(reader);
-    let kube_proxy_health = services::kube_proxy_health(reader);
+    let graceful_restart = failover::parse_graceful_restart(reader);
+    let kube_proxy_health = services::parse_kube_proxy_health(reader);
     let symmetric_return_path = reader.switch(&RETURN_PATH);
     let honors_exclude_label = metallb::implied_switch(reader, &EXCLUDE_LABEL);
-    let metallb_namespace = metallb::namespace(reader, store.as_ref());
+    let metallb_namespace = metallb::parse_namespace(reader, store.as_ref().ok());
     let shares_control_plane_vip = reader.switch(&SHARE_VIP);
-    let valid_services = services.as_ref().and_then(Option::as_ref);
-    let heartbeat_interval = failover::heartbeat_interval(reader, valid_election, valid_services);
+    let valid_services = services.as_ref().ok().and_then(Option::as_ref);
+    let heartbeat_interval = failover::parse_heartbeat_interval(reader, valid_election, valid_services);
     let heartbeat_port = reader.number(&HEARTBEAT_PORT);
     let preserves_vip = reader.switch(&PRESERVE);
     let services_holdover = reader.switch(&SERVICES_HOLDOVER);
     let services_lease = valid_services.and_then(|services| services::lease_without_election(reader, services));
-    let priority = priority::priority(reader, node_name.as_deref().unwrap_or_default());
-    let hooks = hooks::hooks(reader);
-    let egress = egress::egress(reader);
+    let priority = priority::parse_priority(reader, node_name.as_deref().unwrap_or_default());
+    let hooks = hooks::parse_hooks(reader);
+    let egress = egress::parse_egress(reader);
 
-    Some(Config {
+    Ok(Config {
         node_name: node_name?,
         vips: vips?,
         names,
@@ -186,7 +187,7 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
         bgp: bgp?,
         arp: arp?,
         table: table?,
-        provider: provider(reader, annotations?, metal?),
+        provider: select_provider(reader, annotations?, metal?),
         eip,
         depends_on_labels: reader.raw.file().is_some_and(|file| file.depends_on_labels),
         election: election?,
@@ -222,8 +223,8 @@ fn assemble(reader: &mut Reader<'_>, command: Command) -> Option<Config> {
     })
 }
 
-/// A provider supplies BGP peers, so it is not used without BGP.
-fn provider(
+/// The configured provider, if any. A provider supplies BGP peers, so it is not used without BGP.
+fn select_provider(
     reader: &Reader<'_>,
     annotations: Option<ProviderConfig>,
     metal: Option<MetalConfig>,

@@ -59,8 +59,9 @@ pub struct OptionValue<'a> {
 /// The unvalidated option values from all sources.
 #[derive(Clone, Default)]
 pub struct RawConfig {
-    /// By [`Spec::flag`], whichever spelling was used.
+    /// The values of the flags by [`Spec::flag`], whichever spelling was used.
     flags: BTreeMap<&'static str, String>,
+    /// The values of the environment variables, by name.
     variables: BTreeMap<&'static str, String>,
     file: Option<FileOptions>,
     /// Whether the file takes precedence over flags.
@@ -93,9 +94,10 @@ impl RawConfig {
         }
 
         for (name, text) in variables.into_iter().filter(|(_, text)| !text.is_empty()) {
-            let known = OPTIONS.iter().flat_map(|spec| spec.variables).find(|known| **known == name);
-            if let Some(known) = known {
-                raw.variables.insert(known, text);
+            let declared_name =
+                OPTIONS.iter().flat_map(|spec| spec.variables).find(|declared_name| **declared_name == name);
+            if let Some(declared_name) = declared_name {
+                raw.variables.insert(declared_name, text);
             } else if !text.contains("://")
                 && let Some(intended) = intended_variable(&name)
             {
@@ -138,7 +140,7 @@ impl RawConfig {
     }
 
     /// Whether the value comes from a flag that the file's structured settings override.
-    pub(super) fn is_behind_file(&self, spec: &'static Spec) -> bool {
+    pub(super) fn is_outranked_by_file(&self, spec: &'static Spec) -> bool {
         self.is_file_first && self.get(spec).origin == Origin::Flag
     }
 
@@ -187,10 +189,10 @@ impl RawConfig {
     pub fn conflicts(&self) -> Vec<Finding> {
         let mut conflicts = Vec::new();
         for &spec in OPTIONS {
-            let mut given = self.values_by_precedence(spec);
-            let Some(winner) = given.next() else { continue };
-            for loser in given.filter(|loser| !is_same_value(spec.kind, winner.text, loser.text)) {
-                conflicts.push(conflict(spec, &winner, &loser));
+            let mut values = self.values_by_precedence(spec);
+            let Some(winner) = values.next() else { continue };
+            for loser in values.filter(|loser| !is_same_value(spec.kind, winner.text, loser.text)) {
+                conflicts.push(describe_conflict(spec, &winner, &loser));
             }
         }
         conflicts
@@ -233,7 +235,7 @@ fn may_hold_password(spec: &Spec, text: &str) -> bool {
 }
 
 /// The warning that `winner` overrides `loser`, with the rule of precedence.
-fn conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
+fn describe_conflict(spec: &'static Spec, winner: &OptionValue<'_>, loser: &OptionValue<'_>) -> Finding {
     let first = winner.origin.short_name(spec);
     let second = loser.origin.short_name(spec);
     let rule = match (&winner.origin, &loser.origin) {
@@ -255,9 +257,9 @@ impl fmt::Debug for RawConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut map = f.debug_map();
         for &spec in OPTIONS {
-            for given in self.values_by_precedence(spec) {
-                let text = if may_hold_password(spec, given.text) { "[REDACTED]" } else { given.text };
-                map.entry(&given.origin.short_name(spec), &text);
+            for value in self.values_by_precedence(spec) {
+                let text = if may_hold_password(spec, value.text) { "[REDACTED]" } else { value.text };
+                map.entry(&value.origin.short_name(spec), &text);
             }
         }
         map.finish()

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, vips};
 use crate::settings::options::{
     ADD_PEERS, LB_BACKEND_PORT, LB_BACKENDS, LB_BIND, LB_PORT, LB_TYPE, LOAD_BALANCER, LOAD_BALANCERS, PORT,
@@ -27,12 +27,15 @@ enum BalancerError<'a> {
     Protocol(&'a str),
 }
 
-/// All load balancers, or `None` on error.
-pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Vec<BalancerConfig>> {
+/// All load balancers.
+pub(super) fn parse_balancers(
+    reader: &mut Reader<'_>,
+    store: Option<&LeaseStoreKind>,
+) -> Validated<Vec<BalancerConfig>> {
     let mut balancers = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&LOAD_BALANCERS).unwrap_or_default()) {
-        match parse(text) {
+        match parse_item(text) {
             Ok(balancer) => balancers.push(balancer),
             Err(reason) => {
                 reader.error(&LOAD_BALANCERS, format!("{text:?} {reason}"));
@@ -41,7 +44,7 @@ pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>)
         }
     }
     if has_kube_vip_balancer(reader) {
-        balancers.push(kube_vip_balancer(reader)?);
+        balancers.push(parse_kube_vip_balancer(reader)?);
     }
 
     for balancer in balancers.iter_mut().filter(|balancer| balancer.servers.is_empty()) {
@@ -49,7 +52,7 @@ pub(super) fn balancers(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>)
     }
 
     let are_usable = check_ports_and_backends(reader, &balancers, store);
-    if is_valid && are_usable { Some(balancers) } else { None }
+    if is_valid && are_usable { Ok(balancers) } else { Err(Invalid) }
 }
 
 /// Reports duplicate ports and unusable backends. Returns whether there are none.
@@ -92,14 +95,14 @@ fn has_kubernetes(reader: &Reader<'_>, store: Option<&LeaseStoreKind>) -> bool {
 }
 
 /// The election members as backends, if `--addPeersToLB` is set.
-fn member_backends(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Vec<String>> {
+fn member_backends(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Validated<Vec<String>> {
     if !reader.switch(&ADD_PEERS)? {
-        return Some(Vec::new());
+        return Ok(Vec::new());
     }
-    let Some(LeaseStoreKind::Members(members)) = store else { return Some(Vec::new()) };
+    let Some(LeaseStoreKind::Members(members)) = store else { return Ok(Vec::new()) };
     let port: u16 = reader.number(&LB_BACKEND_PORT)?;
     let all_members = members.others.iter().chain([&members.own]);
-    Some(all_members.map(|member| host_port(&member.host, port)).collect())
+    Ok(all_members.map(|member| host_port(&member.host, port)).collect())
 }
 
 /// The error for missing backends or a forwarding loop, if any.
@@ -123,7 +126,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
         if host.parse::<IpAddr>().is_ok_and(|address| vips::is_configured(reader, address)) {
             return Some(format!("has the backend {server}, which is a VIP; use the servers' own addresses"));
         }
-        if !at_vips && backend_port == *port && is_local(reader, host, store) {
+        if !at_vips && backend_port == *port && is_self_or_member(reader, host, store) {
             return Some(format!("has the backend {server}, which is the load balancer itself; {REMEDY}"));
         }
     }
@@ -131,7 +134,7 @@ fn backend_error(reader: &Reader<'_>, balancer: &BalancerConfig, store: Option<&
 }
 
 /// Whether `host` is this node or another member, which runs the same load balancers.
-fn is_local(reader: &Reader<'_>, host: &str, store: Option<&LeaseStoreKind>) -> bool {
+fn is_self_or_member(reader: &Reader<'_>, host: &str, store: Option<&LeaseStoreKind>) -> bool {
     let is_member = match store {
         Some(LeaseStoreKind::Members(members)) => {
             members.own.host == host || members.others.iter().any(|member| member.host == host)
@@ -147,7 +150,7 @@ fn is_local(reader: &Reader<'_>, host: &str, store: Option<&LeaseStoreKind>) -> 
 
 /// The load balancer of `--enableLoadBalancer`. It fronts all API servers at the VIP, unless legacy options list
 /// backends.
-fn kube_vip_balancer(reader: &mut Reader<'_>) -> Option<BalancerConfig> {
+fn parse_kube_vip_balancer(reader: &mut Reader<'_>) -> Validated<BalancerConfig> {
     let port = reader.number(&LB_PORT);
     let binds_to_vip = reader.switch(&LB_BIND)?;
     let servers: Vec<String> = listed(reader.text(&LB_BACKENDS).unwrap_or_default()).map(str::to_owned).collect();
@@ -158,11 +161,11 @@ fn kube_vip_balancer(reader: &mut Reader<'_>) -> Option<BalancerConfig> {
         Ok(is_http) => is_http,
         Err(reason) => return reader.reject(&LB_TYPE, reason),
     };
-    Some(BalancerConfig { port: port?, at_vips: binds_to_vip || servers.is_empty(), servers, is_http })
+    Ok(BalancerConfig { port: port?, at_vips: binds_to_vip || servers.is_empty(), servers, is_http })
 }
 
-/// `PORT;vip;type=tcp;backends=HOST:PORT …`.
-fn parse(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
+/// Parses `PORT;vip;type=tcp;backends=HOST:PORT …`.
+fn parse_item(text: &str) -> Result<BalancerConfig, BalancerError<'_>> {
     let mut fields = text.split(';').map(str::trim);
     let port = fields.next().and_then(|port| port.parse().ok()).filter(|port| *port != 0);
     let port = port.ok_or(BalancerError::NoPort)?;

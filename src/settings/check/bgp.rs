@@ -9,7 +9,7 @@ use super::fences;
 use super::peer_options::apply_peer_options;
 use super::peers;
 use super::provided::{self, ProviderState};
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use super::vip_options::{VipOptions, check_community_size};
 use crate::base::vip::Vip;
 use crate::settings::options::{
@@ -24,20 +24,24 @@ const MAX_HOLD_SECONDS: u64 = 65_535;
 /// The ratio that RFC 4271 §4.4 suggests.
 pub(super) const KEEPALIVES_PER_HOLD_TIME: u32 = 3;
 
-/// The BGP configuration, or `None` on error.
-pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&VipOptions>) -> Option<BgpConfig> {
-    let local_as = asn(reader, &LOCAL_AS);
-    let local_as = provided::local_as(reader, local_as);
-    let router_id = router_id(reader).map(|given| provided::router_id(reader, given));
+/// The BGP configuration.
+pub(super) fn parse_bgp(
+    reader: &mut Reader<'_>,
+    vips: &[Vip],
+    vip_options: Option<&VipOptions>,
+) -> Validated<BgpConfig> {
+    let local_as = parse_asn(reader, &LOCAL_AS);
+    let local_as = local_as.map(|configured| provided::override_local_as(reader, configured));
+    let router_id = parse_router_id(reader).map(|configured| provided::override_router_id(reader, configured));
     let router_interface = reader.interface(&ROUTER_INTERFACE);
-    let timers = timers(reader);
-    let peers = configured_peers(reader, vips, vip_options, local_as);
+    let timers = parse_timers(reader);
+    let peers = configured_peers(reader, vips, vip_options, local_as.ok());
     let listen_port = reader.number(&LISTEN_PORT);
     let standby = reader.switch(&STANDBY);
-    let as_path_fence = fences::as_path_step(reader);
+    let as_path_fence = fences::parse_as_path_step(reader);
     let has_arp = enabled::has_arp(reader);
 
-    if standby == Some(true) && has_arp {
+    if standby == Ok(true) && has_arp {
         reader.warn(
             &STANDBY,
             format!("has no effect with {}: only one node in a LAN can own the address", reader.name(&ARP)),
@@ -46,7 +50,7 @@ pub(super) fn bgp(reader: &mut Reader<'_>, vips: &[Vip], vip_options: Option<&Vi
 
     let Timers { hold_time, keepalive } = timers?;
     let listen_port = listen_port?;
-    Some(BgpConfig {
+    Ok(BgpConfig {
         is_on: enabled::has_bgp(reader),
         local_as: local_as?,
         router_id: router_id?,
@@ -66,34 +70,34 @@ fn configured_peers(
     vips: &[Vip],
     vip_options: Option<&VipOptions>,
     local_as: Option<u32>,
-) -> Option<Vec<PeerSettings>> {
-    let peers = peers::peers(reader, vips);
+) -> Validated<Vec<PeerSettings>> {
+    let peers = peers::parse_peers(reader, vips);
     let peers = apply_peer_options(reader, peers, local_as, vips)?;
-    let Some(options) = vip_options else { return Some(peers) };
+    let Some(options) = vip_options else { return Ok(peers) };
 
     check_community_size(reader, &peers, &options.attributes)?;
     // While the peers are pending, every VIP option would seem to have no effect.
     if !matches!(provided::state(reader), ProviderState::Pending) {
         effects::check_vip_settings(reader, options, &peers, local_as);
     }
-    Some(peers)
+    Ok(peers)
 }
 
 /// The AS number of an option.
-pub(super) fn asn(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<u32> {
+pub(super) fn parse_asn(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<u32> {
     let text = reader.raw.get(spec).text;
     match peer::asn(text) {
-        Ok(asn) => Some(asn),
+        Ok(asn) => Ok(asn),
         Err(reason) => reader.reject(spec, format!("AS number {} {reason}", before_colon(text))),
     }
 }
 
-/// The router ID. `Some(None)` means that it is derived at startup.
-fn router_id(reader: &mut Reader<'_>) -> Option<Option<Ipv4Addr>> {
-    let Some(text) = reader.text(&ROUTER_ID) else { return Some(None) };
+/// The router ID. If it is not set, it is derived at startup.
+fn parse_router_id(reader: &mut Reader<'_>) -> Validated<Option<Ipv4Addr>> {
+    let Some(text) = reader.text(&ROUTER_ID) else { return Ok(None) };
     match text.parse::<Ipv4Addr>() {
         // RFC 6286 §2.1: any 4-octet number but zero.
-        Ok(id) if !id.is_unspecified() => Some(Some(id)),
+        Ok(id) if !id.is_unspecified() => Ok(Some(id)),
         Ok(_) | Err(_) => reader.reject(
             &ROUTER_ID,
             format!("{text:?} is not a BGP Identifier; expected an IPv4 address other than 0.0.0.0"),
@@ -107,22 +111,22 @@ struct Timers {
     keepalive: Duration,
 }
 
-fn timers(reader: &mut Reader<'_>) -> Option<Timers> {
-    let hold = hold_time(reader);
-    let keepalive: Option<u64> = reader.number(&KEEPALIVE);
+fn parse_timers(reader: &mut Reader<'_>) -> Validated<Timers> {
+    let hold = parse_hold_time(reader);
+    let keepalive: Validated<u64> = reader.number(&KEEPALIVE);
     let hold = hold?;
     let keepalive = keepalive?;
 
     // Without a hold timer, no interval is too long.
-    let keepalive = if hold == 0 { keepalive } else { keepalive_within(reader, keepalive, hold)? };
-    Some(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
+    let keepalive = if hold == 0 { keepalive } else { fit_keepalive_to_hold_time(reader, keepalive, hold)? };
+    Ok(Timers { hold_time: Duration::from_secs(hold), keepalive: Duration::from_secs(keepalive) })
 }
 
 /// The keepalive interval for a hold time other than zero. All values are in seconds.
-fn keepalive_within(reader: &mut Reader<'_>, keepalive: u64, hold: u64) -> Option<u64> {
+fn fit_keepalive_to_hold_time(reader: &mut Reader<'_>, keepalive: u64, hold: u64) -> Validated<u64> {
     // The default must not conflict with a short hold time.
     if reader.is_default(&KEEPALIVE) {
-        return Some(keepalive.min(hold / u64::from(KEEPALIVES_PER_HOLD_TIME)));
+        return Ok(keepalive.min(hold / u64::from(KEEPALIVES_PER_HOLD_TIME)));
     }
 
     if keepalive == 0 {
@@ -133,10 +137,10 @@ fn keepalive_within(reader: &mut Reader<'_>, keepalive: u64, hold: u64) -> Optio
         let reason = format!("is not shorter than the {hold} s of {}; a third of it is usual", reader.name(&HOLD_TIME));
         return reader.reject(&KEEPALIVE, format!("{keepalive} s {reason}"));
     }
-    Some(keepalive)
+    Ok(keepalive)
 }
 
-fn hold_time(reader: &mut Reader<'_>) -> Option<u64> {
+fn parse_hold_time(reader: &mut Reader<'_>) -> Validated<u64> {
     let text = reader.raw.get(&HOLD_TIME).text;
     let Some(hold) = decimal(text).filter(|seconds| matches!(*seconds, 0 | MIN_HOLD_SECONDS..=MAX_HOLD_SECONDS)) else {
         let expected = "expected 0, or 3 to 65535 s (RFC 4271 §4.2)";
@@ -146,5 +150,5 @@ fn hold_time(reader: &mut Reader<'_>) -> Option<u64> {
         let text = "0 disables the hold timer, so routers keep a failed leader's route indefinitely; use 3 or more";
         reader.warn(&HOLD_TIME, text);
     }
-    Some(hold)
+    Ok(hold)
 }

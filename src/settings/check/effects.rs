@@ -69,12 +69,12 @@ pub(super) fn check_vip_settings(
     peers: &[PeerSettings],
     local_as: Option<u32>,
 ) {
-    let all: Vec<&PeerSettings> = peers.iter().collect();
+    let all_peers: Vec<&PeerSettings> = peers.iter().collect();
     for group in &options.groups {
-        warn_if_unused(reader, group, &all, local_as);
-        warn_if_unfenced(reader, group, &all, local_as);
-        if let Some(Setting::Peers(chosen)) = group.settings.get(PEERS)
-            && !peers.iter().any(|peer| chosen.contains(&peer.host))
+        warn_if_unused(reader, group, &all_peers, local_as);
+        warn_if_unfenced(reader, group, &all_peers, local_as);
+        if let Some(Setting::Peers(selected_hosts)) = group.settings.get(PEERS)
+            && !peers.iter().any(|peer| selected_hosts.contains(&peer.host))
         {
             let text = "matches none of this node's peers, so the VIP is not advertised; list a configured peer";
             group.warn_if_set(reader, PEERS, text);

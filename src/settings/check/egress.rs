@@ -2,7 +2,7 @@
 
 use ipnetwork::IpNetwork;
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::EgressConfig;
 use crate::settings::options::{
     EGRESS_CLEAN, EGRESS_PODS, EGRESS_PORT, EGRESS_SERVICES, EGRESS_SNAT, FWMARK_MASK, INSTANCE_NAME, Spec,
@@ -14,27 +14,27 @@ const MIN_MARK_BITS: u32 = 4;
 /// The bits with which kube-proxy requests masquerading, and older kubelets drop a packet.
 const KUBERNETES_MARK_BITS: u32 = 0xc000;
 
-pub(super) fn egress(reader: &mut Reader<'_>) -> Option<EgressConfig> {
-    let pod_networks = networks(reader, &EGRESS_PODS);
-    let service_networks = networks(reader, &EGRESS_SERVICES);
-    let excludes = reader.switch(&EGRESS_SNAT);
-    let cleans = reader.switch(&EGRESS_CLEAN);
+pub(super) fn parse_egress(reader: &mut Reader<'_>) -> Validated<EgressConfig> {
+    let pod_networks = parse_networks(reader, &EGRESS_PODS);
+    let service_networks = parse_networks(reader, &EGRESS_SERVICES);
+    let excludes_cluster = reader.switch(&EGRESS_SNAT);
+    let removes_tables = reader.switch(&EGRESS_CLEAN);
     let port = reader.number(&EGRESS_PORT);
-    let fwmark_mask = fwmark_mask(reader);
+    let fwmark_mask = parse_fwmark_mask(reader);
 
-    Some(EgressConfig {
+    Ok(EgressConfig {
         pod_networks,
         service_networks,
-        always_excludes_cluster: excludes?,
-        removes_kube_vip_tables: cleans?,
+        always_excludes_cluster: excludes_cluster?,
+        removes_kube_vip_tables: removes_tables?,
         kube_vip_instance: reader.text(&INSTANCE_NAME).map(str::to_owned),
         tunnel_port: port?,
         fwmark_mask: fwmark_mask?,
     })
 }
 
-fn fwmark_mask(reader: &mut Reader<'_>) -> Option<u32> {
-    let text = reader.text(&FWMARK_MASK)?;
+fn parse_fwmark_mask(reader: &mut Reader<'_>) -> Validated<u32> {
+    let text = reader.required_text(&FWMARK_MASK)?;
     let mask = go_integer(text).and_then(|number| u32::try_from(number).ok());
     let Some(mask) = mask.filter(|mask| mask.count_ones() >= MIN_MARK_BITS) else {
         let expected = format!("expected a 32-bit number with at least {MIN_MARK_BITS} bits set, such as 0x101e");
@@ -48,11 +48,12 @@ fn fwmark_mask(reader: &mut Reader<'_>) -> Option<u32> {
             format!("{mask:#x} overlaps the marks of Kubernetes, {KUBERNETES_MARK_BITS:#x}; {remedy}"),
         );
     }
-    Some(mask)
+    Ok(mask)
 }
 
-/// An invalid item is only a warning: kube-vip starts with it, and the control-plane VIP must not depend on it.
-fn networks(reader: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork> {
+/// Parses a list of networks. An invalid item is only a warning, because kube-vip starts with it and the control-plane
+/// VIP must not depend on it.
+fn parse_networks(reader: &mut Reader<'_>, spec: &'static Spec) -> Vec<IpNetwork> {
     let mut networks = Vec::new();
     for item in listed(reader.text(spec).unwrap_or_default()) {
         match item.parse() {

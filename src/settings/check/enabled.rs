@@ -18,7 +18,7 @@ pub(super) fn is_on(reader: &Reader<'_>, spec: &'static Spec) -> bool {
 pub(super) fn check_mode_switches(reader: &mut Reader<'_>) -> bool {
     let mut are_valid = true;
     for spec in [&ARP, &TABLE, &SERVICES, &SINGLE_NODE] {
-        if reader.switch(spec).is_none() {
+        if reader.switch(spec).is_err() {
             are_valid = false;
         }
     }
@@ -59,15 +59,15 @@ pub(super) fn has_table(reader: &Reader<'_>) -> bool {
 /// Whether leader election is used. As in kube-vip, ARP mode implies it and routing-table mode alone disables it,
 /// regardless of `--leaderElection`.
 pub(super) fn is_elected(reader: &Reader<'_>) -> bool {
-    let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
-    let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
-    if is_single(reader) {
+    if is_single_node(reader) {
         return false;
     }
+    let is_table_alone = has_table(reader) && !has_bgp(reader) && !metal::is_eip(reader);
+    let is_requested = is_on(reader, &LEADER_ELECTION) || members::is_selected(reader);
     has_arp(reader) || (is_requested && !is_table_alone)
 }
 
 /// Whether kube-vip's legacy single-node mode applies, which has no election.
-pub(super) fn is_single(reader: &Reader<'_>) -> bool {
+pub(super) fn is_single_node(reader: &Reader<'_>) -> bool {
     is_on(reader, &SINGLE_NODE) && !is_on(reader, &LEADER_ELECTION)
 }

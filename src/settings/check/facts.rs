@@ -27,7 +27,7 @@ pub(crate) struct HostFacts {
     pub addresses: Vec<IpAddr>,
     /// The provider data. `None` without a provider, or until its data is complete.
     pub provided: Option<Provided>,
-    /// This node's labels; `None`: not known.
+    /// This node's labels, or `None` if they are not known.
     pub node_labels: Option<BTreeMap<String, String>>,
     /// The addresses of the VIP host names resolved so far.
     pub names: BTreeMap<String, Vec<IpAddr>>,
@@ -38,16 +38,16 @@ impl HostFacts {
     /// assumed to exist.
     pub(crate) fn elsewhere(raw: &RawConfig) -> Self {
         // The placeholders agree with the other options, so that they cause no conflict warnings.
-        let given = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
-        let token = given(&METAL_KEY).or(given(&METAL_AUTH_TOKEN)).unwrap_or("token");
-        let project = given(&METAL_PROJECT_ID).unwrap_or("00000000-0000-0000-0000-000000000000");
+        let value_of = |spec| Some(raw.get(spec).text).filter(|text| !text.is_empty());
+        let token = value_of(&METAL_KEY).or(value_of(&METAL_AUTH_TOKEN)).unwrap_or("token");
+        let project = value_of(&METAL_PROJECT_ID).unwrap_or("00000000-0000-0000-0000-000000000000");
 
         let mut files = BTreeMap::new();
         for path in password_files(raw) {
             let name = path.to_str();
-            let content = if name == given(&PROVIDER_CONFIG) {
+            let content = if name == value_of(&PROVIDER_CONFIG) {
                 serde_json::json!({"apiKey": token, "projectId": project}).to_string()
-            } else if name == given(&METAL_KEY_FILE) {
+            } else if name == value_of(&METAL_KEY_FILE) {
                 token.to_owned()
             } else {
                 "password".to_owned()

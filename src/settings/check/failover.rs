@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::options::{GRACEFUL_RESTART, HEARTBEAT_INTERVAL, MAX_HEARTBEAT_MILLIS, PRESERVE};
 use crate::settings::{Config, Election, LeaseConfig, ServicesConfig};
 
@@ -17,23 +17,23 @@ const BASE_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// The default number of heartbeats per lease duration.
 const HEARTBEATS_PER_LEASE: u32 = 50;
 
-/// `Some(None)` if heartbeats are off. `election` is the control-plane lease.
-pub(super) fn heartbeat_interval(
+/// The heartbeat interval, or `None` if heartbeats are off. `election` is the control-plane lease.
+pub(super) fn parse_heartbeat_interval(
     reader: &mut Reader<'_>,
     election: Option<&LeaseConfig>,
     services: Option<&ServicesConfig>,
-) -> Option<Option<Duration>> {
+) -> Validated<Option<Duration>> {
     if reader.text(&HEARTBEAT_INTERVAL).is_none() {
         let services_lease = services.and_then(|services| services.lease.as_ref());
-        return Some(Some(default_heartbeat_interval(election.or(services_lease))));
+        return Ok(Some(default_heartbeat_interval(election.or(services_lease))));
     }
     match reader.number::<u64>(&HEARTBEAT_INTERVAL)? {
-        0 => Some(None),
+        0 => Ok(None),
         millis @ 1..MIN_HEARTBEAT_MILLIS => {
             let remedy = format!("use at least {MIN_HEARTBEAT_MILLIS}, or 0 to turn heartbeats off");
             reader.reject(&HEARTBEAT_INTERVAL, format!("{millis} ms would cause false failovers; {remedy}"))
         }
-        millis => Some(Some(Duration::from_millis(millis))),
+        millis => Ok(Some(Duration::from_millis(millis))),
     }
 }
 
@@ -53,15 +53,16 @@ pub(super) fn restrict_holdover(reader: &mut Reader<'_>, config: &mut Config) {
     }
 }
 
-/// The restart time. `Some(None)` if Graceful Restart is off.
-pub(super) fn graceful_restart(reader: &mut Reader<'_>) -> Option<Option<Duration>> {
+/// The restart time. `None` if Graceful Restart is off.
+pub(super) fn parse_graceful_restart(reader: &mut Reader<'_>) -> Validated<Option<Duration>> {
     match reader.number(&GRACEFUL_RESTART)? {
-        0 => Some(None),
-        seconds => Some(Some(Duration::from_secs(seconds))),
+        0 => Ok(None),
+        seconds => Ok(Some(Duration::from_secs(seconds))),
     }
 }
 
-/// The capability covers a whole session, so no route on it may depend on a lease or a health check.
+/// Rejects Graceful Restart if a route depends on a lease or a health check. The capability covers a whole session, so
+/// routers would keep such a route after a failure.
 pub(super) fn check_graceful_restart(reader: &mut Reader<'_>, config: &Config) {
     let Some(time) = config.graceful_restart else { return };
     if let Some(conflict) = graceful_restart_conflict(config) {

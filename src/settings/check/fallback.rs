@@ -13,7 +13,8 @@ use crate::settings::{ConfigErrors, Finding, RawConfig};
 const UNUSED: &str = "ignored, because this configuration does not use it";
 const DEFAULTED: &str = "using the default instead";
 
-/// The settings without those whose errors are tolerated; `None` if there are none.
+/// Returns the raw options without the invalid ones that are tolerated, each of which gets a warning instead. Returns
+/// `None` if none of `errors` is tolerated.
 pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &ConfigErrors) -> Option<RawConfig> {
     let mut raw = reader.raw.clone();
     let mut has_changed = false;
@@ -40,10 +41,10 @@ pub(super) fn without_tolerated(reader: &Reader<'_>, ConfigErrors(errors): &Conf
         raw.warn(Finding { subject, text: format!("{} ({outcome})", error.text) });
         has_changed = true;
     }
-    has_changed.then_some(raw)
+    if has_changed { Some(raw) } else { None }
 }
 
-/// False if the switch itself is invalid, so that all BGP errors are reported together with that one.
+/// Whether `--bgp` is off. An invalid value does not count, so that all BGP errors are reported together with it.
 fn is_bgp_off(reader: &Reader<'_>) -> bool {
     go_bool(reader.raw.get(&options::BGP).text) == Some(false)
 }

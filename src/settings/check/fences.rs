@@ -4,20 +4,20 @@
 //! called fencing. It uses MED and LOCAL_PREF, and with `--bgpASPathFence` also a shorter AS path. With `--bgpStandby`,
 //! followers advertise routes that are worse than any leader's, so that routers can switch before the next election.
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::settings::options::{AS_PATH_FENCE, LEADER_ELECTION, MAX_FENCE_STEP, STANDBY};
 use crate::settings::outages::router_detection;
 use crate::settings::scalar::decimal;
 use crate::settings::{Attributes, Config, PeerSettings};
 
-/// The AS-path fence's step. `Some(None)` if the option is `off` or unset.
-pub(super) fn as_path_step(reader: &mut Reader<'_>) -> Option<Option<u8>> {
+/// The AS-path fence's step. `None` if the option is `off` or unset.
+pub(super) fn parse_as_path_step(reader: &mut Reader<'_>) -> Validated<Option<u8>> {
     let text = match reader.text(&AS_PATH_FENCE) {
-        None | Some("off") => return Some(None),
+        None | Some("off") => return Ok(None),
         Some(text) => text,
     };
     if let Some(step @ 1..=MAX_FENCE_STEP) = decimal(text) {
-        return u8::try_from(step).ok().map(Some);
+        return u8::try_from(step).map(Some).map_err(|_| Invalid);
     }
 
     let expected = format!("expected off, or the number of prepends removed at each takeover, 1 to {MAX_FENCE_STEP}");

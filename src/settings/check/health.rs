@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use super::{enabled, lease_store};
 use crate::base::vip::Vip;
 use crate::settings::options::{
@@ -16,7 +16,7 @@ use crate::settings::{HealthConfig, HealthTarget};
 /// A name in every API server certificate, including kubeadm's, which does not cover 127.0.0.1.
 const SERVER_NAME: &str = "kubernetes";
 /// The number of consecutive successes that restore health.
-const RISE: u32 = 2;
+const SUCCESSES_TO_RECOVER: u32 = 2;
 /// The value that disables the check.
 const OFF: &str = "off";
 
@@ -32,41 +32,45 @@ const LOCAL_DEFAULTS: Defaults = Defaults { period: 1, timeout: 1, failures: 3 }
 /// kube-vip's defaults, used with an explicit URL.
 const URL_DEFAULTS: Defaults = Defaults { period: 5, timeout: 3, failures: 3 };
 
-/// The health check. `Some(None)` if it is disabled, `None` on error.
-pub(super) fn health(reader: &mut Reader<'_>, api_port: Option<u16>, vips: &[Vip]) -> Option<Option<HealthConfig>> {
+/// The health check. `None` if it is disabled.
+pub(super) fn parse_health_check(
+    reader: &mut Reader<'_>,
+    api_port: Validated<u16>,
+    vips: &[Vip],
+) -> Validated<Option<HealthConfig>> {
     let address = reader.text(&HEALTH_ADDRESS);
     let fail_open = reader.switch(&HEALTH_FAIL_OPEN);
     if let Some(reason) = disabled_reason(reader, address) {
         warn_if_unused(reader, reason);
-        return Some(None);
+        return Ok(None);
     }
 
     let target = match address {
         None => api_port.map(|port| HealthTarget::Own { port }),
         Some(text) => match check_url(text, vips) {
-            Ok(()) => Some(HealthTarget::Url(text.to_owned())),
+            Ok(()) => Ok(HealthTarget::Url(text.to_owned())),
             Err(reason) => reader.reject(&HEALTH_ADDRESS, reason),
         },
     };
-    let timing = timing(reader, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
-    let server_name = server_name(reader, address);
+    let timing = parse_timing(reader, if address.is_none() { &LOCAL_DEFAULTS } else { &URL_DEFAULTS });
+    let server_name = parse_server_name(reader, address);
     let ca = reader.text(&HEALTH_CA).map(Into::into);
 
     warn_if_plain_http(reader, address);
-    if fail_open == Some(true) && enabled::is_elected(reader) {
+    if fail_open == Ok(true) && enabled::is_elected(reader) {
         let text = "has no effect with leader election: the leader already keeps the VIP if no candidate is healthy";
         reader.warn(&HEALTH_FAIL_OPEN, text);
     }
 
     let Timing { period, timeout, failures } = timing?;
-    Some(Some(HealthConfig {
+    Ok(Some(HealthConfig {
         target: target?,
         server_name: server_name?,
         ca,
         period,
         timeout,
         fall: failures,
-        rise: RISE,
+        rise: SUCCESSES_TO_RECOVER,
         fail_open: fail_open?,
     }))
 }
@@ -78,7 +82,7 @@ fn disabled_reason(reader: &Reader<'_>, address: Option<&str>) -> Option<&'stati
     }
 
     // Without a lease in Kubernetes, the VIP need not front an API server, so the default check could never pass.
-    let is_single_arp_node = enabled::is_single(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
+    let is_single_arp_node = enabled::is_single_node(reader) && enabled::has_arp(reader) && !enabled::has_bgp(reader);
     if address.is_none() && (lease_store::is_outside_kubernetes(reader) || is_single_arp_node) {
         return Some(
             "health checks are off by default when the lease is not in Kubernetes; set a health check address to \
@@ -95,7 +99,7 @@ struct Timing {
     failures: u32,
 }
 
-fn timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Option<Timing> {
+fn parse_timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Validated<Timing> {
     let period = number_or(reader, &HEALTH_PERIOD, defaults.period);
     // A short period must not turn the default timeout into an error.
     let default_timeout = period.map_or(defaults.timeout, |period| defaults.timeout.min(period));
@@ -111,21 +115,21 @@ fn timing(reader: &mut Reader<'_>, defaults: &Defaults) -> Option<Timing> {
         );
         return reader.reject(&HEALTH_TIMEOUT, text);
     }
-    Some(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
+    Ok(Timing { period: Duration::from_secs(period), timeout: Duration::from_secs(timeout), failures: failures? })
 }
 
-fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, default: N) -> Option<N> {
-    if reader.is_default(spec) { Some(default) } else { reader.number(spec) }
+fn number_or<N: TryFrom<u64>>(reader: &mut Reader<'_>, spec: &'static Spec, default: N) -> Validated<N> {
+    if reader.is_default(spec) { Ok(default) } else { reader.number(spec) }
 }
 
-/// The TLS server name. `Some(None)` stands for the host of the URL.
-fn server_name(reader: &mut Reader<'_>, address: Option<&str>) -> Option<Option<String>> {
+/// The TLS server name. `None` if the host of the URL is to be used.
+fn parse_server_name(reader: &mut Reader<'_>, address: Option<&str>) -> Validated<Option<String>> {
     let Some(name) = reader.text(&HEALTH_SERVER_NAME) else {
         let default = if address.is_none() { Some(SERVER_NAME.to_owned()) } else { None };
-        return Some(default);
+        return Ok(default);
     };
     if is_dns_subdomain(name) || name.parse::<IpAddr>().is_ok() {
-        return Some(Some(name.to_owned()));
+        return Ok(Some(name.to_owned()));
     }
     let text =
         format!("{name:?} is not a valid TLS server name; expected a DNS name such as {SERVER_NAME}, or an IP address");
@@ -177,7 +181,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
     }
 
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let (host, port) = host_and_port(authority).ok_or(UrlError::Host(text))?;
+    let (host, port) = split_authority(authority).ok_or(UrlError::Host(text))?;
     if port.is_some_and(|port| !matches!(decimal(port), Some(1..=65535))) {
         return Err(UrlError::Port(text));
     }
@@ -191,7 +195,7 @@ fn check_url<'a>(text: &'a str, vips: &[Vip]) -> Result<(), UrlError<'a>> {
 }
 
 /// The parts of `host`, `host:port`, `[IPv6]` or `[IPv6]:port`.
-fn host_and_port(authority: &str) -> Option<(&str, Option<&str>)> {
+fn split_authority(authority: &str) -> Option<(&str, Option<&str>)> {
     if let Some(rest) = authority.strip_prefix('[') {
         let (host, rest) = rest.split_once(']')?;
         return match rest {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::Config;
 use crate::settings::hooks::{Hook, HookError, Hooks, HttpCall, Program, Template, Url};
 use crate::settings::options::{
@@ -29,13 +29,13 @@ static GAIN: HookOptions =
 static LOSS: HookOptions =
     HookOptions { command: &LOSS_COMMAND, url: &LOSS_URL, method: &LOSS_METHOD, body: &LOSS_BODY };
 
-/// `Some(None)` without a hook.
-pub(super) fn hooks(reader: &mut Reader<'_>) -> Option<Option<Hooks>> {
-    let gain = hook(reader, &GAIN);
-    let loss = hook(reader, &LOSS);
+/// The hooks for gaining and losing a VIP, or `None` if neither is set.
+pub(super) fn parse_hooks(reader: &mut Reader<'_>) -> Validated<Option<Hooks>> {
+    let gain = parse_hook(reader, &GAIN);
+    let loss = parse_hook(reader, &LOSS);
     let timeout = reader.number(&HOOK_TIMEOUT);
     let retries = reader.number(&HOOK_RETRIES);
-    let addresses = addresses(reader);
+    let addresses = parse_addresses(reader);
     let hooks = Hooks {
         gain: gain?,
         loss: loss?,
@@ -53,54 +53,55 @@ pub(super) fn hooks(reader: &mut Reader<'_>) -> Option<Option<Hooks>> {
 
     if hooks.gain.is_none() && hooks.loss.is_none() {
         reader.warn_if_set(&[&HOOK_ADDRESSES, &HOOK_TIMEOUT, &HOOK_RETRIES], "has no effect without a hook");
-        return Some(None);
+        return Ok(None);
     }
-    Some(Some(hooks))
+    Ok(Some(hooks))
 }
 
-/// The command or HTTP call for one event. `Some(None)` if neither is set.
-fn hook(reader: &mut Reader<'_>, options: &HookOptions) -> Option<Option<Hook>> {
+/// The command or HTTP call for one event. `None` if neither is set.
+fn parse_hook(reader: &mut Reader<'_>, options: &HookOptions) -> Validated<Option<Hook>> {
     let HookOptions { command, url, method, body } = *options;
     let Some(address) = reader.text(url) else {
         reader.warn_if_set(&[method, body], &format!("has no effect without {}", url.name()));
         let program = parse_optional(reader, command, Program::parse)?;
-        return Some(program.map(Hook::Command));
+        return Ok(program.map(Hook::Command));
     };
     if reader.text(command).is_some() {
         return reader.reject(command, format!("conflicts with {}; set only one of them", reader.name(url)));
     }
 
-    let method = http_method(reader, method);
+    let method = parse_http_method(reader, method);
     let url = match Url::parse(address) {
-        Ok(url) => Some(url),
+        Ok(url) => Ok(url),
         Err(error) => reader.reject(url, error),
     };
     let body = parse_optional(reader, body, Template::parse);
-    Some(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
+    Ok(Some(Hook::Http(HttpCall { method: method?, url: url?, body: body? })))
 }
 
-fn http_method(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<&'static str> {
-    let name = reader.text(spec)?;
-    let known = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(name));
-    if known.is_none() {
-        reader.error(spec, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")));
+fn parse_http_method(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<&'static str> {
+    let name = reader.required_text(spec)?;
+    match METHODS.into_iter().find(|method| method.eq_ignore_ascii_case(name)) {
+        Some(method) => Ok(method),
+        None => {
+            reader.reject(spec, format!("{} is not an HTTP method; expected {}", shortened(name), METHODS.join(", ")))
+        }
     }
-    known
 }
 
-/// `Some(None)` if the option is not set.
+/// Applies `parse` to the value of an option, if it is set.
 fn parse_optional<T>(
     reader: &mut Reader<'_>,
     spec: &'static Spec,
     parse: fn(&str) -> Result<T, HookError>,
-) -> Option<Option<T>> {
+) -> Validated<Option<T>> {
     match reader.text(spec).map(parse).transpose() {
-        Ok(value) => Some(value),
+        Ok(value) => Ok(value),
         Err(reason) => reader.reject(spec, reason),
     }
 }
 
-fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
+fn parse_addresses(reader: &mut Reader<'_>) -> Validated<Vec<IpNetwork>> {
     let mut networks = Vec::new();
     for item in listed(reader.text(&HOOK_ADDRESSES).unwrap_or_default()) {
         let Ok(network) = item.parse() else {
@@ -110,7 +111,7 @@ fn addresses(reader: &mut Reader<'_>) -> Option<Vec<IpNetwork>> {
         };
         networks.push(network);
     }
-    Some(networks)
+    Ok(networks)
 }
 
 /// Warns if the hooks run for no VIP, cannot tell VIPs apart, or expose credentials.

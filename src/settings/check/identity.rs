@@ -1,13 +1,13 @@
 //! Validates the node name, which identifies this node in leases and among Kubernetes' Nodes.
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use super::{enabled, members};
 use crate::settings::options::{DRAIN_ON_CORDON, LOCAL_PEER, NODE_LABELING, NODE_NAME};
 use crate::settings::scalar::is_dns_subdomain;
 
 /// The configured name or else the host name, in lower case as in kube-vip. In the member election, the member ID takes
 /// precedence over the host name.
-pub(super) fn node_name(reader: &mut Reader<'_>) -> Option<String> {
+pub(super) fn resolve_node_name(reader: &mut Reader<'_>) -> Validated<String> {
     let configured = reader.text(&NODE_NAME);
     let member = if members::is_selected(reader) { reader.text(&LOCAL_PEER) } else { None };
     let member_id = member.and_then(|member| member.split(':').next());
@@ -34,5 +34,5 @@ pub(super) fn node_name(reader: &mut Reader<'_>) -> Option<String> {
         );
         reader.warn(&NODE_NAME, text);
     }
-    Some(name)
+    Ok(name)
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::vip_options::VipOptions;
 use super::{enabled, members};
 use crate::base::vip::Vip;
@@ -16,13 +16,13 @@ use crate::settings::options::{
 };
 use crate::settings::scalar::{is_dns_label, is_dns_subdomain};
 
-/// The control-plane lease. `Some(None)` without an election, `None` on error.
-pub(super) fn lease(reader: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
+/// The control-plane lease. `None` without an election.
+pub(super) fn parse_control_plane_lease(reader: &mut Reader<'_>) -> Validated<Option<LeaseConfig>> {
     let is_requested = reader.switch(&LEADER_ELECTION);
     let is_elected = enabled::is_elected(reader);
     if is_elected {
         // Report invalid timers even if the switch is invalid too.
-        read_timers(reader);
+        let _ = read_timers(reader);
     }
 
     if is_requested? != is_elected && !reader.is_default(&LEADER_ELECTION) {
@@ -33,7 +33,7 @@ pub(super) fn lease(reader: &mut Reader<'_>) -> Option<Option<LeaseConfig>> {
         };
         reader.note(&LEADER_ELECTION, text);
     }
-    if is_elected { from_option(reader, &LEASE_NAME).map(Some) } else { Some(None) }
+    if is_elected { parse_lease(reader, &LEASE_NAME).map(Some) } else { Ok(None) }
 }
 
 /// The lease timers, in seconds.
@@ -66,11 +66,11 @@ impl Timers {
 
 static TIMER_OPTIONS: [&Spec; 3] = [&LEASE_DURATION, &RENEW_DEADLINE, &RETRY_PERIOD];
 
-fn read_timers(reader: &mut Reader<'_>) -> Option<Timers> {
+fn read_timers(reader: &mut Reader<'_>) -> Validated<Timers> {
     let duration = reader.number(&LEASE_DURATION);
     let renew_deadline = reader.number(&RENEW_DEADLINE);
     let retry_period = reader.number(&RETRY_PERIOD);
-    Some(Timers { duration: duration?, renew_deadline: renew_deadline?, retry_period: retry_period? })
+    Ok(Timers { duration: duration?, renew_deadline: renew_deadline?, retry_period: retry_period? })
 }
 
 /// Default lease times of the member election in ARP mode; short because members respond from memory. BGP keeps the
@@ -86,19 +86,19 @@ fn with_member_timers(namespace: String, name: String) -> LeaseConfig {
 }
 
 /// The lease named by `spec`. All leases share the same timers.
-pub(super) fn from_option(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<LeaseConfig> {
+pub(super) fn parse_lease(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<LeaseConfig> {
     let timers = read_timers(reader);
-    let (namespace, name) = namespaced_name(reader, spec)?;
+    let (namespace, name) = parse_namespaced_name(reader, spec)?;
     let timers = timers?;
 
     let are_unset = TIMER_OPTIONS.into_iter().all(|spec| reader.is_default(spec));
     if are_unset && members::is_selected(reader) && !enabled::has_bgp(reader) {
-        return Some(with_member_timers(namespace, name));
+        return Ok(with_member_timers(namespace, name));
     }
 
     let mut timers = with_compatible_defaults(reader, timers);
     if !check_consistency(reader, timers) || !check_arp_duration(reader, timers.duration) {
-        return None;
+        return Err(Invalid);
     }
 
     // ARP mode has no routes to withdraw, so its leader keeps the VIP for almost the whole lease duration.
@@ -106,7 +106,7 @@ pub(super) fn from_option(reader: &mut Reader<'_>, spec: &'static Spec) -> Optio
         timers.renew_deadline = timers.renew_deadline.max(timers.duration - timers.retry_period);
     }
 
-    Some(LeaseConfig {
+    Ok(LeaseConfig {
         name,
         namespace,
         duration: Duration::from_secs(timers.duration),
@@ -115,14 +115,14 @@ pub(super) fn from_option(reader: &mut Reader<'_>, spec: &'static Spec) -> Optio
     })
 }
 
-/// The per-VIP leases, or `None` on error. `election` is the result of [`lease`].
-pub(super) fn vip_leases(
+/// The names of the VIPs' own leases. `election` is the control-plane lease.
+pub(super) fn resolve_vip_leases(
     reader: &mut Reader<'_>,
-    options: Option<&VipOptions>,
-    election: Option<&Option<LeaseConfig>>,
-) -> Option<BTreeMap<Vip, String>> {
-    let mut leases = options?.leases.clone();
-    let election = election?;
+    options: &Validated<VipOptions>,
+    election: &Validated<Option<LeaseConfig>>,
+) -> Validated<BTreeMap<Vip, String>> {
+    let (Ok(options), Ok(election)) = (options, election) else { return Err(Invalid) };
+    let mut leases = options.leases.clone();
     let Some(control_plane) = election else {
         if let Some((vip, name)) = leases.first_key_value() {
             let election_option = reader.name(&LEADER_ELECTION);
@@ -130,12 +130,12 @@ pub(super) fn vip_leases(
                 format!("{}: lease {name:?} has no effect without election; set {election_option}", vip.address());
             return reader.reject(&VIP_OPTIONS, text);
         }
-        return Some(leases);
+        return Ok(leases);
     };
 
     // A VIP that names the control plane's lease needs none of its own.
     leases.retain(|_, name| *name != control_plane.name);
-    Some(leases)
+    Ok(leases)
 }
 
 /// Uses kube-vip's defaults (15, 10 and 2 s) for unset timers if vipcast's conflict with the others. A kube-vip
@@ -155,13 +155,13 @@ fn with_compatible_defaults(reader: &mut Reader<'_>, configured: Timers) -> Time
         return configured;
     }
 
-    if let Some(given) = TIMER_OPTIONS.into_iter().find(|spec| !reader.is_default(spec)) {
+    if let Some(explicit_option) = TIMER_OPTIONS.into_iter().find(|spec| !reader.is_default(spec)) {
         let Timers { duration, renew_deadline, retry_period } = timers;
         let text = format!(
             "conflicts with the defaults of 5, 3 and 1 s, so unset timers use the defaults of kube-vip v1.1.0: lease \
              {duration} s, renew deadline {renew_deadline} s, retry period {retry_period} s"
         );
-        reader.warn(given, text);
+        reader.warn(explicit_option, text);
     }
     timers
 }
@@ -203,11 +203,11 @@ fn check_arp_duration(reader: &mut Reader<'_>, duration: u64) -> bool {
 const SERVICE_LEASE_PREFIX: &str = "kubevip-";
 
 /// Namespace and name, by kube-vip's rules: `namespace/name`, else the service account's namespace, else the option.
-fn namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(String, String)> {
-    let text = reader.text(spec)?;
+fn parse_namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<(String, String)> {
+    let text = reader.required_text(spec)?;
     let (namespace, name) = match text.split_once('/') {
         Some((namespace, name)) => (namespace, name),
-        None => (namespace(reader)?, text),
+        None => (default_namespace(reader)?, text),
     };
     if let Some(service) = name.strip_prefix(SERVICE_LEASE_PREFIX) {
         reader.warn(
@@ -216,7 +216,7 @@ fn namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(Stri
         );
     }
     if is_dns_label(namespace) && is_dns_subdomain(name) {
-        return Some((namespace.to_owned(), name.to_owned()));
+        return Ok((namespace.to_owned(), name.to_owned()));
     }
 
     let expected = "expected lower-case letters, digits and \"-\"";
@@ -227,11 +227,11 @@ fn namespaced_name(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<(Stri
 }
 
 /// The namespace for a lease name without one. As in kube-vip, the pod's takes precedence over `--namespace`.
-fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
-    let configured = reader.text(&NAMESPACE)?;
+fn default_namespace<'a>(reader: &mut Reader<'a>) -> Validated<&'a str> {
+    let configured = reader.required_text(&NAMESPACE)?;
     let pod_namespace = reader.facts.service_account_namespace.as_deref().unwrap_or_default();
     if pod_namespace.is_empty() {
-        return Some(configured);
+        return Ok(configured);
     }
 
     if pod_namespace != configured {
@@ -249,5 +249,5 @@ fn namespace<'a>(reader: &mut Reader<'a>) -> Option<&'a str> {
         };
         reader.warn(&NAMESPACE, text);
     }
-    Some(pod_namespace)
+    Ok(pod_namespace)
 }

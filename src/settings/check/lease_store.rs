@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::balancers::is_host_port;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, members, vips};
 use crate::settings::options::{ELECTION_TYPE, ETCD_CA, ETCD_CERT, ETCD_ENDPOINTS, ETCD_KEY};
 use crate::settings::scalar::listed;
@@ -15,9 +15,9 @@ pub(super) fn is_outside_kubernetes(reader: &Reader<'_>) -> bool {
     enabled::is_elected(reader) && (reader.text(&ELECTION_TYPE) == Some("etcd") || members::is_selected(reader))
 }
 
-/// The lease store, or `None` on error.
-pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
-    let kind = reader.text(&ELECTION_TYPE)?;
+/// The lease store.
+pub(super) fn parse_lease_store(reader: &mut Reader<'_>) -> Validated<LeaseStoreKind> {
+    let kind = reader.required_text(&ELECTION_TYPE)?;
     if kind != "etcd" {
         for spec in [&ETCD_ENDPOINTS, &ETCD_CA, &ETCD_CERT, &ETCD_KEY] {
             if !reader.is_default(spec) {
@@ -26,18 +26,18 @@ pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
         }
     }
     if members::is_selected(reader) {
-        return members::members(reader).map(LeaseStoreKind::Members);
+        return members::parse_members(reader).map(LeaseStoreKind::Members);
     }
 
     members::report_unused(reader);
     match kind {
-        "kubernetes" => Some(LeaseStoreKind::Kubernetes),
+        "kubernetes" => Ok(LeaseStoreKind::Kubernetes),
         "etcd" if enabled::is_elected(reader) || enabled::has_services(reader) => {
-            etcd(reader).map(LeaseStoreKind::Etcd)
+            parse_etcd(reader).map(LeaseStoreKind::Etcd)
         }
         "etcd" => {
             reader.note(&ELECTION_TYPE, "has no effect: leader election is disabled");
-            Some(LeaseStoreKind::Kubernetes)
+            Ok(LeaseStoreKind::Kubernetes)
         }
         other => {
             let text = format!("{other:?} is not an election type; expected kubernetes, etcd or members");
@@ -46,7 +46,7 @@ pub(super) fn lease_store(reader: &mut Reader<'_>) -> Option<LeaseStoreKind> {
     }
 }
 
-fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
+fn parse_etcd(reader: &mut Reader<'_>) -> Validated<EtcdConfig> {
     let authority = reader.text(&ETCD_CA).map(PathBuf::from);
     let certificate = reader.text(&ETCD_CERT).map(PathBuf::from);
     let key = reader.text(&ETCD_KEY).map(PathBuf::from);
@@ -56,21 +56,22 @@ fn etcd(reader: &mut Reader<'_>) -> Option<EtcdConfig> {
     let is_incomplete = has_certificate != has_key;
     if is_incomplete {
         let missing = if has_key { &ETCD_CERT } else { &ETCD_KEY };
-        let given = if has_key { &ETCD_KEY } else { &ETCD_CERT };
-        reader.error(missing, format!("is required with {}: set both the certificate and its key", reader.name(given)));
+        let present = if has_key { &ETCD_KEY } else { &ETCD_CERT };
+        reader
+            .error(missing, format!("is required with {}: set both the certificate and its key", reader.name(present)));
     }
 
     // Validate the endpoints in any case, so that all errors are reported together.
     let scheme = if authority.is_some() || has_certificate || has_key { "https" } else { "http" };
-    let endpoints = endpoints(reader, scheme)?;
+    let endpoints = parse_endpoints(reader, scheme)?;
     if is_incomplete {
-        return None;
+        return Err(Invalid);
     }
-    Some(EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
+    Ok(EtcdConfig { endpoints, authority, certificate: certificate.zip(key) })
 }
 
 /// The etcd URLs. `scheme` is the default scheme.
-fn endpoints(reader: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
+fn parse_endpoints(reader: &mut Reader<'_>, scheme: &str) -> Validated<Vec<String>> {
     let mut endpoints = Vec::new();
     for endpoint in listed(reader.text(&ETCD_ENDPOINTS).unwrap_or_default()) {
         let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
@@ -100,7 +101,7 @@ fn endpoints(reader: &mut Reader<'_>, scheme: &str) -> Option<Vec<String>> {
             format!("{vip} is the VIP, which is unreachable until a leader is elected; use etcd's own addresses");
         return reader.reject(&ETCD_ENDPOINTS, text);
     }
-    invalid.is_empty().then_some(endpoints)
+    if invalid.is_empty() { Ok(endpoints) } else { Err(Invalid) }
 }
 
 /// The host of an endpoint URL, if it is an IP address.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use super::enabled;
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::options::{
     ARP_RATE, ARP_TAKE, INTERFACE, TABLE_CLEAN, TABLE_ID, TABLE_PROTOCOL, TABLE_TYPE, VIP_SUBNET,
 };
@@ -16,12 +16,12 @@ const MIN_INTERVAL_MILLIS: u64 = 500;
 /// The interval used if the configured one is too short, as in kube-vip.
 const DEFAULT_INTERVAL_MILLIS: u64 = 3000;
 
-/// The ARP settings, or `Some(None)` if the mode is off.
-pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
+/// The ARP settings, or `None` if the mode is off.
+pub(super) fn parse_arp(reader: &mut Reader<'_>) -> Validated<Option<ArpConfig>> {
     let take_address = reader.switch(&ARP_TAKE);
-    let interval_millis: Option<u64> = reader.number(&ARP_RATE);
+    let interval_millis: Validated<u64> = reader.number(&ARP_RATE);
     if !enabled::has_arp(reader) {
-        return Some(None);
+        return Ok(None);
     }
     if reader.text(&INTERFACE) == Some("lo") {
         reader
@@ -35,11 +35,11 @@ pub(super) fn arp(reader: &mut Reader<'_>) -> Option<Option<ArpConfig>> {
         reader.warn(&ARP_RATE, text);
         millis = DEFAULT_INTERVAL_MILLIS;
     }
-    Some(Some(ArpConfig { every: Duration::from_millis(millis), take_address: take_address? }))
+    Ok(Some(ArpConfig { every: Duration::from_millis(millis), take_address: take_address? }))
 }
 
-/// The routing-table settings, or `Some(None)` if the mode is off.
-pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
+/// The routing-table settings, or `None` if the mode is off.
+pub(super) fn parse_table(reader: &mut Reader<'_>) -> Validated<Option<TableConfig>> {
     /// The kernel's table of local addresses.
     const LOCAL_TABLE: u32 = 255;
     /// The table that the kernel uses for table 0.
@@ -48,12 +48,12 @@ pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     /// The kernel's route type for local addresses.
     const RTN_LOCAL: u8 = 2;
 
-    let id: Option<u32> = reader.number(&TABLE_ID);
-    let protocol: Option<u8> = reader.number(&TABLE_PROTOCOL);
-    let route_type: Option<u8> = reader.number(&TABLE_TYPE);
+    let id: Validated<u32> = reader.number(&TABLE_ID);
+    let protocol: Validated<u8> = reader.number(&TABLE_PROTOCOL);
+    let route_type: Validated<u8> = reader.number(&TABLE_TYPE);
     let clean = reader.switch(&TABLE_CLEAN);
     if !enabled::has_table(reader) {
-        return Some(None);
+        return Ok(None);
     }
 
     let id = match id? {
@@ -68,11 +68,11 @@ pub(super) fn table(reader: &mut Reader<'_>) -> Option<Option<TableConfig>> {
     }
 
     let kind = if route_type? == RTN_LOCAL { RouteKind::Local } else { RouteKind::Unicast };
-    Some(Some(TableConfig { id, protocol, kind, clean: clean? }))
+    Ok(Some(TableConfig { id, protocol, kind, clean: clean? }))
 }
 
 /// The prefix lengths for binding. The first value up to 32 applies to IPv4, and the first larger one to IPv6.
-pub(super) fn prefix_lengths(reader: &mut Reader<'_>) -> Option<PrefixLengths> {
+pub(super) fn parse_prefix_lengths(reader: &mut Reader<'_>) -> Validated<PrefixLengths> {
     let mut v4 = None;
     let mut v6 = None;
     for mask in listed(reader.text(&VIP_SUBNET).unwrap_or_default()) {
@@ -98,11 +98,11 @@ pub(super) fn prefix_lengths(reader: &mut Reader<'_>) -> Option<PrefixLengths> {
     }
 
     let host_routes = PrefixLengths::default();
-    Some(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
+    Ok(PrefixLengths { v4: v4.unwrap_or(host_routes.v4), v6: v6.unwrap_or(host_routes.v6) })
 }
 
 fn netmask_length(text: &str) -> Option<u32> {
     let bits = text.parse::<Ipv4Addr>().ok()?.to_bits();
     let is_netmask = bits != 0 && bits.leading_ones() == bits.count_ones();
-    is_netmask.then_some(bits.leading_ones())
+    if is_netmask { Some(bits.leading_ones()) } else { None }
 }

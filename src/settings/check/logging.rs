@@ -1,21 +1,21 @@
 //! Validates the log level and format.
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::options::{LOG, LOG_FORMAT};
 use crate::settings::{LogConfig, LogFormat, LogLevel};
 
-pub(super) fn log(reader: &mut Reader<'_>) -> Option<LogConfig> {
-    let level = level(reader);
-    let format = match reader.text(&LOG_FORMAT)? {
-        "text" => Some(LogFormat::Text),
-        "json" => Some(LogFormat::Json),
+pub(super) fn parse_log_config(reader: &mut Reader<'_>) -> Validated<LogConfig> {
+    let level = parse_level(reader);
+    let format = match reader.required_text(&LOG_FORMAT)? {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
         other => reader.reject(&LOG_FORMAT, format!("{other:?} is not a log format; expected text or json")),
     };
-    Some(LogConfig { level: level?, format: format? })
+    Ok(LogConfig { level: level?, format: format? })
 }
 
 /// Parses a Go `slog` level, rounding up to the next named level.
-fn level(reader: &mut Reader<'_>) -> Option<LogLevel> {
+fn parse_level(reader: &mut Reader<'_>) -> Validated<LogLevel> {
     let text = reader.raw.get(&LOG).text;
     let Ok(number) = text.parse::<i32>() else {
         let expected = "expected -4 (debug), 0 (info), 4 (warn) or 8 (error)";
@@ -33,5 +33,5 @@ fn level(reader: &mut Reader<'_>) -> Option<LogLevel> {
     if !matches!(number, -4 | 0 | 4 | 8) {
         reader.warn(&LOG, format!("{number} is not a standard level; using {name}"));
     }
-    Some(level)
+    Ok(level)
 }

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::{enabled, metal};
 use crate::settings::options::{ELECTION_TYPE, LEADER_ELECTION, LOCAL_PEER, MEMBER_KEY, REMOTE_PEERS, START_AS_LEADER};
 use crate::settings::scalar::{decimal, is_host_name, listed, without_brackets};
@@ -18,7 +18,7 @@ pub(super) fn is_selected(reader: &Reader<'_>) -> bool {
     if reader.text(&ELECTION_TYPE) == Some("members") {
         return true;
     }
-    reader.is_default(&ELECTION_TYPE) && is_implied(reader) && !enabled::is_single(reader)
+    reader.is_default(&ELECTION_TYPE) && is_implied(reader) && !enabled::is_single_node(reader)
 }
 
 /// Whether members are listed without another election or routing mode, which implies one LAN. `vip_localpeer` alone
@@ -54,8 +54,8 @@ pub(super) fn report_unused(reader: &mut Reader<'_>) {
     }
 }
 
-/// The member configuration, or `None` on error.
-pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
+/// The member configuration.
+pub(super) fn parse_members(reader: &mut Reader<'_>) -> Validated<MembersConfig> {
     let leads = reader.switch(&START_AS_LEADER);
     let Some(text) = reader.text(&LOCAL_PEER) else {
         return reader.reject(
@@ -64,15 +64,15 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
         );
     };
 
-    let own = parse_member(text);
-    if own.is_none() {
-        reader.error(
+    let own = match parse_member(text) {
+        Some(member) => Ok(member),
+        None => reader.reject(
             &LOCAL_PEER,
             format!("{text:?} is not a valid member; expected a value such as server1:10.0.0.1:10000"),
-        );
-    }
+        ),
+    };
 
-    let others = remote_members(reader, own.as_ref())?;
+    let others = parse_remote_members(reader, own.as_ref().ok())?;
     report_cluster_size(reader, others.len() + 1);
     if !others.is_empty() && reader.text(&MEMBER_KEY).is_none() {
         reader.warn(
@@ -80,7 +80,7 @@ pub(super) fn members(reader: &mut Reader<'_>) -> Option<MembersConfig> {
             "not set, so election traffic is unauthenticated and unencrypted; give all members the same key file",
         );
     }
-    Some(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
+    Ok(MembersConfig { own: own?, others, leads: leads?, key_file: reader.text(&MEMBER_KEY).map(PathBuf::from) })
 }
 
 /// Reports a cluster size with poor fault tolerance. `size` includes this node.
@@ -102,31 +102,44 @@ fn report_cluster_size(reader: &mut Reader<'_>, size: usize) {
     }
 }
 
-/// The other members, or `None` on error.
-fn remote_members(reader: &mut Reader<'_>, own: Option<&MemberConfig>) -> Option<Vec<MemberConfig>> {
+/// The other members.
+fn parse_remote_members(reader: &mut Reader<'_>, own: Option<&MemberConfig>) -> Validated<Vec<MemberConfig>> {
     let mut others = Vec::new();
     let mut is_valid = true;
     for text in listed(reader.text(&REMOTE_PEERS).unwrap_or_default()) {
-        let problem = match parse_member(text) {
-            None => "is not a valid member; expected a value such as server2:10.0.0.2:10000",
-            // The list may include this node, so that all nodes can share it.
-            Some(other) if own.is_some_and(|own| has_same_address(own, &other)) => continue,
-            Some(other) if others.iter().chain(own).any(|known| is_duplicate(known, &other)) => {
-                "duplicates another member's name or address"
+        let member = parse_member(text);
+        // The list may include this node, so that all nodes can share it.
+        if let (Some(own), Some(member)) = (own, &member)
+            && has_same_address(own, member)
+        {
+            continue;
+        }
+        match check_remote_member(member, own, &others) {
+            Ok(member) => others.push(member),
+            Err(reason) => {
+                reader.error(&REMOTE_PEERS, format!("{text:?} {reason}"));
+                is_valid = false;
             }
-            // Members identify each other by source address, which fails across families.
-            Some(other) if own.is_some_and(|own| families_differ(own, &other)) => {
-                "and --localPeer use different address families; use one family for all members"
-            }
-            Some(other) => {
-                others.push(other);
-                continue;
-            }
-        };
-        reader.error(&REMOTE_PEERS, format!("{text:?} {problem}"));
-        is_valid = false;
+        }
     }
-    is_valid.then_some(others)
+    if is_valid { Ok(others) } else { Err(Invalid) }
+}
+
+/// Checks a member against this node and the earlier members. `member` is `None` if its text could not be parsed.
+fn check_remote_member(
+    member: Option<MemberConfig>,
+    own: Option<&MemberConfig>,
+    earlier: &[MemberConfig],
+) -> Result<MemberConfig, &'static str> {
+    let member = member.ok_or("is not a valid member; expected a value such as server2:10.0.0.2:10000")?;
+    if earlier.iter().chain(own).any(|other| is_duplicate(other, &member)) {
+        return Err("duplicates another member's name or address");
+    }
+    // Members identify each other by source address, which fails across families.
+    if own.is_some_and(|own| families_differ(own, &member)) {
+        return Err("and --localPeer use different address families; use one family for all members");
+    }
+    Ok(member)
 }
 
 fn has_same_address(a: &MemberConfig, b: &MemberConfig) -> bool {

@@ -9,7 +9,7 @@ use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 
 use super::enabled;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::settings::options::{
     ARP, BGP, LEADER_ELECTION, METAL, METAL_API, METAL_AUTH_TOKEN, METAL_CA, METAL_DEVICE, METAL_KEY, METAL_KEY_FILE,
     METAL_PROJECT, METAL_PROJECT_ID, PROVIDER_CONFIG, STANDBY, Spec,
@@ -19,6 +19,7 @@ use crate::settings::{LeaseConfig, MetalConfig, MetalDevice, MetalProject};
 
 /// The maximum token length. Equinix Metal's tokens have 32 characters.
 const MAX_TOKEN_LENGTH: usize = 1024;
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The contents of `--provider-config`.
 #[derive(Deserialize)]
@@ -39,10 +40,10 @@ pub(super) fn is_eip(reader: &Reader<'_>) -> bool {
 }
 
 /// The API settings, if Elastic IPs replace BGP.
-pub(super) fn eip(
+pub(super) fn resolve_eip(
     reader: &mut Reader<'_>,
-    metal: Option<&Option<MetalConfig>>,
-    election: Option<&Option<LeaseConfig>>,
+    metal: &Validated<Option<MetalConfig>>,
+    election: &Validated<Option<LeaseConfig>>,
 ) -> Option<MetalConfig> {
     if !is_eip(reader) {
         return None;
@@ -53,35 +54,36 @@ pub(super) fn eip(
     if enabled::is_on(reader, &STANDBY) {
         reader.warn(&STANDBY, "has no effect without --bgp: an Elastic IP is assigned to one device");
     }
-    // `None` means that the election's options are invalid, which has been reported already.
-    let is_election_off = matches!(election, Some(None));
+    let is_election_off = matches!(election, Ok(None));
     if is_election_off {
         let leader_election = reader.name(&LEADER_ELECTION);
         let text =
             format!("without --bgp, the Elastic IP is assigned to the leader; enable {leader_election} to elect one");
         reader.error(&METAL, text);
     }
-    metal.cloned().flatten()
+    metal.clone().ok().flatten()
 }
 
-/// The API settings, or `Some(None)` if Equinix Metal is off. `node` is this node's name.
-pub(super) fn metal(reader: &mut Reader<'_>, node: Option<&str>) -> Option<Option<MetalConfig>> {
+/// The API settings, or `None` if Equinix Metal is off. `node` is this node's name.
+pub(super) fn parse_metal(reader: &mut Reader<'_>, node: Option<&str>) -> Validated<Option<MetalConfig>> {
     if !reader.switch(&METAL)? {
         warn_if_unused(reader);
-        return Some(None);
+        return Ok(None);
     }
-    let file = provider_file(reader);
-    let api = api(reader);
+    let file = parse_provider_file(reader);
+    let api = parse_api_url(reader);
     let authority = reader.text(&METAL_CA).map(PathBuf::from);
     // An invalid file may hold both values, so neither is reported as missing.
-    let token = file.as_ref().and_then(|file| token(reader, file.as_ref()));
-    let project = file.as_ref().and_then(|file| project(reader, file.as_ref()));
-    let device = device(reader, node);
-    Some(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
+    let (token, project) = match &file {
+        Ok(file) => (resolve_token(reader, file.as_ref()), resolve_project(reader, file.as_ref())),
+        Err(Invalid) => (Err(Invalid), Err(Invalid)),
+    };
+    let device = parse_device(reader, node);
+    Ok(Some(MetalConfig { api: api?, token: token?, project: project?, device: device?, authority }))
 }
 
 fn warn_if_unused(reader: &mut Reader<'_>) {
-    let all = [
+    let specs = [
         &METAL_KEY,
         &METAL_KEY_FILE,
         &METAL_AUTH_TOKEN,
@@ -91,14 +93,14 @@ fn warn_if_unused(reader: &mut Reader<'_>) {
         &METAL_DEVICE,
         &METAL_CA,
     ];
-    reader.warn_if_set(&all, &format!("has no effect without {}", reader.name(&METAL)));
+    reader.warn_if_set(&specs, &format!("has no effect without {}", reader.name(&METAL)));
 }
 
 /// The base URL. It must use HTTPS, because every request carries the token.
-fn api(reader: &mut Reader<'_>) -> Option<String> {
-    let text = reader.text(&METAL_API)?;
+fn parse_api_url(reader: &mut Reader<'_>) -> Validated<String> {
+    let text = reader.required_text(&METAL_API)?;
     if is_https_base_url(text) {
-        return Some(text.trim_end_matches('/').to_owned());
+        return Ok(text.trim_end_matches('/').to_owned());
     }
 
     // Do not quote a URL that may contain a password.
@@ -114,12 +116,12 @@ fn is_https_base_url(text: &str) -> bool {
     !host.is_empty() && is_printable && !rest.contains(['?', '#', '@', '\\'])
 }
 
-/// Parses `--provider-config`. `Some(None)` if it is not set.
-fn provider_file(reader: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
-    let Some(path) = reader.text(&PROVIDER_CONFIG) else { return Some(None) };
+/// Parses `--provider-config`. `None` if it is not set.
+fn parse_provider_file(reader: &mut Reader<'_>) -> Validated<Option<ProviderFile>> {
+    let Some(path) = reader.text(&PROVIDER_CONFIG) else { return Ok(None) };
     let content = file_content(reader, &PROVIDER_CONFIG, path)?;
     match serde_json::from_str(content.expose_secret()) {
-        Ok(file) => Some(Some(file)),
+        Ok(file) => Ok(Some(file)),
         // The parser's message may quote the token.
         Err(error) => {
             let line = error.line();
@@ -131,20 +133,20 @@ fn provider_file(reader: &mut Reader<'_>) -> Option<Option<ProviderFile>> {
 }
 
 /// The text of a file that an option names.
-fn file_content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Option<SecretString> {
-    let problem = match reader.facts.password_files.get(Path::new(path)) {
-        Some(Ok(content)) => match std::str::from_utf8(content.expose_secret()) {
-            Ok(text) => return Some(text.trim_start_matches('\u{feff}').into()),
-            Err(_) => ": it is not UTF-8".to_owned(),
-        },
-        Some(Err(reason)) => format!(" cannot be read: {reason}"),
-        None => " was not read".to_owned(),
+fn file_content(reader: &mut Reader<'_>, spec: &'static Spec, path: &str) -> Validated<SecretString> {
+    let content = match reader.facts.password_files.get(Path::new(path)) {
+        Some(Ok(content)) => content,
+        Some(Err(reason)) => return reader.reject(spec, format!("{path:?} cannot be read: {reason}")),
+        None => return reader.reject(spec, format!("{path:?} was not read")),
     };
-    reader.reject(spec, format!("{path:?}{problem}"))
+    match std::str::from_utf8(content.expose_secret()) {
+        Ok(text) => Ok(text.trim_start_matches(BYTE_ORDER_MARK).into()),
+        Err(_) => reader.reject(spec, format!("{path:?}: it is not UTF-8")),
+    }
 }
 
 /// The token from, in order of precedence, the flag or token file, the provider file, and the environment.
-fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretString> {
+fn resolve_token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Validated<SecretString> {
     if reader.text(&METAL_KEY).is_some()
         && let Some(path) = reader.text(&METAL_KEY_FILE)
     {
@@ -188,18 +190,18 @@ fn token(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<SecretS
 }
 
 /// Checks the length and characters of the token that `spec` supplied.
-fn validate_token(reader: &mut Reader<'_>, spec: &'static Spec, token: SecretString) -> Option<SecretString> {
+fn validate_token(reader: &mut Reader<'_>, spec: &'static Spec, token: SecretString) -> Validated<SecretString> {
     let text = token.expose_secret();
     let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
     if is_printable && (1..=MAX_TOKEN_LENGTH).contains(&text.len()) {
-        return Some(token);
+        return Ok(token);
     }
     let expected = format!("expected 1 to {MAX_TOKEN_LENGTH} printable ASCII characters without spaces");
     reader.reject(spec, format!("invalid token (not shown): {expected}"))
 }
 
 /// The project, by ID if one is set and otherwise by name.
-fn project(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<MetalProject> {
+fn resolve_project(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Validated<MetalProject> {
     let file_id = file.and_then(|file| file.project_id.as_deref()).filter(|id| !id.is_empty());
     if let Some(id) = reader.text(&METAL_PROJECT_ID) {
         if let Some(other) = file_id
@@ -216,36 +218,36 @@ fn project(reader: &mut Reader<'_>, file: Option<&ProviderFile>) -> Option<Metal
         return project_by_id(reader, &PROVIDER_CONFIG, id);
     }
     if let Some(name) = reader.text(&METAL_PROJECT) {
-        return Some(MetalProject::Name(name.to_owned()));
+        return Ok(MetalProject::Name(name.to_owned()));
     }
     let id_option = reader.name(&METAL_PROJECT_ID);
     reader.reject(&METAL, format!("no project is set; set its ID with {id_option}, or its name with --metalProject"))
 }
 
 /// `spec` is the option that supplied the ID.
-fn project_by_id(reader: &mut Reader<'_>, spec: &'static Spec, id: &str) -> Option<MetalProject> {
+fn project_by_id(reader: &mut Reader<'_>, spec: &'static Spec, id: &str) -> Validated<MetalProject> {
     if is_uuid(id) {
-        return Some(MetalProject::Id(id.to_ascii_lowercase()));
+        return Ok(MetalProject::Id(id.to_ascii_lowercase()));
     }
     reader.reject(spec, format!("{id:?} is not a project ID; expected a UUID (use --metalProject for a name)"))
 }
 
-fn device(reader: &mut Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
+fn parse_device(reader: &mut Reader<'_>, node: Option<&str>) -> Validated<MetalDevice> {
     let Some(text) = reader.text(&METAL_DEVICE).map(str::to_ascii_lowercase) else {
         return default_device(reader, node);
     };
 
     if is_uuid(&text) {
-        return Some(MetalDevice::Id(text));
+        return Ok(MetalDevice::Id(text));
     }
     if is_dns_subdomain(&text) {
-        return Some(MetalDevice::Names(vec![text]));
+        return Ok(MetalDevice::Names(vec![text]));
     }
     reader.reject(&METAL_DEVICE, format!("{text:?} is not a valid device; expected a host name or a UUID"))
 }
 
 /// The device that is named after the node or the host.
-fn default_device(reader: &Reader<'_>, node: Option<&str>) -> Option<MetalDevice> {
+fn default_device(reader: &Reader<'_>, node: Option<&str>) -> Validated<MetalDevice> {
     let mut names = Vec::new();
     if let Some(node) = node {
         names.push(node.to_owned());
@@ -254,7 +256,7 @@ fn default_device(reader: &Reader<'_>, node: Option<&str>) -> Option<MetalDevice
         names.push(host.to_lowercase());
     }
     names.dedup();
-    if names.is_empty() { None } else { Some(MetalDevice::Names(names)) }
+    if names.is_empty() { Err(Invalid) } else { Ok(MetalDevice::Names(names)) }
 }
 
 /// 8-4-4-4-12 hexadecimal digits.

@@ -3,7 +3,7 @@
 //! In this mode, some options default to MetalLB's behaviour instead of kube-vip's.
 
 use super::enabled;
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::options::{
     ELECTION_TYPE, LB_CLASS_LEGACY, LB_CLASS_NAME, LB_CLASS_ONLY, METALLB_NAMESPACE, SERVICE_UPDATES, SERVICES,
     SERVICES_POOL, Spec,
@@ -11,9 +11,9 @@ use crate::settings::options::{
 use crate::settings::scalar::is_dns_label;
 use crate::settings::{Class, LeaseStoreKind};
 
-/// The namespace of the objects, or `Some(None)` if the mode is off.
-pub(super) fn namespace(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Option<Option<String>> {
-    let Some(name) = reader.text(&METALLB_NAMESPACE) else { return Some(None) };
+/// The namespace of the objects, or `None` if the mode is off.
+pub(super) fn parse_namespace(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>) -> Validated<Option<String>> {
+    let Some(name) = reader.text(&METALLB_NAMESPACE) else { return Ok(None) };
     let mode = reader.name(&METALLB_NAMESPACE);
     if !reader.is_default(&SERVICES) && !enabled::is_on(reader, &SERVICES) {
         reader.error(&SERVICES, format!("false conflicts with {mode}, which serves Services; remove one of them"));
@@ -36,17 +36,17 @@ pub(super) fn namespace(reader: &mut Reader<'_>, store: Option<&LeaseStoreKind>)
         let expected = "expected a value such as metallb-system";
         return reader.reject(&METALLB_NAMESPACE, format!("{name:?} is not a valid namespace name; {expected}"));
     }
-    Some(Some(name.to_owned()))
+    Ok(Some(name.to_owned()))
 }
 
 /// A switch that the mode turns on unless it is set.
-pub(super) fn implied_switch(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<bool> {
-    if enabled::has_metallb(reader) && reader.is_default(spec) { Some(true) } else { reader.switch(spec) }
+pub(super) fn implied_switch(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<bool> {
+    if enabled::has_metallb(reader) && reader.is_default(spec) { Ok(true) } else { reader.switch(spec) }
 }
 
 /// Narrows `class`, which follows kube-vip's rules, to MetalLB's: either only the Services without a class match, or
 /// only those of the selected class. Legacy handling applies only if it is set explicitly.
-pub(super) fn class(reader: &Reader<'_>, class: Class) -> Class {
+pub(super) fn narrow_class(reader: &Reader<'_>, class: Class) -> Class {
     if reader.is_default(&LB_CLASS_NAME) && !enabled::is_on(reader, &LB_CLASS_ONLY) {
         // No Service can have the empty class.
         return Class { name: String::new(), or_none: true };

@@ -22,7 +22,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     }
 
     // An invalid `--bgp` has its own error, so it does not also count as a missing mode.
-    let may_have_bgp = reader.switch(&BGP) != Some(false);
+    let may_have_bgp = reader.switch(&BGP) != Ok(false);
     let has_eip = metal::is_eip(reader);
     let has_unsupported_mode = unsupported.contains(&Mode::WireGuard);
     // MetalLB's objects choose the mode of Services only.
@@ -33,7 +33,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
     }
 
     let has_feature = command == Command::Start || reader.raw.implies_control_plane() || enabled::has_services(reader);
-    if reader.switch(&CONTROL_PLANE) == Some(false) && !has_feature {
+    if reader.switch(&CONTROL_PLANE) == Ok(false) && !has_feature {
         reader.error(&CONTROL_PLANE, "no features are enabled; add --controlplane or --services");
     }
 
@@ -47,7 +47,7 @@ pub(super) fn check_modes(reader: &mut Reader<'_>, command: Command) -> bool {
 fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mode> {
     let Class::Turns(mode) = spec.class else { return None };
     let is_on = match spec.kind {
-        Kind::Switch => reader.switch(spec) == Some(true),
+        Kind::Switch => reader.switch(spec) == Ok(true),
         Kind::Value | Kind::List | Kind::Secret | Kind::SecretList => {
             reader.text(spec).is_some_and(|text| text != spec.default)
         }
@@ -61,7 +61,7 @@ fn reject_unsupported(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<Mo
 }
 
 /// The flag that enables the feature that `spec` belongs to. `None` for an option that enables the feature itself.
-fn switch_of(spec: &'static Spec) -> Option<&'static Spec> {
+fn feature_switch(spec: &'static Spec) -> Option<&'static Spec> {
     let switch: &'static Spec = match spec.group {
         Group::Bgp => &BGP,
         Group::Arp => &ARP,
@@ -99,7 +99,7 @@ fn report_if_unused(reader: &mut Reader<'_>, spec: &'static Spec, unsupported: &
 }
 
 fn note_if_feature_is_off(reader: &mut Reader<'_>, spec: &'static Spec) {
-    let Some(switch) = switch_of(spec) else { return };
+    let Some(switch) = feature_switch(spec) else { return };
     // Other options can enable these features without the switch.
     let is_implied = (spec.group == Group::Balancer && balancers::are_configured(reader))
         || (spec.group == Group::Services && enabled::has_metallb(reader));

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::addresses::special_purpose;
 use super::peers::LabeledPeer;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::base::vip::Vip;
 use crate::settings::mpbgp::{Key, Mode, MpBgp};
 use crate::settings::options::{MPBGP_IPV4, MPBGP_IPV6, MPBGP_NEXTHOP, SOURCE_IF, SOURCE_IP};
@@ -34,18 +34,18 @@ pub(super) enum NextHopError {
     NotRoutable(IpAddr, &'static str),
 }
 
-/// The global MP-BGP options, or `None` on error.
-pub(super) fn global_options(reader: &mut Reader<'_>) -> Option<MpBgp> {
-    let mut given = MpBgp::default();
+/// The global MP-BGP options.
+pub(super) fn parse_global_options(reader: &mut Reader<'_>) -> Validated<MpBgp> {
+    let mut options = MpBgp::default();
     let mut is_valid = true;
     for (spec, key) in [(&MPBGP_NEXTHOP, Key::NextHop), (&MPBGP_IPV4, Key::Ipv4), (&MPBGP_IPV6, Key::Ipv6)] {
         let Some(text) = reader.text(spec) else { continue };
-        if let Err(reason) = given.set(key, text) {
+        if let Err(reason) = options.set(key, text) {
             reader.error(spec, format!("{text:?} {reason}"));
             is_valid = false;
         }
     }
-    is_valid.then_some(given)
+    if is_valid { Ok(options) } else { Err(Invalid) }
 }
 
 /// Warns about next hops that no peer uses.
@@ -81,28 +81,28 @@ pub(super) fn warn_if_unused(reader: &mut Reader<'_>, global: MpBgp, peers: &[La
 pub(super) fn assign(
     reader: &Reader<'_>,
     peer: &mut PeerSettings,
-    given: MpBgp,
+    options: MpBgp,
     vips: &[Vip],
 ) -> Result<(), ModeError> {
     let has_source_ip = matches!(peer.source, LocalEnd::Address(_)) || reader.text(&SOURCE_IP).is_some();
     let has_source_interface = matches!(peer.source, LocalEnd::Interface(_)) || reader.text(&SOURCE_IF).is_some();
-    match given.mode {
-        Some(Mode::Fixed) if given.ipv4.is_none() && given.ipv6.is_none() => return Err(ModeError::MissingAddress),
+    match options.mode {
+        Some(Mode::Fixed) if options.ipv4.is_none() && options.ipv6.is_none() => return Err(ModeError::MissingAddress),
         Some(Mode::SourceIp) if !has_source_ip => return Err(ModeError::MissingSourceIp),
         Some(Mode::SourceIf) if !has_source_interface => return Err(ModeError::MissingSourceInterface),
         None | Some(Mode::SourceIp | Mode::SourceIf) => return Ok(()),
         Some(Mode::Fixed) => {}
     }
 
-    for address in [given.ipv4.map(IpAddr::from), given.ipv6.map(IpAddr::from)].into_iter().flatten() {
+    for address in [options.ipv4.map(IpAddr::from), options.ipv6.map(IpAddr::from)].into_iter().flatten() {
         check_usable(address, &peer.host, vips)?;
     }
-    peer.next_hop_v4 = given.ipv4;
-    peer.next_hop_v6 = given.ipv6;
+    peer.next_hop_v4 = options.ipv4;
+    peer.next_hop_v6 = options.ipv6;
 
     let same_family = match peer.host.address() {
-        Some(IpAddr::V4(_)) => given.ipv4.map(IpAddr::from),
-        Some(IpAddr::V6(_)) => given.ipv6.map(IpAddr::from),
+        Some(IpAddr::V4(_)) => options.ipv4.map(IpAddr::from),
+        Some(IpAddr::V6(_)) => options.ipv6.map(IpAddr::from),
         None => None,
     };
     if matches!(peer.source, LocalEnd::Any)

@@ -52,13 +52,13 @@ pub(super) fn near_miss<'a>(
 /// Whether the names differ only in a missing domain, separators or leading zeros. One different letter or digit does
 /// not count, because that is how the nodes of a cluster differ.
 fn are_similar(name: &str, other: &str) -> bool {
-    let name = labels(name);
-    let other = labels(other);
+    let name = normalized_labels(name);
+    let other = normalized_labels(other);
     let is_prefix = name.starts_with(&other) || other.starts_with(&name);
     is_prefix && !name.is_empty() && !other.is_empty()
 }
 
-fn labels(name: &str) -> Vec<String> {
+fn normalized_labels(name: &str) -> Vec<String> {
     name.split('.').filter(|label| !label.is_empty()).map(normalize).collect()
 }
 

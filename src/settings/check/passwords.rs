@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use secrecy::{ExposeSecret, SecretString};
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::settings::options::{PEER_PASS, PEER_PASS_FILE};
 use crate::settings::{FilePassword, password_rules};
 
@@ -15,25 +15,25 @@ pub(super) struct Password {
     pub file: Option<PathBuf>,
 }
 
-/// The password of the `--peerAddress` peer, or `None` on error.
-pub(super) fn password(reader: &mut Reader<'_>) -> Option<Password> {
-    let given = reader.text(&PEER_PASS);
-    match (given, reader.text(&PEER_PASS_FILE)) {
+/// The password of the `--peerAddress` peer.
+pub(super) fn parse_single_peer_password(reader: &mut Reader<'_>) -> Validated<Password> {
+    let inline = reader.text(&PEER_PASS);
+    match (inline, reader.text(&PEER_PASS_FILE)) {
         (Some(_), Some(path)) => {
             let other = reader.name(&PEER_PASS_FILE);
             reader.reject(&PEER_PASS, format!("conflicts with {other} {path:?}; set only one of them"))
         }
         (None, Some(path)) => {
             let subject = reader.name(&PEER_PASS_FILE);
-            password_in(reader, &subject, "", Path::new(path))
+            parse_password_file(reader, &subject, "", Path::new(path))
         }
-        (Some(password), None) => inline_password(reader, password),
-        (None, None) => Some(Password::default()),
+        (Some(password), None) => parse_inline_password(reader, password),
+        (None, None) => Ok(Password::default()),
     }
 }
 
 /// Validates the value of `--peerPass`.
-fn inline_password(reader: &mut Reader<'_>, password: &str) -> Option<Password> {
+fn parse_inline_password(reader: &mut Reader<'_>, password: &str) -> Validated<Password> {
     if let Err(error) = password_rules(password.as_bytes()) {
         return reader.reject(&PEER_PASS, error);
     }
@@ -42,27 +42,35 @@ fn inline_password(reader: &mut Reader<'_>, password: &str) -> Option<Password> 
     if let Some(warning) = FilePassword::invisible_characters(&secret) {
         reader.warn(&PEER_PASS, warning);
     }
-    Some(Password { secret: Some(secret), file: None })
+    Ok(Password { secret: Some(secret), file: None })
 }
 
 /// Validates the password in `path`. `subject` is the option or file location that messages are about, and `label`
 /// starts their text.
-pub(super) fn password_in(reader: &mut Reader<'_>, subject: &str, label: &str, path: &Path) -> Option<Password> {
-    let error = match reader.facts.password_files.get(path) {
-        Some(Ok(content)) => match FilePassword::parse(content.expose_secret()) {
-            Ok(FilePassword { secret, trimmed }) => {
-                if let Some(warning) = FilePassword::invisible_characters(&secret) {
-                    reader.warn_at(subject.to_owned(), format!("{label}{path:?}: {warning}"));
-                } else if trimmed {
-                    reader.warn_at(subject.to_owned(), format!("{label}{path:?}: {}", FilePassword::TRIMMED));
-                }
-                return Some(Password { secret: Some(secret), file: Some(path.to_owned()) });
-            }
-            Err(error) => format!(": {error}"),
-        },
-        Some(Err(reason)) => format!(" cannot be read: {reason}"),
-        None => " was not read".to_owned(),
+pub(super) fn parse_password_file(
+    reader: &mut Reader<'_>,
+    subject: &str,
+    label: &str,
+    path: &Path,
+) -> Validated<Password> {
+    let prefix = format!("{label}{path:?}");
+    let parsed = match reader.facts.password_files.get(path) {
+        Some(Ok(content)) => FilePassword::parse(content.expose_secret()).map_err(|error| format!("{prefix}: {error}")),
+        Some(Err(reason)) => Err(format!("{prefix} cannot be read: {reason}")),
+        None => Err(format!("{prefix} was not read")),
     };
-    reader.error_at(subject.to_owned(), format!("{label}{path:?}{error}"));
-    None
+    let FilePassword { secret, trimmed } = match parsed {
+        Ok(password) => password,
+        Err(error) => {
+            reader.error_at(subject.to_owned(), error);
+            return Err(Invalid);
+        }
+    };
+
+    if let Some(warning) = FilePassword::invisible_characters(&secret) {
+        reader.warn_at(subject.to_owned(), format!("{prefix}: {warning}"));
+    } else if trimmed {
+        reader.warn_at(subject.to_owned(), format!("{prefix}: {}", FilePassword::TRIMMED));
+    }
+    Ok(Password { secret: Some(secret), file: Some(path.to_owned()) })
 }

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 
 use super::effects::{self, Group};
 use super::next_hops::{NextHopError, check_usable};
-use super::passwords::password_in;
+use super::passwords::parse_password_file;
 use super::peers;
 use super::provided::{self, ProviderState};
-use super::reader::Reader;
-use super::selectors::{Selected, Selector, parse_items, require_matches};
+use super::reader::{Invalid, Reader, Validated};
+use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
 use crate::base::vip::Vip;
 use crate::settings::file::{FilePeer, PlacedSetting};
 use crate::settings::items::{Item, Scope};
@@ -37,19 +37,19 @@ enum ApplyError {
     BfdDisabled(&'static str),
 }
 
-/// Applies the per-peer options. `None` on error.
+/// Applies the per-peer options.
 pub(super) fn apply_peer_options(
     reader: &mut Reader<'_>,
-    peers: Option<Vec<PeerSettings>>,
+    peers: Validated<Vec<PeerSettings>>,
     local_as: Option<u32>,
     vips: &[Vip],
-) -> Option<Vec<PeerSettings>> {
-    let items = parse_items(reader, &BGP_PEER_OPTIONS, Scope::Peers, peer_selector);
+) -> Validated<Vec<PeerSettings>> {
+    let items = parse_items(reader, &BGP_PEER_OPTIONS, Scope::Peers, parse_peer_selector);
     let mut peers = peers?;
     let items = items?;
     let items = match provided::state(reader) {
         // There are no peers yet to match the selectors against.
-        ProviderState::Pending => return Some(peers),
+        ProviderState::Pending => return Ok(peers),
         ProviderState::Available(_) => retain_current_peers(reader, items, &peers),
         ProviderState::Unused => {
             let error = format!("is not a configured peer; the peers are {}", peer_names(&peers));
@@ -71,11 +71,11 @@ pub(super) fn apply_peer_options(
 
     let has_distinct_bfd = check_bfd_addresses(reader, &peers);
     if !is_valid || !has_distinct_bfd {
-        return None;
+        return Err(Invalid);
     }
 
     report_peer_effects(reader, &peers, from_file, &items, local_as);
-    Some(peers)
+    Ok(peers)
 }
 
 /// Groups the settings as they were specified and checks their effect on the peers that they select.
@@ -83,7 +83,7 @@ fn report_peer_effects(
     reader: &mut Reader<'_>,
     peers: &[PeerSettings],
     from_file: &[FilePeer],
-    items: &Selected<'_, PeerHost>,
+    items: &ItemsBySelector<'_, PeerHost>,
     local_as: Option<u32>,
 ) {
     let mut groups = Vec::new();
@@ -106,9 +106,9 @@ fn report_peer_effects(
 /// Keeps the items that select a current peer. A provider's peers can change, so a missing one is only a warning.
 fn retain_current_peers<'a>(
     reader: &mut Reader<'_>,
-    mut items: Selected<'a, PeerHost>,
+    mut items: ItemsBySelector<'a, PeerHost>,
     peers: &[PeerSettings],
-) -> Selected<'a, PeerHost> {
+) -> ItemsBySelector<'a, PeerHost> {
     items.retain(|selector, Item { label, .. }| {
         let is_peer = peers.iter().any(|peer| selects(selector, peer));
         if !is_peer {
@@ -131,7 +131,7 @@ fn peer_names(peers: &[PeerSettings]) -> String {
 fn peer_settings<'a>(
     peer: &PeerSettings,
     from_file: &'a [FilePeer],
-    items: &Selected<'_, PeerHost>,
+    items: &ItemsBySelector<'_, PeerHost>,
 ) -> Vec<(Setting, Option<&'a Place>)> {
     let mut settings = BTreeMap::new();
     if let Some(file_peer) = from_file.iter().find(|file_peer| file_peer.peer.key() == peer.key()) {
@@ -169,7 +169,7 @@ fn apply_or_report(
     let result = match setting {
         Setting::PasswordFile(_) if peer.password.is_some() => Err(ApplyError::SecondPassword),
         Setting::PasswordFile(path) => {
-            let Some(password) = password_in(reader, &subject, &format!("{label}password-file "), &path) else {
+            let Ok(password) = parse_password_file(reader, &subject, &format!("{label}password-file "), &path) else {
                 return false;
             };
             peer.password = password.secret;
@@ -203,7 +203,7 @@ fn check_bfd_addresses(reader: &mut Reader<'_>, peers: &[PeerSettings]) -> bool 
 }
 
 /// Parses `*`, an address with an optional port, or an interface name.
-fn peer_selector(text: &str) -> Option<Selector<PeerHost>> {
+fn parse_peer_selector(text: &str) -> Option<Selector<PeerHost>> {
     if text == "*" {
         return Some(Selector::All);
     }
@@ -214,7 +214,7 @@ fn peer_selector(text: &str) -> Option<Selector<PeerHost>> {
         return Some(Selector::Port(PeerHost::Address(address), port));
     }
     let name = text.strip_prefix("unnumbered:").unwrap_or(text);
-    is_interface_name(name).then(|| Selector::Host(PeerHost::Interface(name.to_owned())))
+    if is_interface_name(name) { Some(Selector::Host(PeerHost::Interface(name.to_owned()))) } else { None }
 }
 
 fn selects(selector: &Selector<PeerHost>, peer: &PeerSettings) -> bool {

@@ -7,12 +7,12 @@
 use std::net::IpAddr;
 
 use super::addresses::special_purpose;
-use super::bgp::asn;
+use super::bgp::parse_asn;
 use super::enabled;
 use super::next_hops;
-use super::passwords::password;
+use super::passwords::parse_single_peer_password;
 use super::provided::{self, ProviderState};
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::sources;
 use crate::base::vip::Vip;
 use crate::settings::file::FilePeer;
@@ -37,38 +37,40 @@ pub(super) struct LabeledPeer {
     pub own_source: Option<IpAddr>,
 }
 
-/// The peers, or `None` on error. Empty only if BGP is off or run-time data is pending.
-pub(super) fn peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<Vec<PeerSettings>> {
-    let source = sources::global_source(reader, vips);
+/// The peers. Empty only if BGP is off or run-time data is pending.
+pub(super) fn parse_peers(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<Vec<PeerSettings>> {
+    let source = sources::resolve_global_source(reader, vips);
     let listed = listed_peers(reader);
     let single = single_peer(reader);
-    let is_parsed = listed.is_some() && single.is_some();
-    let configured = listed.into_iter().chain(single).flatten().collect();
+    let is_parsed = listed.is_ok() && single.is_ok();
+    // The valid peers are checked further even if others are invalid, so that all errors are reported together.
+    let mut configured = listed.unwrap_or_default();
+    configured.extend(single.unwrap_or_default());
 
     let labeled: Vec<LabeledPeer> = match provided::state(reader) {
         ProviderState::Unused => configured,
         ProviderState::Pending => Vec::new(),
-        ProviderState::Available(given) => provided::peers(reader, given, vips)?,
+        ProviderState::Available(provider_data) => provided::label_peers(reader, provider_data, vips)?,
     };
     provided::warn_of_replaced_peers(reader);
 
     if matches!(provided::state(reader), ProviderState::Pending) {
         // The options are validated now, although the peers arrive later.
-        next_hops::global_options(reader)?;
+        next_hops::parse_global_options(reader)?;
         source?;
-        return if is_parsed { Some(Vec::new()) } else { None };
+        return if is_parsed { Ok(Vec::new()) } else { Err(Invalid) };
     }
 
     // With MetalLB's objects, all peers may come from BGPPeers.
     if labeled.is_empty() && is_parsed && !enabled::has_metallb(reader) {
         report_no_peers(reader);
-        return None;
+        return Err(Invalid);
     }
 
-    let are_usable = check_peers(reader, &labeled, vips, source.as_ref());
-    let mpbgp = next_hops::global_options(reader);
+    let are_usable = check_peers(reader, &labeled, vips, source.as_ref().ok());
+    let mpbgp = next_hops::parse_global_options(reader);
     if !is_parsed || !are_usable {
-        return None;
+        return Err(Invalid);
     }
 
     let labeled = sources::assign(reader, labeled, &source?)?;
@@ -105,7 +107,7 @@ fn assign_next_hops(
     labeled: Vec<LabeledPeer>,
     global: MpBgp,
     vips: &[Vip],
-) -> Option<Vec<PeerSettings>> {
+) -> Validated<Vec<PeerSettings>> {
     next_hops::warn_if_unused(reader, global, &labeled);
 
     let mut peers = Vec::new();
@@ -117,7 +119,7 @@ fn assign_next_hops(
         }
         peers.push(peer);
     }
-    is_valid.then_some(peers)
+    if is_valid { Ok(peers) } else { Err(Invalid) }
 }
 
 /// Why a parsed peer is unusable, if it is.
@@ -157,18 +159,18 @@ fn unusable_reason(
 /// The warning for an unnumbered peer's missing interface. An interface such as a bond may appear later.
 fn missing_interface_warning(facts: &HostFacts, host: &PeerHost) -> Option<String> {
     let PeerHost::Interface(name) = host else { return None };
-    let known = facts.interfaces.as_ref()?;
-    if known.contains(name) {
+    let available = facts.interfaces.as_ref()?;
+    if available.contains(name) {
         return None;
     }
-    let known = known.join(", ");
-    Some(format!("the interface does not exist yet, so the session waits for it; available: {known}"))
+    let available = available.join(", ");
+    Some(format!("the interface does not exist yet, so the session waits for it; available: {available}"))
 }
 
 /// The file's peers, unless a variable, flag or provider overrides them.
 pub(super) fn file_peers<'a>(reader: &Reader<'a>) -> Option<&'a (Place, Vec<FilePeer>)> {
     let file_has_precedence = matches!(reader.raw.get(&BGP_PEERS).origin, Origin::File(_) | Origin::Default)
-        || reader.raw.is_behind_file(&BGP_PEERS);
+        || reader.raw.is_outranked_by_file(&BGP_PEERS);
     if !file_has_precedence || provided::provider_option(reader).is_some() {
         return None;
     }
@@ -183,15 +185,15 @@ fn labeled_file_peer(FilePeer { place, peer, mpbgp, .. }: &FilePeer) -> LabeledP
     LabeledPeer { subject: place.to_string(), label, peer: peer.clone(), mpbgp: *mpbgp, own_source: None }
 }
 
-/// The peers from `--bgppeers` and the file, or `None` on error.
-fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
+/// The peers from `--bgppeers` and the file.
+fn listed_peers(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     warn_if_file_is_overridden(reader);
     let mut labeled = Vec::new();
     let mut text = reader.text(&BGP_PEERS).unwrap_or_default();
 
     if let Some((place, peers)) = file_peers(reader) {
         labeled.extend(peers.iter().map(labeled_file_peer));
-        if reader.raw.is_behind_file(&BGP_PEERS) {
+        if reader.raw.is_outranked_by_file(&BGP_PEERS) {
             reader.warn(
                 &BGP_PEERS,
                 format!("is ignored: with `start`, the file takes precedence over flags and lists peers at {place}"),
@@ -201,7 +203,7 @@ fn listed_peers(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
     }
 
     labeled.extend(parse_peer_list(reader, text)?);
-    Some(labeled)
+    Ok(labeled)
 }
 
 /// Warns if a variable or flag overrides the file's peers.
@@ -218,7 +220,7 @@ fn warn_if_file_is_overridden(reader: &mut Reader<'_>) {
 }
 
 /// Parses the value of `--bgppeers` and reports all errors.
-fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Option<Vec<LabeledPeer>> {
+fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Validated<Vec<LabeledPeer>> {
     let subject = reader.name(&BGP_PEERS);
     let mut labeled = Vec::new();
     let mut is_valid = true;
@@ -244,22 +246,22 @@ fn parse_peer_list(reader: &mut Reader<'_>, text: &str) -> Option<Vec<LabeledPee
         }
         labeled.push(LabeledPeer { subject: subject.clone(), label, peer, mpbgp, own_source: None });
     }
-    is_valid.then_some(labeled)
+    if is_valid { Ok(labeled) } else { Err(Invalid) }
 }
 
-/// The `--peerAddress` peer, or `None` on error. Empty if the option is not set.
-fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
+/// The `--peerAddress` peer. Empty if the option is not set.
+fn single_peer(reader: &mut Reader<'_>) -> Validated<Vec<LabeledPeer>> {
     let multihop = reader.switch(&MULTIHOP);
     // As in kube-vip, AS 0 accepts any peer.
     let accepts_any_as = reader.text(&PEER_AS) == Some("0");
-    let asn = if accepts_any_as { Some(None) } else { asn(reader, &PEER_AS).map(Some) };
-    let password = password(reader);
+    let asn = if accepts_any_as { Ok(None) } else { parse_asn(reader, &PEER_AS).map(Some) };
+    let password = parse_single_peer_password(reader);
     let Some(text) = reader.text(&PEER_ADDRESS) else {
         warn_of_unused_password(reader);
-        if multihop == Some(true) {
+        if multihop == Ok(true) {
             reader.warn(&MULTIHOP, NO_SINGLE_PEER);
         }
-        return Some(Vec::new());
+        return Ok(Vec::new());
     };
 
     let Some((address, port)) = parse_address(text) else {
@@ -278,7 +280,7 @@ fn single_peer(reader: &mut Reader<'_>) -> Option<Vec<LabeledPeer>> {
     };
     let subject = reader.name(&PEER_ADDRESS);
     let label = format!("{text:?}");
-    Some(vec![LabeledPeer { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }])
+    Ok(vec![LabeledPeer { subject, label, peer, mpbgp: MpBgp::default(), own_source: None }])
 }
 
 fn warn_of_unused_password(reader: &mut Reader<'_>) {

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::node_names::near_miss;
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use crate::settings::options::{FAILBACK_DELAY, MAX_FAILBACK_SECONDS, NODE_PRIORITY};
 use crate::settings::scalar::{decimal, listed, shortened};
 use crate::settings::{Config, Priority};
 
-pub(super) fn priority(reader: &mut Reader<'_>, node: &str) -> Option<Priority> {
+pub(super) fn parse_priority(reader: &mut Reader<'_>, node: &str) -> Validated<Priority> {
     let value = node_priority(reader, node);
-    let failback = failback(reader);
-    Some(Priority { value: value?, failback: failback? })
+    let failback = parse_failback_delay(reader);
+    Ok(Priority { value: value?, failback: failback? })
 }
 
 /// Resets the priority, with a warning, if there is no control-plane election.
@@ -28,29 +28,40 @@ pub(super) fn reset_without_election(reader: &mut Reader<'_>, config: &mut Confi
 }
 
 /// The number given for `node`, or else the one without a name.
-fn node_priority(reader: &mut Reader<'_>, node: &str) -> Option<u8> {
-    let priorities = priorities(reader)?;
-    if let Some(&own) = priorities.get(&Some(node.to_owned())) {
-        return Some(own);
+fn node_priority(reader: &mut Reader<'_>, node: &str) -> Validated<u8> {
+    let priorities = parse_priorities(reader)?;
+    if let Some(&own) = priorities.by_node.get(node) {
+        return Ok(own);
     }
 
-    for name in priorities.keys().flatten() {
+    for name in priorities.by_node.keys() {
         if let Some(miss) = near_miss(reader, name, node, node, "separate the items with commas") {
             reader.warn(&NODE_PRIORITY, miss);
         }
     }
-    Some(priorities.get(&None).copied().unwrap_or(Priority::default().value))
+    Ok(priorities.other_nodes.unwrap_or(Priority::default().value))
 }
 
-/// The priorities by lower-case node name. The key `None` stands for all other nodes.
-fn priorities(reader: &mut Reader<'_>) -> Option<BTreeMap<Option<String>, u8>> {
-    let mut priorities = BTreeMap::new();
-    for item in listed(reader.text(&NODE_PRIORITY)?) {
+/// The items of the priority option.
+#[derive(Default)]
+struct Priorities {
+    /// The items with a node name, which is in lower case.
+    by_node: BTreeMap<String, u8>,
+    /// The item without a name.
+    other_nodes: Option<u8>,
+}
+
+fn parse_priorities(reader: &mut Reader<'_>) -> Validated<Priorities> {
+    let mut priorities = Priorities::default();
+    for item in listed(reader.required_text(&NODE_PRIORITY)?) {
         let Some((name, number)) = parse_item(item) else {
             let expected = "expected 1 to 255, or a list such as cp1=200,cp2=150";
             return reader.reject(&NODE_PRIORITY, format!("{} is not a priority; {expected}", shortened(item)));
         };
-        let earlier = priorities.insert(name, number);
+        let earlier = match name {
+            Some(name) => priorities.by_node.insert(name, number),
+            None => priorities.other_nodes.replace(number),
+        };
         if let Some(earlier) = earlier
             && earlier != number
         {
@@ -58,7 +69,7 @@ fn priorities(reader: &mut Reader<'_>) -> Option<BTreeMap<Option<String>, u8>> {
             return reader.reject(&NODE_PRIORITY, text);
         }
     }
-    Some(priorities)
+    Ok(priorities)
 }
 
 /// Parses `[NODE=]NUMBER`.
@@ -74,15 +85,15 @@ fn parse_item(item: &str) -> Option<(Option<String>, u8)> {
     Some((name, number))
 }
 
-/// The fail-back delay. `Some(None)` if fail-back is off.
-fn failback(reader: &mut Reader<'_>) -> Option<Option<Duration>> {
-    let text = reader.text(&FAILBACK_DELAY)?;
+/// The fail-back delay. `None` if fail-back is off.
+fn parse_failback_delay(reader: &mut Reader<'_>) -> Validated<Option<Duration>> {
+    let text = reader.required_text(&FAILBACK_DELAY)?;
     if text == "off" {
-        return Some(None);
+        return Ok(None);
     }
 
     match decimal(text) {
-        Some(seconds @ 0..=MAX_FAILBACK_SECONDS) => Some(Some(Duration::from_secs(seconds))),
+        Some(seconds @ 0..=MAX_FAILBACK_SECONDS) => Ok(Some(Duration::from_secs(seconds))),
         Some(_) | None => {
             let expected = format!("expected 0 to {MAX_FAILBACK_SECONDS}, or off");
             reader.reject(&FAILBACK_DELAY, format!("{} is not a number of seconds; {expected}", shortened(text)))

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::enabled;
 use super::metal;
 use super::peers::LabeledPeer;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use super::sources::{EXPECTED_LOCAL_ADDRESS, invalid_source_class};
 use crate::base::vip::Vip;
 use crate::settings::mpbgp::MpBgp;
@@ -30,7 +30,7 @@ pub(super) enum ProviderState<'a> {
     Available(&'a Provided),
 }
 
-/// The option that turns the provider on; `None`: there is no provider.
+/// The option that turns the provider on, if there is a provider.
 pub(super) fn provider_option(reader: &Reader<'_>) -> Option<&'static Spec> {
     if metal::is_on(reader) {
         Some(&METAL)
@@ -54,40 +54,41 @@ pub(super) fn state<'a>(reader: &Reader<'a>) -> ProviderState<'a> {
     if awaits_labels { ProviderState::Pending } else { ProviderState::Unused }
 }
 
-/// The Node annotation provider. `Some(None)` if it is off, `None` on error.
-pub(super) fn annotations(reader: &mut Reader<'_>) -> Option<Option<ProviderConfig>> {
-    let Some(prefix) = reader.text(&ANNOTATIONS) else { return Some(None) };
+/// The Node annotation provider. `None` if it is off.
+pub(super) fn parse_annotations(reader: &mut Reader<'_>) -> Validated<Option<ProviderConfig>> {
+    let Some(prefix) = reader.text(&ANNOTATIONS) else { return Ok(None) };
     if metal::is_on(reader) {
         let metal = reader.name(&METAL);
         return reader.reject(&ANNOTATIONS, format!("{prefix:?} conflicts with {metal}; set only one of them"));
     }
     // Kubernetes lowercases annotation keys before validating them.
     if is_dns_subdomain(&prefix.to_ascii_lowercase()) {
-        return Some(Some(ProviderConfig::Annotations { prefix: prefix.to_owned() }));
+        return Ok(Some(ProviderConfig::Annotations { prefix: prefix.to_owned() }));
     }
     let expected = "expected the part of the annotation keys before the slash, such as metal.equinix.com";
     reader.reject(&ANNOTATIONS, format!("{prefix:?} is not an annotation prefix; {expected}"))
 }
 
-/// The local AS. The provider overrides the configured value, `given`.
-pub(super) fn local_as(reader: &mut Reader<'_>, given: Option<u32>) -> Option<u32> {
-    let given = given?;
+/// The local AS. The provider overrides the configured value.
+pub(super) fn override_local_as(reader: &mut Reader<'_>, configured: u32) -> u32 {
     let ProviderState::Available(Provided { local_as: Some(asn), source, .. }) = state(reader) else {
-        return Some(given);
+        return configured;
     };
-    if given != *asn && !reader.is_default(&LOCAL_AS) {
-        reader.warn(&LOCAL_AS, format!("{given} is overridden by {asn} from {source}"));
+    if configured != *asn && !reader.is_default(&LOCAL_AS) {
+        reader.warn(&LOCAL_AS, format!("{configured} is overridden by {asn} from {source}"));
     }
-    Some(*asn)
+    *asn
 }
 
-/// The router ID. The provider overrides the configured value, `given`.
-pub(super) fn router_id(reader: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let ProviderState::Available(Provided { router_id: Some(id), source, .. }) = state(reader) else { return given };
-    if let Some(given) = given
-        && given != *id
+/// The router ID. The provider overrides the configured value.
+pub(super) fn override_router_id(reader: &mut Reader<'_>, configured: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    let ProviderState::Available(Provided { router_id: Some(id), source, .. }) = state(reader) else {
+        return configured;
+    };
+    if let Some(configured) = configured
+        && configured != *id
     {
-        reader.warn(&ROUTER_ID, format!("{given} is overridden by {id} from {source}"));
+        reader.warn(&ROUTER_ID, format!("{configured} is overridden by {id} from {source}"));
     }
     Some(*id)
 }
@@ -96,10 +97,10 @@ pub(super) fn router_id(reader: &mut Reader<'_>, given: Option<Ipv4Addr>) -> Opt
 pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
     let ProviderState::Available(Provided { source_ip: Some(ip), source, .. }) = state(reader) else { return None };
     for spec in [&SOURCE_IP, &SOURCE_IF] {
-        if let Some(given) = reader.text(spec)
-            && given.parse() != Ok(*ip)
+        if let Some(configured) = reader.text(spec)
+            && configured.parse() != Ok(*ip)
         {
-            reader.warn(spec, format!("{given:?} is overridden by {ip} from {source}"));
+            reader.warn(spec, format!("{configured:?} is overridden by {ip} from {source}"));
         }
     }
     Some(*ip)
@@ -109,14 +110,14 @@ pub(super) fn source_ip(reader: &mut Reader<'_>) -> Option<IpAddr> {
 pub(super) fn warn_of_replaced_peers(reader: &mut Reader<'_>) {
     let Some(spec) = provider_option(reader) else { return };
     let provider = reader.name(spec);
-    for given in [&BGP_PEERS, &PEER_ADDRESS] {
-        if reader.text(given).is_some() {
+    for peer_option in [&BGP_PEERS, &PEER_ADDRESS] {
+        if reader.text(peer_option).is_some() {
             let text = if metal::is_eip(reader) {
                 format!("has no effect: with {provider} and without --bgp there are no sessions")
             } else {
                 format!("is ignored: the peers come from {provider}")
             };
-            reader.warn(given, text);
+            reader.warn(peer_option, text);
         }
     }
     if let Some((place, _)) = reader.raw.file().and_then(|file| file.peers.as_ref()) {
@@ -133,8 +134,8 @@ pub(super) fn source_option(reader: &Reader<'_>) -> Option<&'static Spec> {
 }
 
 /// The provider's peers.
-pub(super) fn peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[Vip]) -> Option<Vec<LabeledPeer>> {
-    let spec = provider_option(reader)?;
+pub(super) fn label_peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[Vip]) -> Validated<Vec<LabeledPeer>> {
+    let spec = provider_option(reader).ok_or(Invalid)?;
     let mut is_valid = true;
     let mut peers = Vec::new();
     for ProvidedPeer { address, asn, password, multihop, source_ip, label } in &provided.peers {
@@ -157,7 +158,7 @@ pub(super) fn peers(reader: &mut Reader<'_>, provided: &Provided, vips: &[Vip]) 
         let label = label.clone();
         peers.push(LabeledPeer { subject, label, peer, mpbgp: MpBgp::default(), own_source: *source_ip });
     }
-    is_valid.then_some(peers)
+    if is_valid { Ok(peers) } else { Err(Invalid) }
 }
 
 /// Validates a source address from the provider. `label` is "PEER: " or empty.

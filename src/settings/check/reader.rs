@@ -9,6 +9,16 @@ use crate::settings::options::{Kind, NumberRange, OPTIONS, Spec};
 use crate::settings::scalar::{go_bool, go_integer, is_interface_name};
 use crate::settings::{Checked, Config, ConfigErrors, FileOptions, Finding, HostFacts, Origin, RawConfig};
 
+/// The result of a validator: the setting, or [`Invalid`].
+///
+/// A setting that can be off or unset is a `Validated<Option<T>>`, in which `Ok(None)` means that the options are valid
+/// and select no value.
+pub(super) type Validated<T> = Result<T, Invalid>;
+
+/// Marks a setting as invalid. It carries no message, because the [`Reader`] collects the messages of all validators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Invalid;
+
 /// The raw options, the host's facts, and the findings so far.
 pub(super) struct Reader<'a> {
     pub raw: &'a RawConfig,
@@ -33,14 +43,14 @@ impl<'a> Reader<'a> {
 
     /// Returns the validated configuration, or the errors. Ignored input may explain an error, so it is reported with
     /// the errors.
-    pub(super) fn finish(self, config: Option<Config>) -> Result<Checked, ConfigErrors> {
+    pub(super) fn finish(self, config: Validated<Config>) -> Result<Checked, ConfigErrors> {
         let Self { mut errors, warnings, mut input_warnings, notes, .. } = self;
         if !errors.is_empty() {
             errors.extend(input_warnings);
             return Err(ConfigErrors(errors));
         }
 
-        let config = config.ok_or(ConfigErrors(errors))?;
+        let config = config.map_err(|Invalid| ConfigErrors(errors))?;
         input_warnings.extend(warnings);
         Ok(Checked { config, warnings: input_warnings, notes })
     }
@@ -53,10 +63,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Records an error and returns `None`.
-    pub(super) fn reject<T>(&mut self, spec: &'static Spec, text: impl Display) -> Option<T> {
+    /// Records an error, and returns the result for a validator to pass on.
+    pub(super) fn reject<T>(&mut self, spec: &'static Spec, text: impl Display) -> Validated<T> {
         self.error(spec, text);
-        None
+        Err(Invalid)
     }
 
     /// Records an error about `subject`, which need not be an option.
@@ -90,7 +100,7 @@ impl<'a> Reader<'a> {
         self.notes.push(Finding { subject: self.name(spec), text: text.to_string() });
     }
 
-    /// The option's names, as in every message.
+    /// The subject of a message about the option: its flag and variable, or its location in the file.
     pub(super) fn name(&self, spec: &'static Spec) -> String {
         self.raw.get(spec).origin.name(spec)
     }
@@ -102,57 +112,62 @@ impl<'a> Reader<'a> {
 
     /// The option's value or default. `None` if both are empty.
     pub(super) fn text(&self, spec: &'static Spec) -> Option<&'a str> {
-        let given = self.raw.get(spec).text;
-        [given, spec.default].into_iter().find(|text| !text.is_empty())
+        let value = self.raw.get(spec).text;
+        [value, spec.default].into_iter().find(|text| !text.is_empty())
     }
 
-    /// A boolean.
-    pub(super) fn switch(&mut self, spec: &'static Spec) -> Option<bool> {
+    /// The value of an option that declares a default, and so is never empty.
+    pub(super) fn required_text(&self, spec: &'static Spec) -> Validated<&'a str> {
+        self.text(spec).ok_or(Invalid)
+    }
+
+    /// Parses a boolean option.
+    pub(super) fn switch(&mut self, spec: &'static Spec) -> Validated<bool> {
         debug_assert_eq!(spec.kind, Kind::Switch);
         let text = self.raw.get(spec).text;
-        let on = go_bool(text);
-        if on.is_none() {
-            self.error(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)"));
+        match go_bool(text) {
+            Some(is_on) => Ok(is_on),
+            None => self.reject(spec, format!("{text:?} is not a boolean; expected true or false (1, t, T, 0, f, F)")),
         }
-        on
     }
 
     /// Validates all booleans that are set.
     pub(super) fn check_switches(&mut self) {
         for &spec in OPTIONS.iter().filter(|spec| spec.kind == Kind::Switch) {
             if !self.raw.get(spec).text.is_empty() {
-                self.switch(spec);
+                // Only the recorded error matters here.
+                let _ = self.switch(spec);
             }
         }
     }
 
     /// Parses a number within the range that the option declares. The range must fit in `N`.
-    pub(super) fn number<N: TryFrom<u64>>(&mut self, spec: &'static Spec) -> Option<N> {
+    pub(super) fn number<N: TryFrom<u64>>(&mut self, spec: &'static Spec) -> Validated<N> {
         let range = spec.rules().range;
         debug_assert!(range.is_some(), "{} declares no range", spec.flag);
-        let NumberRange { min, max, noun } = range?;
+        let NumberRange { min, max, noun } = range.ok_or(Invalid)?;
 
         let text = self.raw.get(spec).text;
         match go_integer(text) {
-            Some(number) if (min..=max).contains(&number) => N::try_from(number).ok(),
+            Some(number) if (min..=max).contains(&number) => N::try_from(number).map_err(|_| Invalid),
             _ => self.reject(spec, format!("{text:?} is not {noun}; expected {min} to {max}")),
         }
     }
 
-    /// Validates an interface name. `Some(None)` if the option is not set.
-    pub(super) fn interface(&mut self, spec: &'static Spec) -> Option<Option<String>> {
-        let Some(name) = self.text(spec) else { return Some(None) };
+    /// Validates an interface name. `None` if the option is not set.
+    pub(super) fn interface(&mut self, spec: &'static Spec) -> Validated<Option<String>> {
+        let Some(name) = self.text(spec) else { return Ok(None) };
         if !is_interface_name(name) {
             let expected = "expected 1 to 127 bytes without \"/\", \":\" or white space";
             return self.reject(spec, format!("{name:?} is not a valid interface name; {expected}"));
         }
-        if let Some(known) = &self.facts.interfaces
-            && !known.iter().any(|interface| interface == name)
+        if let Some(available) = &self.facts.interfaces
+            && !available.iter().any(|interface| interface == name)
         {
-            let known = known.join(", ");
-            return self.reject(spec, format!("{name:?} is not an interface of this host; available: {known}"));
+            let available = available.join(", ");
+            return self.reject(spec, format!("{name:?} is not an interface of this host; available: {available}"));
         }
-        Some(Some(name.to_owned()))
+        Ok(Some(name.to_owned()))
     }
 }
 

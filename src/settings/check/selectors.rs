@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::settings::items::{self, Item, Scope};
 use crate::settings::options::Spec;
 
@@ -19,7 +19,7 @@ pub(super) enum Selector<T> {
 }
 
 /// The items of an option, by selector.
-pub(super) type Selected<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
+pub(super) type ItemsBySelector<'a, T> = BTreeMap<Selector<T>, Item<'a>>;
 
 /// Parses an option's items and reports all errors.
 pub(super) fn parse_items<'a, T: Ord>(
@@ -27,14 +27,14 @@ pub(super) fn parse_items<'a, T: Ord>(
     spec: &'static Spec,
     scope: Scope,
     parse_selector: fn(&str) -> Option<Selector<T>>,
-) -> Option<Selected<'a, T>> {
+) -> Validated<ItemsBySelector<'a, T>> {
     let (items, errors) = items::parse(reader.text(spec).unwrap_or_default(), scope);
     let mut is_valid = errors.is_empty();
     for error in errors {
         reader.error(spec, error);
     }
 
-    let mut selected = Selected::new();
+    let mut selected = ItemsBySelector::new();
     for item in items {
         let label = item.label.clone();
         let Some(selector) = parse_selector(item.selector) else {
@@ -54,17 +54,17 @@ pub(super) fn parse_items<'a, T: Ord>(
             is_valid = false;
         }
     }
-    is_valid.then_some(selected)
+    if is_valid { Ok(selected) } else { Err(Invalid) }
 }
 
 /// Returns the items if every selector matches. Reports `error` for each one that does not.
 pub(super) fn require_matches<'a, T: Ord>(
     reader: &mut Reader<'a>,
     spec: &'static Spec,
-    items: Selected<'a, T>,
+    items: ItemsBySelector<'a, T>,
     error: &str,
     matches: impl Fn(&Selector<T>) -> bool,
-) -> Option<Selected<'a, T>> {
+) -> Validated<ItemsBySelector<'a, T>> {
     let mut is_valid = true;
     for (selector, Item { label, .. }) in &items {
         if !matches(selector) {
@@ -72,5 +72,5 @@ pub(super) fn require_matches<'a, T: Ord>(
             is_valid = false;
         }
     }
-    is_valid.then_some(items)
+    if is_valid { Ok(items) } else { Err(Invalid) }
 }

@@ -1,11 +1,9 @@
 //! Validates the settings for LoadBalancer Services: which Services vipcast handles, how many nodes serve each, and
 //! where its addresses come from and are bound.
-//!
-//! A function that validates an option returns `None` after it has recorded an error in the [`Reader`].
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::reader::Reader;
+use super::reader::{Reader, Validated};
 use super::{Command, enabled, lease, metallb, vips};
 use crate::base::vip::Interface;
 use crate::settings::options::{
@@ -22,32 +20,32 @@ const DEFAULT_POOL_NAMESPACE: &str = "kube-system";
 /// The value of `--serviceInterface` that chooses the interface of each address by its subnet.
 const AUTO_INTERFACE: &str = "auto";
 
-/// The Service settings, or `Some(None)` if Services are off.
-pub(super) fn services(
+/// The Service settings, or `None` if Services are off.
+pub(super) fn parse_services(
     reader: &mut Reader<'_>,
     command: Command,
     control_plane_lease: Option<&LeaseConfig>,
-) -> Option<Option<ServicesConfig>> {
+) -> Validated<Option<ServicesConfig>> {
     if !enabled::has_services(reader) {
-        return Some(None);
+        return Ok(None);
     }
 
     // Read these options before the first `?`, so that their errors are reported together.
-    let namespace = watched_namespace(reader);
-    let class = load_balancer_class(reader);
-    let interface = default_interface(reader);
-    let pool = pool_config_map(reader);
+    let namespace = parse_watched_namespace(reader);
+    let class = parse_load_balancer_class(reader);
+    let interface = parse_default_interface(reader);
+    let pool = parse_pool_config_map(reader);
     let reads_endpoints = reader.switch(&ENDPOINTS);
     let disables_updates = reader.switch(&SERVICE_UPDATES);
     let attaches_ip = reader.switch(&ATTACH_IP);
-    let election = election(reader);
+    let election = select_election(reader);
     let leases_on_demand = reader.switch(&ON_DEMAND_ELECTION);
     let closes_ports = metallb::implied_switch(reader, &SERVICE_SECURITY);
 
     // A pool needs the lease even without an election, because only its holder allocates addresses.
     let has_pool = reader.text(&SERVICES_POOL).is_some();
-    let has_election = election != Some(Election::None) || leases_on_demand == Some(true);
-    let lease = if has_election || has_pool { Some(services_lease(reader, control_plane_lease)?) } else { None };
+    let has_election = election != Ok(Election::None) || leases_on_demand == Ok(true);
+    let lease = if has_election || has_pool { Some(parse_services_lease(reader, control_plane_lease)?) } else { None };
 
     let interface = interface?;
     let binds_addresses = attaches_ip? || mode_needs_binding(reader);
@@ -68,7 +66,7 @@ pub(super) fn services(
     if !enabled::has_control_plane(reader, command) {
         config.reserved = vips::externally_managed(reader);
     }
-    Some(Some(config))
+    Ok(Some(config))
 }
 
 /// Whether Service addresses must be bound to an interface. With BGP alone they need not be, because kube-proxy
@@ -79,13 +77,13 @@ fn mode_needs_binding(reader: &Reader<'_>) -> bool {
 
 /// The Lease for Services. It cannot be the control plane's, whose holder depends on the health of the API server.
 /// Renaming it automatically would let a remaining kube-vip pod announce the same Services.
-fn services_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Option<LeaseConfig> {
-    let lease = lease::from_option(reader, &SERVICES_LEASE)?;
+fn parse_services_lease(reader: &mut Reader<'_>, control_plane: Option<&LeaseConfig>) -> Validated<LeaseConfig> {
+    let lease = lease::parse_lease(reader, &SERVICES_LEASE)?;
     if control_plane.is_some_and(|other| other.lease() == lease.lease()) {
         let remedy = "set a different name on all nodes, including those that still run kube-vip";
         return reader.reject(&SERVICES_LEASE, format!("{:?} is the control plane's Lease; {remedy}", lease.name));
     }
-    Some(lease)
+    Ok(lease)
 }
 
 /// The Services lease of a configuration that elects nobody. That Lease is never acquired, but its settings also name
@@ -97,17 +95,17 @@ pub(super) fn lease_without_election(reader: &Reader<'_>, services: &ServicesCon
     // The controller falls back to the default lease, so errors go to a separate reader and are discarded.
     let facts = HostFacts::default();
     let mut scratch_reader = Reader::new(reader.raw, &facts);
-    lease::from_option(&mut scratch_reader, &SERVICES_LEASE)
+    lease::parse_lease(&mut scratch_reader, &SERVICES_LEASE).ok()
 }
 
-/// The address of kube-proxy's health endpoint, or `Some(None)` if the check is off.
-pub(super) fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<SocketAddr>> {
-    let text = reader.text(&KUBE_PROXY_HEALTH)?;
+/// The address of kube-proxy's health endpoint, or `None` if the check is off.
+pub(super) fn parse_kube_proxy_health(reader: &mut Reader<'_>) -> Validated<Option<SocketAddr>> {
+    let text = reader.required_text(&KUBE_PROXY_HEALTH)?;
     if text == "off" {
-        return Some(None);
+        return Ok(None);
     }
     if let Ok(address) = text.parse() {
-        return Some(Some(address));
+        return Ok(Some(address));
     }
 
     let expected = "expected a value such as 127.0.0.1:10256, or off";
@@ -115,42 +113,42 @@ pub(super) fn kube_proxy_health(reader: &mut Reader<'_>) -> Option<Option<Socket
 }
 
 /// Which nodes serve a Service. As in kube-vip, ARP needs a single owner, while routers can use several paths.
-fn election(reader: &mut Reader<'_>) -> Option<Election> {
+fn select_election(reader: &mut Reader<'_>) -> Validated<Election> {
     let is_requested = reader.switch(&LEADER_ELECTION)?;
     let per_service = reader.switch(&SERVICES_ELECTION)?;
     if per_service || enabled::has_metallb(reader) {
-        return Some(Election::Each);
+        return Ok(Election::Each);
     }
 
     // With BGP, `--leaderElection` applies only to the control plane.
     let is_table_alone = enabled::has_table(reader) && !enabled::has_bgp(reader);
     let needs_single_owner = enabled::has_arp(reader) || (is_table_alone && is_requested);
-    Some(if needs_single_owner { Election::One } else { Election::None })
+    Ok(if needs_single_owner { Election::One } else { Election::None })
 }
 
-/// The namespace to watch, or `Some(None)` for all namespaces.
-fn watched_namespace(reader: &mut Reader<'_>) -> Option<Option<String>> {
-    let Some(name) = reader.text(&SERVICES_NAMESPACE) else { return Some(None) };
+/// The namespace to watch, or `None` for all namespaces.
+fn parse_watched_namespace(reader: &mut Reader<'_>) -> Validated<Option<String>> {
+    let Some(name) = reader.text(&SERVICES_NAMESPACE) else { return Ok(None) };
     if !is_dns_label(name) {
         let expected = "expected lower-case letters, digits and \"-\"";
         return reader.reject(&SERVICES_NAMESPACE, format!("{name:?} is not a valid namespace name; {expected}"));
     }
-    Some(Some(name.to_owned()))
+    Ok(Some(name.to_owned()))
 }
 
 /// The `loadBalancerClass` to match.
-fn load_balancer_class(reader: &mut Reader<'_>) -> Option<Class> {
+fn parse_load_balancer_class(reader: &mut Reader<'_>) -> Validated<Class> {
     let requires_class = reader.switch(&LB_CLASS_ONLY);
     let is_legacy = reader.switch(&LB_CLASS_LEGACY);
-    let name = reader.text(&LB_CLASS_NAME)?.to_owned();
+    let name = reader.required_text(&LB_CLASS_NAME)?.to_owned();
 
     // Legacy handling also matches Services without a class, unless a class is explicitly required.
     let or_none = is_legacy? && !requires_class?;
     let class = Class { name, or_none };
     if enabled::has_metallb(reader) {
-        return Some(metallb::class(reader, class));
+        return Ok(metallb::narrow_class(reader, class));
     }
-    Some(class)
+    Ok(class)
 }
 
 /// Whether Service addresses go on the interface of their subnet, which is the default with MetalLB's objects.
@@ -162,17 +160,17 @@ pub(super) fn selects_interface(reader: &Reader<'_>) -> bool {
 }
 
 /// The interface for Service addresses that neither an annotation nor their subnet assigns to another one.
-fn default_interface(reader: &mut Reader<'_>) -> Option<Interface> {
+fn parse_default_interface(reader: &mut Reader<'_>) -> Validated<Interface> {
     if reader.text(&SERVICES_INTERFACE) == Some(AUTO_INTERFACE) {
-        return Some(Interface::Usual);
+        return Ok(Interface::Usual);
     }
     let name = reader.interface(&SERVICES_INTERFACE)?;
-    Some(name.map_or(Interface::Usual, |name| Interface::Named(name.into())))
+    Ok(name.map_or(Interface::Usual, |name| Interface::Named(name.into())))
 }
 
-/// The pool ConfigMap, written as `[namespace/]name`, or `Some(None)` if allocation is off.
-fn pool_config_map(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
-    let Some(text) = reader.text(&SERVICES_POOL) else { return Some(None) };
+/// The pool ConfigMap, written as `[namespace/]name`, or `None` if allocation is off.
+fn parse_pool_config_map(reader: &mut Reader<'_>) -> Validated<Option<PoolName>> {
+    let Some(text) = reader.text(&SERVICES_POOL) else { return Ok(None) };
     // An IPv4 range is also a valid object name, so it would pass the check below.
     if starts_with_address(text) {
         let remedy = "put them in a ConfigMap as range-global or cidr-global, and set its name here, such as kubevip";
@@ -185,7 +183,7 @@ fn pool_config_map(reader: &mut Reader<'_>) -> Option<Option<PoolName>> {
         let message = format!("{text:?} is not a valid ConfigMap name; expected a value such as kubevip");
         return reader.reject(&SERVICES_POOL, message);
     }
-    Some(Some(PoolName { namespace: namespace.to_owned(), name: name.to_owned() }))
+    Ok(Some(PoolName { namespace: namespace.to_owned(), name: name.to_owned() }))
 }
 
 /// Whether `text` begins like a list of addresses, ranges or CIDRs.

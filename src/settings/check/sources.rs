@@ -8,17 +8,17 @@ use std::net::IpAddr;
 use super::addresses::special_purpose;
 use super::peers::LabeledPeer;
 use super::provided;
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::base::vip::Vip;
 use crate::settings::options::{SOURCE_IF, SOURCE_IP};
 use crate::settings::{LocalEnd, PeerHost};
 
 /// The global session source, before it is matched to address families. The provider's value takes precedence.
-pub(super) fn global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
-    let configured = configured_source(reader, vips)?;
-    let Some(ip) = provided::source_ip(reader) else { return Some(configured) };
+pub(super) fn resolve_global_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<LocalEnd> {
+    let configured = parse_configured_source(reader, vips)?;
+    let Some(ip) = provided::source_ip(reader) else { return Ok(configured) };
     let is_valid = provided::check_source(reader, ip, "", vips);
-    is_valid.then_some(LocalEnd::Address(ip))
+    if is_valid { Ok(LocalEnd::Address(ip)) } else { Err(Invalid) }
 }
 
 /// Ends the error about an invalid source address.
@@ -33,13 +33,13 @@ pub(super) fn invalid_source_class(ip: IpAddr, vips: &[Vip]) -> Option<&'static 
     if ip.is_loopback() { None } else { special_purpose(ip) }
 }
 
-/// The source from `--sourceIP` or `--sourceIF`, or `None` on error.
-fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> {
+/// The source from `--sourceIP` or `--sourceIF`.
+fn parse_configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Validated<LocalEnd> {
     let interface = reader.interface(&SOURCE_IF);
     let Some(text) = reader.text(&SOURCE_IP) else {
         return match interface? {
-            Some(name) => Some(LocalEnd::Interface(name)),
-            None => Some(LocalEnd::Any),
+            Some(name) => Ok(LocalEnd::Interface(name)),
+            None => Ok(LocalEnd::Any),
         };
     };
     if reader.text(&SOURCE_IF).is_some() {
@@ -53,7 +53,7 @@ fn configured_source(reader: &mut Reader<'_>, vips: &[Vip]) -> Option<LocalEnd> 
     };
     match invalid_source_class(ip, vips) {
         Some(class) => reader.reject(&SOURCE_IP, format!("{text:?} is {class}{EXPECTED_LOCAL_ADDRESS}")),
-        None => Some(LocalEnd::Address(ip)),
+        None => Ok(LocalEnd::Address(ip)),
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn assign(
     reader: &mut Reader<'_>,
     mut peers: Vec<LabeledPeer>,
     source: &LocalEnd,
-) -> Option<Vec<LabeledPeer>> {
+) -> Validated<Vec<LabeledPeer>> {
     // The option that findings are about.
     let spec = match source {
         LocalEnd::Interface(_) => &SOURCE_IF,
@@ -95,7 +95,7 @@ pub(super) fn assign(
         };
         reader.warn(spec, text);
     }
-    Some(peers)
+    Ok(peers)
 }
 
 /// Whether there are numbered peers, but no peer can use `source` or has a source of its own.

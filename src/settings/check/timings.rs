@@ -61,12 +61,14 @@ fn warn_of_capped_keepalive(reader: &mut Reader<'_>, bgp: &BgpConfig) {
     let longest = bgp.hold_time / KEEPALIVES_PER_HOLD_TIME;
     if bgp.keepalive > longest && !longest.is_zero() {
         let hold = reader.name(&HOLD_TIME);
-        let given = seconds(bgp.keepalive);
+        let configured = seconds(bgp.keepalive);
         let hold_time = seconds(bgp.hold_time);
         let longest = seconds(longest);
         reader.warn(
             &KEEPALIVE,
-            format!("{given} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"),
+            format!(
+                "{configured} is more than a third of the {hold_time} of {hold}: a KEEPALIVE is sent every {longest}"
+            ),
         );
     }
 }

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::effects::Group;
-use super::reader::Reader;
-use super::selectors::{Selected, Selector, parse_items, require_matches};
+use super::reader::{Invalid, Reader, Validated};
+use super::selectors::{ItemsBySelector, Selector, parse_items, require_matches};
 use crate::base::vip::Vip;
 use crate::settings::items::Scope;
 use crate::settings::option_keys::Setting;
@@ -25,10 +25,10 @@ pub(super) struct VipOptions {
     pub groups: Vec<Group<'static>>,
 }
 
-/// Resolves the per-VIP options. `None` on error.
-pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Option<VipOptions> {
-    let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, vip_selector);
-    let vips = vips?;
+/// Resolves the per-VIP options.
+pub(super) fn parse_vip_options(reader: &mut Reader<'_>, vips: &Validated<Vec<Vip>>) -> Validated<VipOptions> {
+    let items = parse_items(reader, &VIP_OPTIONS, Scope::Vips, parse_vip_selector);
+    let Ok(vips) = vips else { return Err(Invalid) };
     let items = items?;
     let items = require_configured_vips(reader, items, vips)?;
 
@@ -72,15 +72,15 @@ pub(super) fn vip_options(reader: &mut Reader<'_>, vips: Option<&[Vip]>) -> Opti
         file_vips.map(|file_vip| Group::from_file(&file_vip.place, &file_vip.settings)).collect();
     let subject = reader.name(&VIP_OPTIONS);
     groups.extend(items.values().map(|item| Group::from_item(&subject, item)));
-    Some(VipOptions { attributes, leases, groups })
+    Ok(VipOptions { attributes, leases, groups })
 }
 
 /// Returns the items if each one selects a configured VIP.
 fn require_configured_vips<'a>(
     reader: &mut Reader<'a>,
-    items: Selected<'a, Vip>,
+    items: ItemsBySelector<'a, Vip>,
     vips: &[Vip],
-) -> Option<Selected<'a, Vip>> {
+) -> Validated<ItemsBySelector<'a, Vip>> {
     let names: Vec<String> = vips.iter().map(|vip| vip.address().to_string()).collect();
     let error = format!("is not a configured VIP; the VIPs are {}", names.join(", "));
     require_matches(reader, &VIP_OPTIONS, items, &error, |selector| match selector {
@@ -95,7 +95,7 @@ pub(super) fn check_community_size(
     reader: &mut Reader<'_>,
     peers: &[PeerSettings],
     vips: &BTreeMap<Vip, Attributes>,
-) -> Option<()> {
+) -> Validated<()> {
     for peer in peers {
         for (vip, attributes) in vips {
             let len = peer.attributes.communities.union(&attributes.communities).encoded_len();
@@ -108,11 +108,11 @@ pub(super) fn check_community_size(
             }
         }
     }
-    Some(())
+    Ok(())
 }
 
 /// Parses `*` or an address.
-fn vip_selector(text: &str) -> Option<Selector<Vip>> {
+fn parse_vip_selector(text: &str) -> Option<Selector<Vip>> {
     if text == "*" {
         return Some(Selector::All);
     }

@@ -7,29 +7,30 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::addresses::{control_plane_vip, is_ipv4_link_local, is_name, quote_redacted};
-use super::reader::Reader;
+use super::reader::{Invalid, Reader, Validated};
 use crate::base::vip::Vip;
 use crate::settings::options::{ADDRESS, DDNS, DHCP_MODE, DNS_MODE, Spec, VIP};
 use crate::settings::scalar::listed;
 use crate::settings::{DnsMode, NamesConfig, Origin};
 
+/// The addresses and the host names that `--address` lists.
 pub(super) struct ControlPlaneVips {
-    /// `None` on error. The list lacks the addresses of the names that are not resolved yet.
-    pub vips: Option<Vec<Vip>>,
+    /// The list lacks the addresses of the names that are not resolved yet.
+    pub vips: Validated<Vec<Vip>>,
     /// `None` if no VIP is a host name.
     pub names: Option<NamesConfig>,
 }
 
 impl ControlPlaneVips {
     /// For a process that serves only Services.
-    pub(super) const NONE: Self = Self { vips: Some(Vec::new()), names: None };
-    const INVALID: Self = Self { vips: None, names: None };
+    pub(super) const NONE: Self = Self { vips: Ok(Vec::new()), names: None };
+    const INVALID: Self = Self { vips: Err(Invalid), names: None };
 }
 
-pub(super) fn vips(reader: &mut Reader<'_>) -> ControlPlaneVips {
-    let by_dhcp = reader.switch(&DDNS) == Some(true);
-    let mode = dns_mode(reader, by_dhcp);
-    let Some((spec, text)) = address_option(reader) else { return ControlPlaneVips::INVALID };
+pub(super) fn parse_control_plane_vips(reader: &mut Reader<'_>) -> ControlPlaneVips {
+    let by_dhcp = reader.switch(&DDNS) == Ok(true);
+    let mode = select_dns_mode(reader, by_dhcp);
+    let Ok((spec, text)) = address_option(reader) else { return ControlPlaneVips::INVALID };
 
     let (names, addresses): (Vec<&str>, Vec<&str>) = listed(text).partition(|entry| is_name(entry));
     // The final dot turns off DNS search domains, but is not part of a DHCP host name.
@@ -52,17 +53,17 @@ pub(super) fn vips(reader: &mut Reader<'_>) -> ControlPlaneVips {
     };
 
     let name_option = if by_dhcp { &DDNS } else { &DNS_MODE };
-    if names.is_empty() && !reader.is_default(name_option) && mode != Some(DnsMode::First) {
+    if names.is_empty() && !reader.is_default(name_option) && mode != Ok(DnsMode::First) {
         reader.note(name_option, "has no effect: no VIP is a host name");
     }
 
-    let Some(mode) = mode else { return ControlPlaneVips::INVALID };
+    let Ok(mode) = mode else { return ControlPlaneVips::INVALID };
     let names = if names.is_empty() { None } else { Some(NamesConfig { names, mode, by_dhcp }) };
     ControlPlaneVips { vips, names }
 }
 
 /// Which addresses of a host name to use. With DHCP, `first` means IPv4.
-fn dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
+fn select_dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Validated<DnsMode> {
     let mut mode = read_mode(reader, &DNS_MODE);
     if reader.text(&DHCP_MODE).is_some() {
         let dhcp_mode = read_mode(reader, &DHCP_MODE);
@@ -73,23 +74,23 @@ fn dns_mode(reader: &mut Reader<'_>, by_dhcp: bool) -> Option<DnsMode> {
         }
     }
 
-    if by_dhcp && mode == Some(DnsMode::First) { Some(DnsMode::Ipv4) } else { mode }
+    if by_dhcp && mode == Ok(DnsMode::First) { Ok(DnsMode::Ipv4) } else { mode }
 }
 
-fn read_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Option<DnsMode> {
+fn read_mode(reader: &mut Reader<'_>, spec: &'static Spec) -> Validated<DnsMode> {
     match reader.text(spec).unwrap_or_default().to_lowercase().as_str() {
-        "first" => Some(DnsMode::First),
-        "ipv4" => Some(DnsMode::Ipv4),
-        "ipv6" => Some(DnsMode::Ipv6),
-        "dual" => Some(DnsMode::Dual),
+        "first" => Ok(DnsMode::First),
+        "ipv4" => Ok(DnsMode::Ipv4),
+        "ipv6" => Ok(DnsMode::Ipv6),
+        "dual" => Ok(DnsMode::Dual),
         other => reader.reject(spec, format!("{other:?} is not a valid mode; expected first, ipv4, ipv6 or dual")),
     }
 }
 
 /// Whether `address` is a configured VIP.
 pub(super) fn is_configured(reader: &Reader<'_>, address: IpAddr) -> bool {
-    let given = [&ADDRESS, &VIP].map(|spec| reader.text(spec).unwrap_or_default());
-    given.into_iter().flat_map(listed).any(|entry| control_plane_vip(entry) == Ok(Vip::new(address)))
+    let lists = [&ADDRESS, &VIP].map(|spec| reader.text(spec).unwrap_or_default());
+    lists.into_iter().flat_map(listed).any(|entry| control_plane_vip(entry) == Ok(Vip::new(address)))
 }
 
 /// The control-plane VIPs that another process manages. Services must not use them.
@@ -112,7 +113,7 @@ pub(super) fn externally_managed(reader: &mut Reader<'_>) -> Vec<IpAddr> {
 }
 
 /// The distinct VIPs, in their given order.
-fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String]) -> Option<Vec<Vip>> {
+fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String]) -> Validated<Vec<Vip>> {
     let mut vips = Vec::new();
     let mut seen = BTreeSet::new();
     let mut is_valid = true;
@@ -137,11 +138,11 @@ fn parse_vips(reader: &mut Reader<'_>, spec: &'static Spec, entries: &[String]) 
         }
     }
 
-    is_valid.then_some(vips)
+    if is_valid { Ok(vips) } else { Err(Invalid) }
 }
 
 /// The option that lists the VIPs, and its value. `--vip` is the legacy name of `--address`.
-fn address_option<'a>(reader: &mut Reader<'a>) -> Option<(&'static Spec, &'a str)> {
+fn address_option<'a>(reader: &mut Reader<'a>) -> Validated<(&'static Spec, &'a str)> {
     match (reader.text(&ADDRESS), reader.text(&VIP)) {
         // A legacy variable or flag takes precedence over the file.
         (Some(address), Some(vip)) if is_from_file(reader, &ADDRESS) && !is_from_file(reader, &VIP) => {
@@ -149,17 +150,17 @@ fn address_option<'a>(reader: &mut Reader<'a>) -> Option<(&'static Spec, &'a str
                 let name = reader.name(&VIP);
                 reader.warn(&ADDRESS, format!("{} is ignored, because {name} is given too", quote_redacted(address)));
             }
-            Some((&VIP, vip))
+            Ok((&VIP, vip))
         }
         (Some(address), Some(vip)) => {
             if address != vip {
                 let name = reader.name(&ADDRESS);
                 reader.warn(&VIP, format!("{} is ignored, because {name} is given too", quote_redacted(vip)));
             }
-            Some((&ADDRESS, address))
+            Ok((&ADDRESS, address))
         }
-        (Some(address), None) => Some((&ADDRESS, address)),
-        (None, Some(vip)) => Some((&VIP, vip)),
+        (Some(address), None) => Ok((&ADDRESS, address)),
+        (None, Some(vip)) => Ok((&VIP, vip)),
         (None, None) => reader.reject(&ADDRESS, "no VIP is set; expected an IPv4 or IPv6 address"),
     }
 }
