@@ -15,12 +15,12 @@ const MIN_MILLISECONDS: u64 = 10;
 const MAX_MILLISECONDS: u64 = 1000;
 /// Values from this threshold up are read as microseconds. kube-vip documents milliseconds but uses the values as
 /// microseconds, so such configurations exist, including its own sample with 300000.
-const MICROSECONDS_FROM: u64 = 10_000;
+const MIN_MICROSECONDS: u64 = 10_000;
 const MAX_MICROSECONDS: u64 = MAX_MILLISECONDS * 1000;
 
 const SYNTAX_ERROR: &str = "bfd is not \"enabled;rx;tx;multiplier\", as in true;300;300;3";
 
-/// A value that is out of range, as it may be shown.
+/// A value that is out of range. It is a placeholder if the text may be part of a password.
 #[derive(Debug, thiserror::Error)]
 enum RangeError<'a> {
     #[error("bfd {name} {value} is out of range; expected {MIN_MILLISECONDS} to {MAX_MILLISECONDS} (milliseconds)")]
@@ -43,7 +43,9 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>
     }
 
     let parts: Vec<&str> = text.split(';').map(str::trim).collect();
-    let [enabled, rx, tx, multiplier, more @ ..] = parts.as_slice() else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
+    let [enabled, rx, tx, multiplier, extra_fields @ ..] = parts.as_slice() else {
+        return Err(vec![SYNTAX_ERROR.to_owned()]);
+    };
     let Some(enabled) = go_bool(enabled) else { return Err(vec![SYNTAX_ERROR.to_owned()]) };
 
     let are_numbers = [rx, tx, multiplier].iter().all(|field| field.is_empty() || decimal(field).is_some());
@@ -59,8 +61,8 @@ pub(super) fn parse(text: &str, quoting: Quoting) -> Result<(Option<BfdSettings>
     let tx = parse_interval("tx", tx, quoting, &mut notes);
     let multiplier = parse_multiplier(multiplier, quoting);
 
-    let strict = more.contains(&"strict");
-    if more.iter().any(|part| !part.is_empty() && *part != "strict") {
+    let strict = extra_fields.contains(&"strict");
+    if extra_fields.iter().any(|part| !part.is_empty() && *part != "strict") {
         notes.push("bfd fields after enabled;rx;tx;multiplier;strict are ignored".to_owned());
     }
 
@@ -85,7 +87,7 @@ fn parse_interval<'a>(
 
     match decimal(text) {
         Some(milliseconds @ MIN_MILLISECONDS..=MAX_MILLISECONDS) => Ok(Duration::from_millis(milliseconds)),
-        Some(microseconds @ MICROSECONDS_FROM..) if microseconds <= MAX_MICROSECONDS => {
+        Some(microseconds @ MIN_MICROSECONDS..) if microseconds <= MAX_MICROSECONDS => {
             let interval = Duration::from_micros(microseconds);
             let reading = if quoting == Quoting::Hidden {
                 "is interpreted as microseconds".to_owned()
@@ -105,7 +107,7 @@ fn parse_multiplier(text: &str, quoting: Quoting) -> Result<u8, RangeError<'_>> 
     }
 
     match decimal(text).map(u8::try_from) {
-        Some(Ok(n)) if MULTIPLIERS.contains(&n) => Ok(n),
+        Some(Ok(multiplier)) if MULTIPLIERS.contains(&multiplier) => Ok(multiplier),
         Some(_) | None => Err(RangeError::Multiplier(quoting.plain(text))),
     }
 }

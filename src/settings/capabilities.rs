@@ -15,6 +15,7 @@ pub struct Capability {
     pub is_vital: bool,
 }
 
+// `Capability::needed_for` fills in the purpose of these.
 const NET_BIND_SERVICE: Capability = Capability { bit: 10, name: "NET_BIND_SERVICE", purpose: "", is_vital: true };
 const NET_ADMIN: Capability = Capability { bit: 12, name: "NET_ADMIN", purpose: "", is_vital: true };
 const NET_RAW: Capability = Capability { bit: 13, name: "NET_RAW", purpose: "", is_vital: true };
@@ -35,7 +36,7 @@ impl Config {
         let peers = &self.bgp.peers;
         let accepts_connections = peers.iter().any(|peer| peer.connect != Connect::Active);
         let is_unnumbered = peers.iter().any(|peer| matches!(peer.host, PeerHost::Interface(_)));
-        // A load balancer that is restricted to the VIPs listens on a different port.
+        // A load balancer that is restricted to the VIPs listens on an ephemeral port.
         let has_low_port =
             self.balancers.iter().any(|balancer| !balancer.at_vips && balancer.port < FIRST_UNPRIVILEGED_PORT);
         let by_dhcp = self.names.as_ref().is_some_and(|names| names.by_dhcp);

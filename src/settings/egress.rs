@@ -3,11 +3,12 @@
 
 use ipnetwork::IpNetwork;
 
+/// The settings that apply to the egress of all Services on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EgressConfig {
-    /// Excluded from translation, like the `podCIDRs` of the Nodes.
+    /// The pod networks besides the `podCIDRs` of the Nodes. Traffic to them is excluded from source translation.
     pub(crate) pod_networks: Vec<IpNetwork>,
-    /// Also excluded from translation.
+    /// The Service networks, which are excluded in the same way.
     pub(crate) service_networks: Vec<IpNetwork>,
     /// Whether pods and Services stay excluded whatever a Service requests.
     pub(crate) always_excludes_cluster: bool,

@@ -56,7 +56,9 @@ pub(super) struct PlacedSetting {
 pub(super) struct FilePeer {
     pub place: Place,
     pub peer: PeerSettings,
+    /// The next-hop options of a peer in kube-vip's format.
     pub mpbgp: MpBgp,
+    /// The settings that validation has yet to apply to `peer`.
     pub settings: Vec<PlacedSetting>,
 }
 
@@ -73,6 +75,7 @@ pub(super) struct FileVip {
 pub struct File {
     source: Source,
     root: Node,
+    /// False for all of kube-vip's formats.
     is_vipcast_format: bool,
 }
 
@@ -85,7 +88,7 @@ impl File {
         let text = text.trim_start_matches('\u{feff}');
         let source = Source(Arc::from(name));
         if Path::new(name).extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json")) {
-            strict_json(text).map_err(|error| syntax_errors(&source, vec![error]))?;
+            check_json_syntax(text).map_err(|error| syntax_errors(&source, vec![error]))?;
         }
 
         let root = tree::parse(text).map_err(|errors| syntax_errors(&source, errors))?;
@@ -118,7 +121,7 @@ impl File {
     #[must_use]
     pub(crate) fn options_for(&self, node: &str, labels: Option<&BTreeMap<String, String>>) -> FileOptions {
         let selection = Selection { node, labels };
-        let mut options = self.with_overrides(|_, item| selection.includes(item), labels.is_some());
+        let mut options = self.convert_with_overrides(|_, item| selection.includes(item), labels.is_some());
         for item in self.overrides() {
             selection.record_misses(item, &self.source, &mut options);
         }
@@ -130,19 +133,19 @@ impl File {
     pub(crate) fn variants(&self) -> Vec<FileOptions> {
         let count = self.overrides().count();
         let has_labels = true;
-        let mut variants = vec![self.with_overrides(|_, _| false, has_labels)];
-        for chosen in 0..count {
-            variants.push(self.with_overrides(|index, _| index == chosen, has_labels));
+        let mut variants = vec![self.convert_with_overrides(|_, _| false, has_labels)];
+        for selected in 0..count {
+            variants.push(self.convert_with_overrides(|index, _| index == selected, has_labels));
         }
         if count > 1 {
-            variants.push(self.with_overrides(|_, _| true, has_labels));
+            variants.push(self.convert_with_overrides(|_, _| true, has_labels));
         }
         variants
     }
 
     /// Converts the file with the overrides for which `applies`, given their index and content, is true. `has_labels`
     /// is false while the labels of the Node are unknown.
-    fn with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileOptions {
+    fn convert_with_overrides(&self, applies: impl Fn(usize, &Node) -> bool, has_labels: bool) -> FileOptions {
         if !self.is_vipcast_format {
             return kubevip::convert(&self.root, &self.source);
         }
@@ -183,7 +186,7 @@ impl File {
 }
 
 /// Checks JSON syntax, which is stricter than YAML.
-fn strict_json(text: &str) -> Result<(), SyntaxError> {
+fn check_json_syntax(text: &str) -> Result<(), SyntaxError> {
     let Err(error) = serde_json::from_str::<IgnoredAny>(text) else { return Ok(()) };
 
     let at = Position { line: error.line().max(1), column: error.column().max(1) };

@@ -48,7 +48,7 @@ pub(crate) enum HookError {
     UnknownPlaceholder,
 }
 
-/// At least one of `gain` and `loss` is set.
+/// The hooks of this node, and the settings that they share. At least one of `gain` and `loss` is set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hooks {
     pub(crate) gain: Option<Hook>,
@@ -57,8 +57,11 @@ pub(crate) struct Hooks {
     pub(crate) addresses: Vec<IpNetwork>,
     /// The timeout of one attempt.
     pub(crate) timeout: Duration,
+    /// How often a failed attempt is repeated.
     pub(crate) retries: u32,
+    /// A file with headers for the HTTP calls.
     pub(crate) headers_file: Option<PathBuf>,
+    /// The CA certificate file for HTTPS calls.
     pub(crate) ca: Option<PathBuf>,
 }
 
@@ -84,6 +87,7 @@ impl fmt::Display for Hook {
     }
 }
 
+/// A command, which is run without a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
@@ -122,6 +126,7 @@ fn split_command(text: &str) -> Result<Vec<String>, HookError> {
     Ok(text.split_whitespace().map(str::to_owned).collect())
 }
 
+/// An HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpCall {
     pub(crate) method: &'static str,
@@ -129,6 +134,7 @@ pub(crate) struct HttpCall {
     pub(crate) body: Option<Template>,
 }
 
+/// The URL of a hook, split so that only `origin` is ever displayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Url {
     /// `SCHEME://HOST[:PORT]`.
@@ -159,7 +165,7 @@ impl Url {
         let (login, address) = authority.rsplit_once('@').unwrap_or(("", authority));
         // With a slash in the password, the user name would be taken for the host and displayed.
         let has_split_login = login.is_empty() && target.contains('@');
-        if has_split_login || authority.contains("{{") || !is_address(address) {
+        if has_split_login || authority.contains("{{") || !is_host_and_port(address) {
             return Err(HookError::UrlAuthority);
         }
 
@@ -183,7 +189,7 @@ impl Url {
 }
 
 /// Whether `text` is `HOST[:PORT]`.
-fn is_address(text: &str) -> bool {
+fn is_host_and_port(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         // The last colon of a bracketed address is no port separator.
         Some((host, port)) if !text.ends_with(']') => (host, Some(port)),
@@ -242,7 +248,8 @@ pub(crate) struct Template(String);
 
 impl Template {
     pub(crate) fn parse(text: &str) -> Result<Self, HookError> {
-        if text.split("{{").skip(1).all(|rest| Placeholder::strip(rest).is_some()) {
+        let mut after_braces = text.split("{{").skip(1);
+        if after_braces.all(|rest| Placeholder::strip(rest).is_some()) {
             return Ok(Self(text.to_owned()));
         }
         Err(HookError::UnknownPlaceholder)
@@ -259,6 +266,7 @@ impl Template {
         text
     }
 
+    /// Whether the expanded text differs between VIPs by containing the address.
     pub(crate) fn names_vip(&self) -> bool {
         self.0.contains("{{vip}}")
     }

@@ -78,7 +78,7 @@ pub(super) fn parse(text: &str, scope: Scope) -> (Vec<Item<'_>>, Vec<String>) {
     for (number, item) in (1..).zip(listed(text)) {
         match parse_item(number, item, scope, &mut quoting) {
             Ok(item) => items.push(item),
-            Err(error) => errors.extend(error),
+            Err(item_errors) => errors.extend(item_errors),
         }
     }
     (items, errors)
@@ -129,11 +129,15 @@ fn expected_syntax(scope: Scope) -> &'static str {
 /// Whether a selector is safe to quote: `*`, an address with an optional port or prefix length, or
 /// `unnumbered:INTERFACE`. A bare interface name is indistinguishable from a password.
 fn is_safe_to_quote(selector: &str) -> bool {
-    let is_prefix = |(address, len): (&str, &str)| address.parse::<IpAddr>().is_ok() && len.parse::<u8>().is_ok();
     selector == "*"
         || parse_address(selector).is_some()
-        || selector.split_once('/').is_some_and(is_prefix)
+        || is_cidr(selector)
         || selector.strip_prefix("unnumbered:").is_some_and(is_interface_name)
+}
+
+fn is_cidr(text: &str) -> bool {
+    let Some((address, length)) = text.split_once('/') else { return false };
+    address.parse::<IpAddr>().is_ok() && length.parse::<u8>().is_ok()
 }
 
 /// Parses `key=value` or `key`.

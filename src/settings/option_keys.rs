@@ -13,7 +13,7 @@ use super::{Connect, bfd};
 use crate::base::vip::{Attributes, PeerHost};
 use crate::wire::bgp::{Communities, Community, Family};
 
-// The keys that rules refer to.
+// The names of the keys that other modules refer to.
 pub(super) const MED: &str = "med";
 pub(super) const LOCAL_PREF: &str = "local-pref";
 pub(super) const PREPEND: &str = "prepend";
@@ -123,51 +123,52 @@ impl Key {
 
 /// All keys, in the order of the reference.
 pub(super) static KEYS: &[Key] = &[
-    common_key("community", "COMMUNITY …", communities).help(
+    common_key("community", "COMMUNITY …", parse_communities).help(
         "communities of all kinds: `65000:1`, `65000:1:2`, `rt:65000:1`, `soo:192.0.2.1:1`, `ext:` and 16 hexadecimal \
          digits, `no-export` and the other well-known names",
     ),
-    common_key(MED, "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
+    common_key(MED, "0-4294967295", |text| parse_number(text, 0..=u64::from(u32::MAX)).map(Setting::Med))
         .help("fixed MULTI_EXIT_DISC; with leader election, disables MED fencing"),
-    common_key(LOCAL_PREF, "0-4294967295", |text| number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
+    common_key(LOCAL_PREF, "0-4294967295", |text| parse_number(text, 0..=u64::from(u32::MAX)).map(Setting::LocalPref))
         .help("fixed LOCAL_PREF for iBGP peers; with leader election, disables LOCAL_PREF fencing"),
-    common_key(PREPEND, "0-25", |text| number(text, 0..=25).map(Setting::Prepend))
+    common_key(PREPEND, "0-25", |text| parse_number(text, 0..=25).map(Setting::Prepend))
         .help("number of times to prepend the local AS for eBGP peers"),
-    peer_key("ttl-security", "1-254", |text| number(text, 1..=254).map(Setting::TtlSecurity))
+    peer_key("ttl-security", "1-254", |text| parse_number(text, 1..=254).map(Setting::TtlSecurity))
         .implied("1")
         .help("GTSM (RFC 5082): maximum number of hops to the peer; 1 if no value is given"),
-    peer_key("next-hop", "self or ADDRESS …", next_hop)
+    peer_key("next-hop", "self or ADDRESS …", parse_next_hop)
         .help("next hop, at most one address per family; `self` is the session's local address"),
-    peer_key("families", "ipv4 ipv6", families).help("address families to offer; both by default"),
-    peer_key("require-families", "BOOL", |text| switch(text).map(Setting::RequireFamilies))
+    peer_key("families", "ipv4 ipv6", parse_families).help("address families to offer; both by default"),
+    peer_key("require-families", "BOOL", |text| parse_switch(text).map(Setting::RequireFamilies))
         .implied("true")
         .help("reject a peer that does not support all offered families (RFC 5492)"),
-    peer_key(EXTENDED_NEXT_HOP, "BOOL", |text| switch(text).map(Setting::ExtendedNextHop))
+    peer_key(EXTENDED_NEXT_HOP, "BOOL", |text| parse_switch(text).map(Setting::ExtendedNextHop))
         .implied("true")
         .help("IPv4 routes with an IPv6 next hop over a session over IPv6 (RFC 8950); on for unnumbered peers"),
-    peer_key("connect", "active, passive or both", connect).help("which side opens the connection; active by default"),
-    peer_key("description", "TEXT", |text| free_text(text).map(Setting::Description))
+    peer_key("connect", "active, passive or both", parse_connect)
+        .help("which side opens the connection; active by default"),
+    peer_key("description", "TEXT", |text| parse_free_text(text).map(Setting::Description))
         .help("description of the peer in logs and status"),
-    peer_key("shutdown-text", "TEXT", |text| free_text(text).map(Setting::ShutdownText))
+    peer_key("shutdown-text", "TEXT", |text| parse_free_text(text).map(Setting::ShutdownText))
         .help("shutdown communication sent to the peer (RFC 9003), up to 255 bytes"),
-    peer_key("graceful-shutdown", "0-60000", |text| millis(text, 0..=60_000).map(Setting::GracefulShutdown))
+    peer_key("graceful-shutdown", "0-60000", |text| parse_millis(text, 0..=60_000).map(Setting::GracefulShutdown))
         .help("milliseconds to advertise routes with GRACEFUL_SHUTDOWN (RFC 8326) before withdrawing them"),
     peer_key("password-file", "PATH", |text| Ok(Setting::PasswordFile(PathBuf::from(text))))
         .help("file with the TCP-MD5 password; reloaded when it changes"),
-    peer_key(BFD, "BOOL", |text| switch(text).map(Setting::Bfd))
+    peer_key(BFD, "BOOL", |text| parse_switch(text).map(Setting::Bfd))
         .implied("true")
         .help("enable BFD (RFC 5880); 300 ms × 3 by default"),
-    peer_key(BFD_RX, "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdRx))
+    peer_key(BFD_RX, "10-1000", |text| parse_millis(text, bfd::INTERVALS).map(Setting::BfdRx))
         .help("minimum receive interval in milliseconds"),
-    peer_key(BFD_TX, "10-1000", |text| millis(text, bfd::INTERVALS).map(Setting::BfdTx))
+    peer_key(BFD_TX, "10-1000", |text| parse_millis(text, bfd::INTERVALS).map(Setting::BfdTx))
         .help("minimum transmit interval in milliseconds"),
-    peer_key(BFD_MULTIPLIER, "3-255", multiplier).help("detection time multiplier"),
-    peer_key(BFD_STRICT, "BOOL", |text| switch(text).map(Setting::BfdStrict))
+    peer_key(BFD_MULTIPLIER, "3-255", parse_multiplier).help("detection time multiplier"),
+    peer_key(BFD_STRICT, "BOOL", |text| parse_switch(text).map(Setting::BfdStrict))
         .implied("true")
         .help("keep the BGP session down until BFD is up"),
-    vip_key(PEERS, "PEER …", peers)
+    vip_key(PEERS, "PEER …", parse_peers)
         .help("advertise only to these peers: addresses, or `unnumbered:eth0`; all peers by default"),
-    vip_key(LEASE, "NAME", lease)
+    vip_key(LEASE, "NAME", parse_lease)
         .help("name of a separate Lease for this VIP, with the same timers; the control plane's Lease by default"),
 ];
 
@@ -206,12 +207,12 @@ pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
     without_brackets(text).parse().ok()
 }
 
-fn peers(text: &str) -> Result<Setting, ValueError> {
-    let peers: BTreeSet<PeerHost> = text.split_whitespace().map(peer_host).collect::<Result<_, _>>()?;
+fn parse_peers(text: &str) -> Result<Setting, ValueError> {
+    let peers: BTreeSet<PeerHost> = text.split_whitespace().map(parse_peer_host).collect::<Result<_, _>>()?;
     Ok(Setting::Peers(peers.into()))
 }
 
-fn peer_host(text: &str) -> Result<PeerHost, ValueError> {
+fn parse_peer_host(text: &str) -> Result<PeerHost, ValueError> {
     if let Some(address) = parse_ip(text) {
         return Ok(PeerHost::Address(address));
     }
@@ -221,7 +222,7 @@ fn peer_host(text: &str) -> Result<PeerHost, ValueError> {
     }
 }
 
-fn lease(text: &str) -> Result<Setting, ValueError> {
+fn parse_lease(text: &str) -> Result<Setting, ValueError> {
     if is_dns_subdomain(text) { Ok(Setting::Lease(text.to_owned())) } else { Err(ValueError::LeaseName) }
 }
 
@@ -229,27 +230,27 @@ fn lease(text: &str) -> Result<Setting, ValueError> {
 const MAX_TEXT_LENGTH: usize = 255;
 
 /// Parses a number within `range`, which must fit in `N`.
-fn number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, ValueError> {
+fn parse_number<N: TryFrom<u64>>(text: &str, range: RangeInclusive<u64>) -> Result<N, ValueError> {
     let in_range = decimal(text).filter(|number| range.contains(number));
     let number = in_range.and_then(|number| N::try_from(number).ok());
     number.ok_or(ValueError::Number(range))
 }
 
-fn millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, ValueError> {
-    number(text, range.clone()).map(Duration::from_millis).map_err(|_| ValueError::Milliseconds(range))
+fn parse_millis(text: &str, range: RangeInclusive<u64>) -> Result<Duration, ValueError> {
+    parse_number(text, range.clone()).map(Duration::from_millis).map_err(|_| ValueError::Milliseconds(range))
 }
 
-fn multiplier(text: &str) -> Result<Setting, ValueError> {
+fn parse_multiplier(text: &str) -> Result<Setting, ValueError> {
     let start = *bfd::MULTIPLIERS.start();
     let end = *bfd::MULTIPLIERS.end();
-    number(text, start.into()..=end.into()).map(Setting::BfdMultiplier)
+    parse_number(text, start.into()..=end.into()).map(Setting::BfdMultiplier)
 }
 
-fn switch(text: &str) -> Result<bool, ValueError> {
+fn parse_switch(text: &str) -> Result<bool, ValueError> {
     go_bool(text).ok_or(ValueError::Boolean)
 }
 
-fn free_text(text: &str) -> Result<String, ValueError> {
+fn parse_free_text(text: &str) -> Result<String, ValueError> {
     if text.len() > MAX_TEXT_LENGTH {
         return Err(ValueError::TextTooLong(text.len()));
     }
@@ -259,7 +260,7 @@ fn free_text(text: &str) -> Result<String, ValueError> {
     Ok(text.to_owned())
 }
 
-fn communities(text: &str) -> Result<Setting, ValueError> {
+fn parse_communities(text: &str) -> Result<Setting, ValueError> {
     let items = text.split_whitespace().map(|item| {
         let community = item.parse::<Community>();
         community.map_err(|error| ValueError::Community(item.to_owned(), error))
@@ -273,7 +274,7 @@ fn communities(text: &str) -> Result<Setting, ValueError> {
     Ok(Setting::Communities(communities))
 }
 
-fn next_hop(text: &str) -> Result<Setting, ValueError> {
+fn parse_next_hop(text: &str) -> Result<Setting, ValueError> {
     if text == "self" {
         return Ok(Setting::NextHop { v4: None, v6: None });
     }
@@ -293,7 +294,7 @@ fn next_hop(text: &str) -> Result<Setting, ValueError> {
     Ok(Setting::NextHop { v4, v6 })
 }
 
-fn families(text: &str) -> Result<Setting, ValueError> {
+fn parse_families(text: &str) -> Result<Setting, ValueError> {
     let families = text.split_whitespace().map(|item| match item {
         "ipv4" => Ok(Family::Ipv4Unicast),
         "ipv6" => Ok(Family::Ipv6Unicast),
@@ -302,7 +303,7 @@ fn families(text: &str) -> Result<Setting, ValueError> {
     Ok(Setting::Families(families.collect::<Result<_, _>>()?))
 }
 
-fn connect(text: &str) -> Result<Setting, ValueError> {
+fn parse_connect(text: &str) -> Result<Setting, ValueError> {
     match text {
         "active" => Ok(Setting::Connect(Connect::Active)),
         "passive" => Ok(Setting::Connect(Connect::Passive)),

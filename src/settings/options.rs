@@ -167,7 +167,7 @@ pub enum Class {
     Ignored(&'static str),
 }
 
-/// Which versions of kube-vip have an option.
+/// Which versions of kube-vip have an option. The type and its variants have released names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
     /// A vipcast extension.
@@ -293,14 +293,14 @@ pub(super) fn rows() -> impl Iterator<Item = &'static Row> {
 /// Finds an option by flag, alias or variable name. Names are unique.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Spec> {
-    let has_name = |spec: &&Spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name);
-    OPTIONS.iter().copied().find(has_name)
+    let mut specs = OPTIONS.iter().copied();
+    specs.find(|spec| spec.flag == name || spec.aliases.contains(&name) || spec.variables.contains(&name))
 }
 
-static ALL: [&Spec; count(&TABLES)] = join(&TABLES);
+static ALL: [&Spec; count_rows(&TABLES)] = concatenate(&TABLES);
 
 /// The total number of rows.
-const fn count(mut tables: &[&[Row]]) -> usize {
+const fn count_rows(mut tables: &[&[Row]]) -> usize {
     let mut count = 0;
     while let Some((table, rest)) = tables.split_first() {
         count += table.len();
@@ -311,7 +311,7 @@ const fn count(mut tables: &[&[Row]]) -> usize {
 
 /// Concatenates the tables at compile time, when iterators are not available.
 #[expect(clippy::indexing_slicing, reason = "the compiler evaluates it")]
-const fn join<const N: usize>(mut tables: &[&[Row]]) -> [&'static Spec; N] {
+const fn concatenate<const N: usize>(mut tables: &[&[Row]]) -> [&'static Spec; N] {
     // `ADDRESS` is only a placeholder: every element is overwritten.
     let mut specs = [&ADDRESS; N];
     let mut filled = 0;

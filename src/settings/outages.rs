@@ -24,11 +24,11 @@ use super::{Config, Election, HealthConfig, LeaseConfig};
 /// Routers clear a silent peer's routes after up to twice the hold time (BIRD 2.0.12 needs 5.8 s at 3 s).
 pub const ROUTER_SLACK: u32 = 2;
 /// The time from lease expiry until routers use the new route: an API write, binding the VIP, and an UPDATE.
-const TAKEOVER: Duration = Duration::from_millis(300);
+const TAKEOVER_TIME: Duration = Duration::from_millis(300);
 /// The time that a router needs to switch traffic to another path.
-const ROUTER_SWITCH: Duration = Duration::from_millis(100);
+const ROUTER_SWITCH_TIME: Duration = Duration::from_millis(100);
 /// The time from the leader becoming unhealthy until the successor's route is in use: an offer and a takeover.
-const HANDOVER: Duration = Duration::from_millis(600);
+const HANDOVER_TIME: Duration = Duration::from_millis(600);
 
 /// A failure of the node that serves the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The worst-case duration of an outage.
+/// The worst-case duration of an outage. The order of the variants makes `Unbounded` compare as the longest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outage {
     /// An upper bound.
@@ -106,7 +106,7 @@ pub struct OutageEstimate {
 
 /// The estimates without heartbeats and holdover, for the applicable failures, in the order of [`Failure`]'s variants.
 pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
-    let lease = lease(config);
+    let lease = governing_lease(config);
     let has_peers = !config.bgp.peers.is_empty();
     let mut rows = match lease {
         Some(lease) if has_peers => bgp::with_election(config, lease),
@@ -121,16 +121,17 @@ pub(crate) fn outages(config: &Config) -> Vec<OutageEstimate> {
 
     if has_control_plane(config) {
         let health = config.health.as_ref();
-        rows.push(match lease {
-            Some(_) => server_dead(health, HANDOVER, "the lease is handed to a healthy node"),
-            None => server_dead(health, ROUTER_SWITCH, "its route is withdrawn"),
-        });
+        let estimate = match lease {
+            Some(_) => estimate_hung_server(health, HANDOVER_TIME, "the lease is handed to a healthy node"),
+            None => estimate_hung_server(health, ROUTER_SWITCH_TIME, "its route is withdrawn"),
+        };
+        rows.push(estimate);
     }
     rows
 }
 
 /// The control-plane lease, or the Service lease if there are no control-plane VIPs.
-fn lease(config: &Config) -> Option<&LeaseConfig> {
+fn governing_lease(config: &Config) -> Option<&LeaseConfig> {
     if has_control_plane(config) {
         return config.election.as_ref();
     }
@@ -151,7 +152,7 @@ pub(super) fn health_detection_time(health: &HealthConfig) -> Duration {
 }
 
 /// The estimate for a hung server behind the VIP. The `recovery` starts when the health check has failed.
-fn server_dead(health: Option<&HealthConfig>, recovery_time: Duration, recovery: &str) -> OutageEstimate {
+fn estimate_hung_server(health: Option<&HealthConfig>, recovery_time: Duration, recovery: &str) -> OutageEstimate {
     let failure = Failure::ServerDead;
     let Some(health) = health else {
         return OutageEstimate {

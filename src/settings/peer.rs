@@ -149,16 +149,16 @@ fn parse(item: &str, quoting: Quoting) -> Result<ParsedPeer, Vec<String>> {
     let after_password = if has_password { Quoting::Hidden } else { quoting };
 
     let mut errors = Vec::new();
-    let asn = or_record(parse_peer_as(fields.asn, &host, quoting), &mut errors);
-    let multihop = or_record(parse_multihop(fields.multihop, after_password), &mut errors);
-    let port = or_record(parse_port(fields.port, after_password), &mut errors);
+    let asn = value_or_record_error(parse_peer_as(fields.asn, &host, quoting), &mut errors);
+    let multihop = value_or_record_error(parse_multihop(fields.multihop, after_password), &mut errors);
+    let port = value_or_record_error(parse_port(fields.port, after_password), &mut errors);
     let mut mpbgp = MpBgp::default();
-    or_record(parse_mpbgp_options(fields.mpbgp, after_password, &mut mpbgp), &mut errors);
-    or_record(parse_mpbgp_options(legacy_mpbgp.trim_end(), after_password, &mut mpbgp), &mut errors);
+    value_or_record_error(parse_mpbgp_options(fields.mpbgp, after_password, &mut mpbgp), &mut errors);
+    value_or_record_error(parse_mpbgp_options(legacy_mpbgp.trim_end(), after_password, &mut mpbgp), &mut errors);
     if fields.count > Fields::MAX_COUNT {
         errors.push(FieldError::TooManyFields.to_string());
     }
-    or_record(password_rules(fields.password.as_bytes()), &mut errors);
+    value_or_record_error(password_rules(fields.password.as_bytes()), &mut errors);
 
     let (bfd, mut notes) = match bfd::parse(fields.bfd, after_password) {
         Ok(parsed) => parsed,
@@ -186,7 +186,7 @@ fn split_legacy_mpbgp(item: &str) -> (&str, &str) {
 }
 
 /// Records an error and returns a placeholder, so that the remaining fields are validated too.
-fn or_record<T: Default>(result: Result<T, impl Display>, errors: &mut Vec<String>) -> T {
+fn value_or_record_error<T: Default>(result: Result<T, impl Display>, errors: &mut Vec<String>) -> T {
     result.unwrap_or_else(|error| {
         errors.push(error.to_string());
         T::default()
@@ -289,7 +289,7 @@ pub fn asn(text: &str) -> Result<u32, &'static str> {
     match decimal(text.trim_end()).map(u32::try_from) {
         Some(Ok(0)) => Err("is reserved (RFC 7607); expected 1 to 4294967295"),
         Some(Ok(AS_TRANS)) => Err("is AS_TRANS, a stand-in for 4-octet numbers (RFC 6793 §9); give the real number"),
-        Some(Ok(n)) => Ok(n),
+        Some(Ok(number)) => Ok(number),
         Some(Err(_)) | None => Err("is invalid; expected 1 to 4294967295, in plain decimal"),
     }
 }
@@ -315,7 +315,7 @@ fn parse_port(text: &str, quoting: Quoting) -> Result<u16, FieldError> {
         return Ok(BGP_PORT);
     }
     match decimal(text).map(u16::try_from) {
-        Some(Ok(n)) if n > 0 => Ok(n),
+        Some(Ok(port)) if port > 0 => Ok(port),
         _ => Err(FieldError::Port { value: quoting.quote_field(text), hint: separator_hint(quoting) }),
     }
 }
@@ -335,10 +335,10 @@ fn parse_mpbgp_options(text: &str, quoting: Quoting, mpbgp: &mut MpBgp) -> Resul
         let Some((key, value)) = option.split_once('=').filter(|(_, value)| !value.is_empty()) else {
             return Err(FieldError::OptionWithoutValue(quoting.quote(option)));
         };
-        let Some(known) = Key::from_name(key) else {
+        let Some(parsed_key) = Key::from_name(key) else {
             return Err(FieldError::UnknownOption(quoting.quote(key)));
         };
-        if let Err(reason) = mpbgp.set(known, value) {
+        if let Err(reason) = mpbgp.set(parsed_key, value) {
             return Err(FieldError::OptionValue { key: key.to_owned(), value: quoting.quote(value), reason });
         }
     }

@@ -24,9 +24,9 @@ pub enum ProviderConfig {
 pub struct Provided {
     /// The source's name in messages, such as "the annotations x/… of node n1".
     pub source: String,
-    /// Our AS number, never 0; `None`: as configured.
+    /// Our AS number, never 0. `None` keeps the configured one.
     pub local_as: Option<u32>,
-    /// Our BGP Identifier, never zero; `None`: as configured, else derived.
+    /// Our BGP Identifier, never zero. `None` keeps the configured or derived one.
     pub router_id: Option<Ipv4Addr>,
     /// The source address for peers of the same family. `None` keeps the configured one.
     pub source_ip: Option<IpAddr>,

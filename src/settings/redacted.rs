@@ -36,7 +36,7 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
     let mut owners = Vec::new();
     for peer in peers.iter().filter(|peer| peer.password.is_some()) {
         let shares_host = peers.iter().filter(|other| other.host == peer.host).count() > 1;
-        owners.push(selector(&peer.host, peer.port, shares_host));
+        owners.push(format_selector(&peer.host, peer.port, shares_host));
     }
 
     let redacted: Vec<String> = split_list(text).map(without_password).collect();
@@ -44,7 +44,7 @@ pub fn without_passwords(text: &str) -> Result<Redacted, Vec<String>> {
 }
 
 /// The `--bgpPeerOptions` selector for a peer.
-fn selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
+fn format_selector(host: &PeerHost, port: u16, shares_host: bool) -> String {
     match host {
         PeerHost::Interface(name) => format!("unnumbered:{name}"),
         PeerHost::Address(_) if shares_host || port != BGP_PORT => format!("{host}:{port}"),
@@ -65,7 +65,7 @@ fn without_password(item: &str) -> String {
     let asn = fields.next().unwrap_or_default();
     let _password = fields.next();
     match fields.next() {
-        Some(others) => format!("{head}{asn}::{others}{options}"),
+        Some(later_fields) => format!("{head}{asn}::{later_fields}{options}"),
         None => format!("{head}{asn}{options}"),
     }
 }
@@ -76,7 +76,7 @@ pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
     let mut items: Vec<String> = listed(options).map(str::to_owned).collect();
     let selected = items.iter_mut().find(|item| {
         let own_selector = item.split(';').next().unwrap_or_default();
-        canonical(own_selector) == canonical(selector)
+        normalize_selector(own_selector) == normalize_selector(selector)
     });
     match selected {
         Some(item) => item.push_str(&format!(";password-file={file}")),
@@ -86,7 +86,7 @@ pub fn with_password_file(options: &str, selector: &str, file: &str) -> String {
 }
 
 /// Normalizes a selector for comparison.
-fn canonical(selector: &str) -> String {
+fn normalize_selector(selector: &str) -> String {
     let text = selector.trim();
     match without_brackets(text).parse::<IpAddr>() {
         Ok(address) => address.to_string(),

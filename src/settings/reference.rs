@@ -35,7 +35,7 @@ pub fn reference() -> String {
         KEYS.iter().map(key_row),
     ));
     sections.push(Section::new("### vipcast's format".to_owned(), &["key", "value", "description"], file::rows()));
-    with_tables(include_str!("../../docs/configuration.md"), &sections)
+    replace_tables(include_str!("../../docs/configuration.md"), &sections)
 }
 
 fn group_section(group: Group) -> Section {
@@ -55,7 +55,7 @@ pub fn compatibility() -> String {
         compatibility_section("Ignored options", |spec| matches!(spec.class, Class::Ignored(_))),
         compatibility_section("vipcast extensions", |spec| spec.life == Life::Ours),
     ]);
-    with_tables(include_str!("../../docs/compatibility.md"), &sections)
+    replace_tables(include_str!("../../docs/compatibility.md"), &sections)
 }
 
 fn unsupported_mode_section(mode: Mode) -> Section {
@@ -70,7 +70,7 @@ fn compatibility_section(title: &str, includes: impl Fn(&Spec) -> bool) -> Secti
 }
 
 /// Replaces the first table under each heading, and keeps the handwritten text around it.
-fn with_tables(page: &str, sections: &[Section]) -> String {
+fn replace_tables(page: &str, sections: &[Section]) -> String {
     let mut page = page.to_owned();
     for Section { heading, table } in sections {
         if table.is_empty() {
@@ -112,9 +112,9 @@ fn key_row(key: &Key) -> String {
 }
 
 fn option_row(spec: &Spec) -> String {
-    let flags = if spec.is_flag { code(&global_flags(spec, &placeholder(spec))) } else { String::new() };
-    let default = if spec.default.is_empty() { String::new() } else { code(&[spec.default]) };
-    format!("| {flags} | {} | {default} | {} |\n", code(spec.variables), spec.help)
+    let flags = if spec.is_flag { format_as_code(&global_flags(spec, &placeholder(spec))) } else { String::new() };
+    let default = if spec.default.is_empty() { String::new() } else { format_as_code(&[spec.default]) };
+    format!("| {flags} | {} | {default} | {} |\n", format_as_code(spec.variables), spec.help)
 }
 
 /// What follows the flag on the command line.
@@ -141,21 +141,26 @@ fn all_flags(spec: &Spec) -> Vec<String> {
 }
 
 /// Formats each item as Markdown code.
-fn code(items: &[impl AsRef<str>]) -> String {
+fn format_as_code(items: &[impl AsRef<str>]) -> String {
     let spans: Vec<String> = items.iter().map(|item| format!("`{}`", item.as_ref())).collect();
     spans.join(" ")
 }
 
 /// An option's row in the compatibility table.
 fn compatibility_row(spec: &Spec) -> String {
-    let flags = if spec.is_flag { code(&all_flags(spec)) } else { String::new() };
+    let flags = if spec.is_flag { format_as_code(&all_flags(spec)) } else { String::new() };
     let versions = match spec.life {
         Life::Ours => "–".to_owned(),
         Life::Since("") => "in v1.2.3".to_owned(),
         Life::Since(first) => format!("since {first}"),
         Life::Lived(first, last) => format!("{first} to {last}"),
     };
-    format!("| {flags} | {} | {versions} | {} | {} |\n", code(spec.variables), spec.help, support_status(spec))
+    format!(
+        "| {flags} | {} | {versions} | {} | {} |\n",
+        format_as_code(spec.variables),
+        spec.help,
+        support_status(spec)
+    )
 }
 
 /// The option's support status and differences from kube-vip.

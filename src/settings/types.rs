@@ -43,7 +43,7 @@ pub(crate) struct Config {
     pub(crate) eip: Option<MetalConfig>,
     /// Whether the configuration depends on this node's labels.
     pub(crate) depends_on_labels: bool,
-    /// The election; `None`: every node announces.
+    /// The control-plane lease. Without one, every node announces the VIPs.
     pub(crate) election: Option<LeaseConfig>,
     /// The lease store.
     pub(crate) lease_store: LeaseStoreKind,
@@ -96,11 +96,14 @@ pub(crate) struct Config {
     pub(crate) preserves_vip: bool,
     /// Whether elected Service addresses stay while the lease store is down.
     pub(crate) services_holdover: bool,
-    /// The settings that name the member Leases if Services have no lease of their own in `services`.
+    /// The Services lease if `services` has none. It is never acquired, but names the Lease in which each node reports
+    /// its health.
     pub(crate) services_lease: Option<LeaseConfig>,
+    /// This node's rank among the candidates for the control-plane VIP.
     pub(crate) priority: Priority,
-    /// `None` without a hook.
+    /// The hooks that run when this node gains or loses a VIP, if any.
     pub(crate) hooks: Option<Hooks>,
+    /// The settings for Services that use their VIP as the source of outgoing connections.
     pub(crate) egress: EgressConfig,
 }
 
@@ -148,12 +151,12 @@ impl Config {
             && self.depends_on_labels == other.depends_on_labels
     }
 
-    /// Whether `learned` has all the run-time data that the configuration needs.
-    pub(crate) fn is_complete(&self, learned: &RuntimeInputs) -> bool {
-        let are_known = |names: &NamesConfig| names.names.iter().all(|name| learned.names.contains_key(name));
-        let has_names = self.names.as_ref().is_none_or(are_known);
-        let has_provided = self.provider.is_none() || learned.provided.is_some();
-        let has_labels = !self.depends_on_labels || learned.node_labels.is_some();
+    /// Whether `inputs` has all the run-time data that the configuration needs.
+    pub(crate) fn is_complete(&self, inputs: &RuntimeInputs) -> bool {
+        let mut host_names = self.names.iter().flat_map(|config| &config.names);
+        let has_names = host_names.all(|name| inputs.names.contains_key(name));
+        let has_provided = self.provider.is_none() || inputs.provided.is_some();
+        let has_labels = !self.depends_on_labels || inputs.node_labels.is_some();
         has_names && has_provided && has_labels
     }
 }
@@ -163,7 +166,7 @@ impl Config {
 pub(crate) struct Priority {
     /// Higher is preferred.
     pub(crate) value: u8,
-    /// How long the node must be healthy before a leader with a lower priority hands over. `None`: never.
+    /// How long the node must be healthy before a leader with a lower priority hands over, if it ever does.
     pub(crate) failback: Option<Duration>,
 }
 
@@ -264,7 +267,7 @@ pub struct BgpConfig {
     pub is_on: bool,
     /// Our AS number, never 0.
     pub local_as: u32,
-    /// Our BGP Identifier; `None`: derived from the node's addresses at start.
+    /// Our BGP Identifier. If it is not set, it is derived from the node's addresses at startup.
     pub router_id: Option<Ipv4Addr>,
     /// The interface whose IPv4 address is the default router ID.
     pub router_interface: Option<String>,

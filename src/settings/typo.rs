@@ -4,13 +4,14 @@ use super::options::OPTIONS;
 
 /// The maximum edit distance that counts as a typo.
 pub(super) const MAX_TYPO_DISTANCE: usize = 2;
-/// Far longer than any known name; bounds the work for a huge unknown key.
+/// The number of characters that are compared. It is far more than any known name has, and bounds the work for a huge
+/// unknown key.
 const MAX_COMPARED: usize = 256;
 
 /// The known name that `name` is most likely a typo of, if any.
-pub(super) fn closest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let (edits, closest) = known.map(|known| (distance(name, known), known)).min()?;
-    (edits <= MAX_TYPO_DISTANCE).then_some(closest)
+pub(super) fn closest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let (edits, closest) = candidates.map(|candidate| (distance(name, candidate), candidate)).min()?;
+    if edits <= MAX_TYPO_DISTANCE { Some(closest) } else { None }
 }
 
 /// The length, without underscores, from which a variable name may differ in one letter.
@@ -24,18 +25,18 @@ pub fn intended_variable(name: &str) -> Option<&'static str> {
         return None;
     }
 
-    let given = normalize_variable(name);
+    let normalized_name = normalize_variable(name);
     // In a short name, one different letter is probably not a typo.
-    let max_edits = usize::from(given.len() >= MIN_LENGTH_FOR_TYPO);
+    let max_edits = usize::from(normalized_name.len() >= MIN_LENGTH_FOR_TYPO);
 
     let mut candidates = Vec::new();
     for &variable in OPTIONS.iter().flat_map(|spec| spec.variables) {
-        let known = normalize_variable(variable);
-        let is_too_different = known.len().abs_diff(given.len()) > max_edits;
+        let normalized_variable = normalize_variable(variable);
+        let is_too_different = normalized_variable.len().abs_diff(normalized_name.len()) > max_edits;
         if !variable.contains('_') || variable == name || is_too_different {
             continue;
         }
-        let edits = distance(&known, &given);
+        let edits = distance(&normalized_variable, &normalized_name);
         if edits <= max_edits {
             candidates.push((edits, variable));
         }

@@ -21,8 +21,9 @@ use peers::{convert_peer, convert_single_peer};
 
 /// The node name, if the file sets it.
 pub(super) fn node_name(root: &Node) -> Option<&Node> {
-    let is_name = |entry: &&Entry| ["nodename", "leasenodename"].contains(&entry.key.to_lowercase().as_str());
-    root.entries().iter().find(is_name).map(|entry| &entry.value)
+    const KEYS: [&str; 2] = ["nodename", "leasenodename"];
+    let entry = root.entries().iter().find(|entry| KEYS.contains(&entry.key.to_lowercase().as_str()))?;
+    Some(&entry.value)
 }
 
 /// Converts a file to option values.
@@ -71,10 +72,12 @@ fn find_key<'a>(keys: &'a [Key], name: &str) -> Option<&'a Key> {
     keys.iter().find(|key| key.name.eq_ignore_ascii_case(name))
 }
 
+/// The hint that follows the warning about an unknown key. Empty unless the key looks like a typo.
 fn suggestion(keys: &[Key], name: &str) -> String {
     let name = name.to_lowercase();
-    match keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name)).min() {
-        Some((..=MAX_TYPO_DISTANCE, known)) => format!("; did you mean {known}?"),
+    let distances = keys.iter().map(|key| (distance(&name, &key.name.to_lowercase()), key.name));
+    match distances.min() {
+        Some((..=MAX_TYPO_DISTANCE, closest)) => format!("; did you mean {closest}?"),
         Some(_) | None => String::new(),
     }
 }
@@ -185,7 +188,7 @@ fn convert_single_node(root: &Node, file: &Source, options: &mut FileOptions) {
 /// Converts Raft peers to the `id:address:port` form of the legacy variables.
 fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options: &mut FileOptions) {
     let items = if let Value::List(items) = &value.value { items } else { std::slice::from_ref(value) };
-    let mut members: Vec<String> = items.iter().map(raft_peer).collect();
+    let mut members: Vec<String> = items.iter().map(format_raft_peer).collect();
     // A peer without a name and address is Go's zero value.
     members.retain(|member| !matches!(member.as_str(), "" | "::" | "::0"));
     if !members.is_empty() {
@@ -194,7 +197,7 @@ fn convert_raft_peers(spec: &'static Spec, value: &Node, file: &Source, options:
 }
 
 /// A Raft peer is either text in that form already, or a mapping of its three parts.
-fn raft_peer(item: &Node) -> String {
+fn format_raft_peer(item: &Node) -> String {
     match &item.value {
         Value::Scalar { text, .. } => text.clone(),
         Value::Null | Value::List(_) | Value::Map(_) => ["id", "address", "port"].map(|key| text(item, key)).join(":"),

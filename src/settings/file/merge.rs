@@ -24,10 +24,11 @@ pub(super) fn merge(base: Option<Node>, patch: &Node) -> Node {
     };
     let mut entries = if let Value::Map(entries) = merged.value { entries } else { Vec::new() };
     for change in changes {
+        // The key is removed in any case, and added again unless the patch deletes it.
         let index = entries.iter().position(|entry| entry.key == change.key);
-        let old = index.map(|index| entries.remove(index).value);
+        let base_value = index.map(|index| entries.remove(index).value);
         if !matches!(change.value.value, Value::Null) {
-            entries.push(Entry { value: merge(old, &change.value), ..change.clone() });
+            entries.push(Entry { value: merge(base_value, &change.value), ..change.clone() });
         }
     }
     merged.value = Value::Map(entries);

@@ -5,20 +5,21 @@ use super::value_type::{Field, Target, ValueType};
 
 /// The rows of the table in `docs/configuration.md`.
 pub(in crate::settings) fn rows() -> impl Iterator<Item = String> {
-    let mut all = Vec::new();
-    add_rows(&ROOT, "", &mut all);
-    all.into_iter()
+    let mut rows = Vec::new();
+    add_rows(&ROOT, "", &mut rows);
+    rows.into_iter()
 }
 
+/// Adds a row for each key of a mapping and for the keys below it. `prefix` is the path of the mapping.
 fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
     for field in value_type.fields() {
         let key = format!("{prefix}{}", field.key);
-        rows.push(row(&key, &field));
+        rows.push(format_row(&key, &field));
         match field.value_type {
             // An override's other keys are already listed.
             ValueType::Patches(nested) => {
                 for field in nested.fields().filter(|field| matches!(field.key, "nodes" | "nodeSelector")) {
-                    rows.push(row(&format!("{key}[].{}", field.key), &field));
+                    rows.push(format_row(&format!("{key}[].{}", field.key), &field));
                 }
             }
             ValueType::List { of: nested, .. } => {
@@ -32,7 +33,7 @@ fn add_rows(value_type: &ValueType, prefix: &str, rows: &mut Vec<String>) {
     }
 }
 
-fn row(path: &str, field: &Field) -> String {
+fn format_row(path: &str, field: &Field) -> String {
     format!("| `{path}` | {} | {} |\n", type_name(&field.value_type), description(field, path))
 }
 

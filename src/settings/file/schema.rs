@@ -9,7 +9,7 @@ use crate::settings::option_keys::KEYS;
 /// The file `docs/config.schema.json` (JSON Schema 2020-12).
 #[must_use]
 pub fn schema() -> String {
-    let mut schema = object(&ROOT, Form::Complete);
+    let mut schema = object_schema(&ROOT, Form::Complete);
     if let Value::Object(map) = &mut schema {
         let mut head = Map::new();
         head.insert("$schema".to_owned(), "https://json-schema.org/draft/2020-12/schema".into());
@@ -24,10 +24,11 @@ pub fn schema() -> String {
 }
 
 /// The schema of a mapping.
-fn object(value_type: &ValueType, form: Form) -> Value {
+fn object_schema(value_type: &ValueType, form: Form) -> Value {
     let mut properties = Map::new();
     for field in value_type.fields() {
-        let mut value = if form == Form::Patch { nullable(&field) } else { type_schema(&field.value_type, form) };
+        let mut value =
+            if form == Form::Patch { nullable_schema(&field) } else { type_schema(&field.value_type, form) };
         if let Value::Object(map) = &mut value {
             map.insert("description".to_owned(), describe(&field).into());
         }
@@ -45,7 +46,8 @@ fn object(value_type: &ValueType, form: Form) -> Value {
     object
 }
 
-fn nullable(field: &Field) -> Value {
+/// The schema of a key in a patch, where `null` deletes the value.
+fn nullable_schema(field: &Field) -> Value {
     json!({ "anyOf": [type_schema(&field.value_type, Form::Patch), { "type": "null" }] })
 }
 
@@ -67,11 +69,11 @@ fn type_schema(value_type: &ValueType, form: Form) -> Value {
             let list = json!({ "type": "array", "items": type_schema(item, Form::Complete), "minItems": min_items });
             if *accepts_scalar { json!({ "anyOf": [list, type_schema(item, Form::Complete)] }) } else { list }
         }
-        ValueType::Patches(item) => json!({ "type": "array", "items": object(item, Form::Patch) }),
+        ValueType::Patches(item) => json!({ "type": "array", "items": object_schema(item, Form::Patch) }),
         ValueType::TextOr(value_type) => {
             json!({ "anyOf": [{ "type": "string", "minLength": 1 }, type_schema(value_type, form)] })
         }
-        ValueType::Keys(_) => object(value_type, form),
+        ValueType::Keys(_) => object_schema(value_type, form),
         ValueType::Labels => json!({ "type": "object", "additionalProperties": { "type": "string", "minLength": 1 } }),
     }
 }

@@ -20,22 +20,22 @@ pub(in crate::settings) struct UnmatchedName {
 
 /// The node for which a file is read.
 pub(super) struct Selection<'a> {
-    /// In lower case.
+    /// The node's name, in lower case.
     pub node: &'a str,
-    /// `None` until they are known.
+    /// The node's labels, or `None` until they are known.
     pub labels: Option<&'a Labels>,
 }
 
 impl Selection<'_> {
     /// Whether an override is for this node.
-    pub(super) fn includes(&self, item: &Node) -> bool {
-        self.matches_name(item) && required_labels(item).iter().all(|entry| self.has_label(entry))
+    pub(super) fn includes(&self, patch: &Node) -> bool {
+        self.matches_name(patch) && required_labels(patch).iter().all(|entry| self.has_label(entry))
     }
 
     /// Records the names that do not match, and warns about labels that differ only in case.
-    pub(super) fn record_misses(&self, item: &Node, source: &Source, options: &mut FileOptions) {
-        if !self.matches_name(item) {
-            for name in item.get("nodes").map(Node::one_or_more).unwrap_or_default() {
+    pub(super) fn record_misses(&self, patch: &Node, source: &Source, options: &mut FileOptions) {
+        if !self.matches_name(patch) {
+            for name in patch.get("nodes").map(Node::one_or_more).unwrap_or_default() {
                 let Some(text) = name.text() else { continue };
                 let place = source.place(name);
                 options.unmatched_names.push(UnmatchedName {
@@ -47,7 +47,7 @@ impl Selection<'_> {
             return;
         }
 
-        for entry in required_labels(item).iter().filter(|entry| !self.has_label(entry)) {
+        for entry in required_labels(patch).iter().filter(|entry| !self.has_label(entry)) {
             if let Some(label) = self.label_in_other_case(entry) {
                 let text = format!("does not match this node's label {label}, because labels are case-sensitive");
                 options.warn(&source.place(&entry.value), text);
@@ -56,8 +56,8 @@ impl Selection<'_> {
     }
 
     /// Whether the override lists this node. True for an override without `nodes`.
-    fn matches_name(&self, item: &Node) -> bool {
-        let Some(list) = item.get("nodes") else { return true };
+    fn matches_name(&self, patch: &Node) -> bool {
+        let Some(list) = patch.get("nodes") else { return true };
         list.one_or_more().iter().filter_map(Node::text).any(|name| name.to_lowercase() == self.node)
     }
 
@@ -74,6 +74,6 @@ impl Selection<'_> {
     }
 }
 
-fn required_labels(item: &Node) -> &[Entry] {
-    item.get("nodeSelector").map(Node::entries).unwrap_or_default()
+fn required_labels(patch: &Node) -> &[Entry] {
+    patch.get("nodeSelector").map(Node::entries).unwrap_or_default()
 }

@@ -30,7 +30,7 @@ pub(super) struct Position {
     pub column: usize,
 }
 
-/// A value. Not `Debug`: it may be a password.
+/// A value and its location in the file. Not `Debug`, because the value may be a password.
 #[derive(Clone)]
 pub(super) struct Node {
     pub at: Position,
@@ -39,6 +39,7 @@ pub(super) struct Node {
     pub value: Value,
 }
 
+/// The content of a [`Node`].
 #[derive(Clone)]
 pub(super) enum Value {
     /// An unquoted scalar that is empty, `~` or `null`.
@@ -198,9 +199,10 @@ fn scan_error(error: &ScanError) -> SyntaxError {
 /// A list or mapping that is not complete yet.
 struct OpenCollection {
     node: Node,
+    /// The parser's ID of its anchor, or [`NO_ANCHOR`].
     anchor: usize,
-    /// A key whose value comes next.
-    key: Option<(String, Position)>,
+    /// In a mapping, the key whose value comes next.
+    pending_key: Option<(String, Position)>,
 }
 
 /// Builds the tree from parser events, and enforces the limits.
@@ -211,7 +213,7 @@ struct Builder {
     /// The anchored values, by the parser's anchor ID.
     anchors: BTreeMap<usize, Node>,
     /// The count against [`MAX_NODES`].
-    nodes: usize,
+    node_count: usize,
     /// The count against [`MAX_EXPANSION`].
     copied_bytes: usize,
     /// The start of a further document, which must be empty.
@@ -227,16 +229,16 @@ impl Builder {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 reject_tag(tag.is_some(), at)?;
-                let value = scalar(text, style, span)?;
+                let value = parse_scalar(text, style, span)?;
                 self.add(node(at, value), anchor)
             }
             Event::SequenceStart(_, anchor, tag) => {
                 reject_tag(tag.is_some(), at)?;
-                self.open(node(at, Value::List(Vec::new())), anchor)
+                self.open_collection(node(at, Value::List(Vec::new())), anchor)
             }
             Event::MappingStart(_, anchor, tag) => {
                 reject_tag(tag.is_some(), at)?;
-                self.open(node(at, Value::Map(Vec::new())), anchor)
+                self.open_collection(node(at, Value::Map(Vec::new())), anchor)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
                 Some(OpenCollection { node, anchor, .. }) => self.add(apply_merge_key(node)?, anchor),
@@ -258,9 +260,13 @@ impl Builder {
         }
     }
 
-    fn count(&mut self, more: usize, at: Position) -> Result<(), SyntaxError> {
-        self.nodes += more;
-        if self.nodes > MAX_NODES { Err(syntax_error(at, format!("has more than {MAX_NODES} values"))) } else { Ok(()) }
+    fn count_nodes(&mut self, more: usize, at: Position) -> Result<(), SyntaxError> {
+        self.node_count += more;
+        if self.node_count > MAX_NODES {
+            Err(syntax_error(at, format!("has more than {MAX_NODES} values")))
+        } else {
+            Ok(())
+        }
     }
 
     /// Charges the copy that an anchor or alias makes against the limits.
@@ -269,7 +275,7 @@ impl Builder {
         if self.copied_bytes > MAX_EXPANSION {
             return Err(syntax_error(at, expansion_error("YAML aliases")));
         }
-        self.count(node.size(), at)
+        self.count_nodes(node.size(), at)
     }
 
     /// Fails if `more` further levels would exceed the depth limit.
@@ -280,16 +286,16 @@ impl Builder {
         Err(syntax_error(at, format!("is nested deeper than {MAX_DEPTH} levels")))
     }
 
-    fn open(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
+    fn open_collection(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         // Reject a collection used as a key before building it.
         if let Some(parent) = self.open.last()
             && matches!(parent.node.value, Value::Map(_))
-            && parent.key.is_none()
+            && parent.pending_key.is_none()
         {
             return Err(syntax_error(node.at, "has a key that is a list or a mapping; expected text"));
         }
         self.check_depth(1, node.at)?;
-        self.open.push(OpenCollection { node, anchor, key: None });
+        self.open.push(OpenCollection { node, anchor, pending_key: None });
         Ok(())
     }
 
@@ -305,20 +311,20 @@ impl Builder {
 
     /// Adds a complete value to its parent.
     fn add(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
-        self.count(1, node.at)?;
+        self.count_nodes(1, node.at)?;
         if anchor != NO_ANCHOR {
             self.count_copy(&node, node.at)?;
             self.anchors.insert(anchor, node.clone());
         }
 
-        let Some(OpenCollection { node: Node { value, .. }, key, .. }) = self.open.last_mut() else {
+        let Some(parent) = self.open.last_mut() else {
             return self.finish_document(node);
         };
-        match value {
+        match &mut parent.node.value {
             Value::Map(entries) => {
                 // Keys and values alternate.
-                let Some((name, at)) = key.take() else {
-                    *key = Some(into_key(node)?);
+                let Some((name, at)) = parent.pending_key.take() else {
+                    parent.pending_key = Some(into_key(node)?);
                     return Ok(());
                 };
                 if let Some(first) = entries.iter().find(|entry| entry.key == name) {
@@ -343,8 +349,8 @@ fn into_key(node: Node) -> Result<(String, Position), SyntaxError> {
 }
 
 /// The error for values that exceed [`MAX_EXPANSION`].
-pub(super) fn expansion_error(what: &str) -> String {
-    format!("{what} expand beyond the limit of {} MiB; shorten the repeated values", MAX_EXPANSION >> 20)
+pub(super) fn expansion_error(subject: &str) -> String {
+    format!("{subject} expand beyond the limit of {} MiB; shorten the repeated values", MAX_EXPANSION >> 20)
 }
 
 /// Replaces `<<` with the entries it refers to. The mapping's own keys take precedence, then earlier sources.
@@ -375,7 +381,7 @@ fn reject_tag(tagged: bool, at: Position) -> Result<(), SyntaxError> {
     }
 }
 
-fn scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, SyntaxError> {
+fn parse_scalar(text: Cow<'_, str>, style: ScalarStyle, span: &Span) -> Result<Value, SyntaxError> {
     let quoted = style != ScalarStyle::Plain;
     // A missing colon or space folds two lines together, which could put a password into any value.
     if !quoted && span.start.line() != span.end.line() && !text.is_empty() {

@@ -43,8 +43,8 @@ impl TypeErrors {
 
 /// Whether one key path contains the other. The root does not count, because a missing top-level key causes no other
 /// errors.
-fn are_nested(one: &str, other: &str) -> bool {
-    is_within(one, other) || is_within(other, one)
+fn are_nested(path: &str, other: &str) -> bool {
+    is_within(path, other) || is_within(other, path)
 }
 
 /// Whether `path` is `parent`, or a key or an item below it.

@@ -87,7 +87,7 @@ fn text(node: &Node) -> &str {
 }
 
 /// The text of a scalar, or the items of a list joined by spaces.
-fn joined(node: &Node) -> String {
+fn joined_text(node: &Node) -> String {
     match &node.value {
         Value::List(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
         Value::Null | Value::Scalar { .. } | Value::Map(_) => text(node).to_owned(),
@@ -176,10 +176,10 @@ fn parse_settings(
         let Some(Field { target: Target::Setting(name), .. }) = value_type.field(key) else {
             continue;
         };
-        let Some(known) = KEYS.iter().find(|known| known.name == name) else { continue };
-        let text = joined(value);
-        match (known.parse)(&text) {
-            Ok(setting) => settings.push(PlacedSetting { place: file.place(value), key: known.name, setting }),
+        let Some(definition) = KEYS.iter().find(|definition| definition.name == name) else { continue };
+        let text = joined_text(value);
+        match (definition.parse)(&text) {
+            Ok(setting) => settings.push(PlacedSetting { place: file.place(value), key: definition.name, setting }),
             Err(reason) => options.error(&file.place(value), format!("{text:?} {reason}")),
         }
     }
@@ -238,9 +238,9 @@ fn parse_peer(node: &Node, file: &Source, options: &mut FileOptions) -> Option<F
     }
 
     // The type check has already removed invalid values of these keys.
-    let port = node.get("port").and_then(|port| decimal(text(port)));
-    let port = port.and_then(|port| u16::try_from(port).ok());
-    let multihop = node.get("multihop").is_some_and(|on| go_bool(text(on)) == Some(true));
+    let port_number = node.get("port").and_then(|value| decimal(text(value)));
+    let port = port_number.and_then(|number| u16::try_from(number).ok());
+    let multihop = node.get("multihop").is_some_and(|value| go_bool(text(value)) == Some(true));
     let hops = Hops::multihop(multihop);
     let peer = PeerSettings { password, hops, ..PeerSettings::new(host?, port.unwrap_or(BGP_PORT), asn) };
     Some(FilePeer { place: file.place(node), peer, mpbgp: MpBgp::default(), settings })

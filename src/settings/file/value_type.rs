@@ -48,6 +48,7 @@ pub(super) enum Form {
 /// Consecutive keys of a mapping.
 #[derive(Clone, Copy)]
 pub(in crate::settings) enum KeyGroup {
+    /// Keys that the layout spells out.
     Listed(&'static [Field]),
     /// The keys that the option table declares in the section with this path.
     Options {
@@ -210,40 +211,45 @@ impl ValueType {
     /// The hint that follows "unknown key".
     fn suggestion(&self, key: &str) -> String {
         let keys: Vec<&str> = self.fields().map(|field| field.key).collect();
-        let other_case = keys.iter().copied().find(|known| known.eq_ignore_ascii_case(key));
+        let other_case = keys.iter().copied().find(|candidate| candidate.eq_ignore_ascii_case(key));
         match other_case.or_else(|| closest(key, keys.iter().copied())) {
-            Some(known) => format!("; did you mean {known}?"),
+            Some(candidate) => format!("; did you mean {candidate}?"),
             None => format!("; expected one of {}", keys.join(", ")),
         }
     }
 
     /// The type error in a scalar, if any.
     fn check_scalar(&self, text: &str, quoted: bool) -> Option<String> {
-        let problem = match self {
-            Self::Number { from, to } if is_number(text, *from, *to) => return None,
-            Self::NumberOr { from, to, keyword } if text == *keyword || is_number(text, *from, *to) => return None,
-            Self::Keyword(keywords) if keywords.contains(&text) => return None,
-            Self::Number { .. } | Self::NumberOr { .. } | Self::Keyword(_) => format!("{} is not valid", shown(text)),
+        match self {
+            Self::Number { from, to } if is_number(text, *from, *to) => None,
+            Self::NumberOr { from, to, keyword } if text == *keyword || is_number(text, *from, *to) => None,
+            Self::Keyword(keywords) if keywords.contains(&text) => None,
+            Self::Number { .. } | Self::NumberOr { .. } | Self::Keyword(_) => {
+                Some(self.mismatch(&format!("{} is not valid", quote_if_safe(text))))
+            }
 
-            Self::Switch if quoted => "is a quoted string".to_owned(),
-            Self::Switch if is_switch(text) => return None,
-            Self::Switch => format!("{} is not a boolean", shown(text)),
+            Self::Switch if quoted => Some(self.mismatch("is a quoted string")),
+            Self::Switch if is_switch(text) => None,
+            Self::Switch => Some(self.mismatch(&format!("{} is not a boolean", quote_if_safe(text)))),
 
-            Self::Text | Self::Secret if text.is_empty() => "is empty".to_owned(),
-            Self::Text | Self::Secret if quoted => return None,
+            Self::Text | Self::Secret if text.is_empty() => Some(self.mismatch("is empty")),
+            Self::Text | Self::Secret if quoted => None,
             Self::Text | Self::Secret => {
-                let yaml_type = non_string_type(text)?;
-                return Some(format!("is {yaml_type} in YAML; put it in quotes"));
+                non_string_type(text).map(|yaml_type| format!("is {yaml_type} in YAML; put it in quotes"))
             }
 
             Self::Keys(_) if is_switch(text) => {
-                return Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()));
+                Some(format!("is a boolean; expected {}, or {{}} to turn it on", self.expected()))
             }
             Self::List { .. } | Self::Patches(_) | Self::TextOr(_) | Self::Keys(_) | Self::Labels => {
-                "is a single value".to_owned()
+                Some(self.mismatch("is a single value"))
             }
-        };
-        Some(format!("{problem}; expected {}", self.expected()))
+        }
+    }
+
+    /// The message for a value that has this `problem`, followed by the expected type.
+    fn mismatch(&self, problem: &str) -> String {
+        format!("{problem}; expected {}", self.expected())
     }
 
     /// Describes the type for error messages.
@@ -269,7 +275,7 @@ impl ValueType {
 }
 
 /// Quotes an invalid value, unless it may contain a password.
-fn shown(text: &str) -> String {
+fn quote_if_safe(text: &str) -> String {
     let is_safe_to_quote = text.len() <= MAX_SHOWN_VALUE && !text.contains([':', ',', ' ']);
     if is_safe_to_quote { format!("{text:?}") } else { "the value (not shown)".to_owned() }
 }

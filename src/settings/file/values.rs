@@ -14,7 +14,7 @@ use crate::settings::options::Spec;
 /// A file's option values with their locations, and its structured settings.
 #[derive(Clone, Default)]
 pub struct FileOptions {
-    /// By [`Spec::flag`], in the syntax of that flag.
+    /// The values by [`Spec::flag`], each in the syntax of its flag.
     values: BTreeMap<&'static str, PlacedText>,
     /// The structured peer list and its location, if the file has one.
     pub(in crate::settings) peers: Option<(Place, Vec<FilePeer>)>,
@@ -57,9 +57,10 @@ impl FileOptions {
         has_tolerated
     }
 
-    /// Adds to a list.
+    /// Appends an item to a list option, which keeps the location of its first item.
     pub(super) fn push(&mut self, spec: &'static Spec, text: &str, place: Place) {
-        let list = &mut self.values.entry(spec.flag).or_insert(PlacedText { place, text: String::new() }).text;
+        let value = self.values.entry(spec.flag).or_insert(PlacedText { place, text: String::new() });
+        let list = &mut value.text;
         if !list.is_empty() {
             list.push(',');
         }
@@ -80,12 +81,12 @@ impl FileOptions {
 
     /// The file's errors.
     pub(in crate::settings) fn errors(&self) -> Vec<Finding> {
-        self.errors.iter().map(finding).collect()
+        self.errors.iter().map(to_finding).collect()
     }
 
     /// The file's warnings.
     pub(in crate::settings) fn warnings(&self) -> Vec<Finding> {
-        self.warnings.iter().map(finding).collect()
+        self.warnings.iter().map(to_finding).collect()
     }
 
     /// An option's value and location, unless it is empty.
@@ -112,6 +113,6 @@ impl FileOptions {
     }
 }
 
-fn finding(PlacedText { place, text }: &PlacedText) -> Finding {
+fn to_finding(PlacedText { place, text }: &PlacedText) -> Finding {
     Finding { subject: place.to_string(), text: text.clone() }
 }

@@ -28,6 +28,7 @@ pub(in crate::settings) struct Rules {
     pub file_type: Option<ValueType>,
     /// The keys in kube-vip's file formats, as `key` or `section.key`. A renamed key is listed under each name.
     pub kube_vip_keys: Texts,
+    /// The invalid values that select the default instead of being errors.
     pub tolerated: Tolerated,
     /// Copies what the option sets from a new configuration to the running one. `None` if a reload cannot change it.
     pub reload: Option<Apply>,
@@ -35,6 +36,7 @@ pub(in crate::settings) struct Rules {
     pub restart: Option<Restart>,
 }
 
+/// Copies settings from the new configuration, its second argument, to the running one.
 type Apply = fn(&mut Config, &Config);
 /// Compares the running configuration with a new one.
 type HasChanged = fn(&Config, &Config) -> bool;
@@ -96,6 +98,7 @@ impl Tolerated {
 pub(super) struct Declaration {
     pub spec: Spec,
     rules: Rules,
+    /// Whether the option cannot change while the process runs, so that it needs no reload rule.
     is_constant: bool,
 }
 
@@ -150,6 +153,7 @@ impl Declaration {
         self
     }
 
+    /// Adds spellings that only one subcommand accepts, as pairs of the subcommand and the name.
     pub(super) const fn local(mut self, spellings: &'static [(Text, Text)]) -> Self {
         self.spec.local = spellings;
         self
@@ -212,6 +216,7 @@ impl Declaration {
         self
     }
 
+    /// Declares a numeric option. `noun` names a valid value in errors, such as "a port".
     pub(super) const fn number(mut self, range: RangeInclusive<u64>, noun: Text) -> Self {
         self.rules.range = Some(NumberRange { min: *range.start(), max: *range.end(), noun });
         self

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::detection::{Detection, node_detection, router_detection};
-use super::{Failure, HANDOVER, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, seconds};
+use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, seconds};
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::{Config, LeaseConfig, PeerSettings};
 
@@ -32,6 +32,7 @@ pub(super) fn is_fenced(config: &Config, peer: &PeerSettings) -> bool {
 /// How a peer handles a stale route.
 struct Router {
     name: String,
+    /// See [`is_fenced`].
     is_fenced: bool,
     detection: Detection,
 }
@@ -47,7 +48,7 @@ impl Router {
 
     /// The time until the router drops the stale route on its own.
     fn stale_route_time(&self) -> Outage {
-        self.detection.after.plus(ROUTER_SWITCH)
+        self.detection.after.plus(ROUTER_SWITCH_TIME)
     }
 }
 
@@ -66,32 +67,32 @@ pub(super) fn with_election(config: &Config, lease: &LeaseConfig) -> Vec<OutageE
 /// The estimates if every node advertises.
 pub(super) fn without_election(config: &Config) -> Vec<OutageEstimate> {
     match routers(config).iter().max_by_key(|router| router.detection.after) {
-        Some(slowest) => anycast(slowest),
-        None if config.table.is_some() => table_mode(),
+        Some(slowest) => anycast_outages(slowest),
+        None if config.table.is_some() => table_mode_outages(),
         None => Vec::new(),
     }
 }
 
 /// Routing-table mode: the node's BGP daemon keeps advertising a route whether or not vipcast is running.
-fn table_mode() -> Vec<OutageEstimate> {
+fn table_mode_outages() -> Vec<OutageEstimate> {
     let how = "its route stays, even if the backend fails, until vipcast restarts";
     let row = |failure| OutageEstimate { failure, worst: Outage::Unbounded, how: how.to_owned() };
     vec![row(Failure::Killed), row(Failure::Frozen)]
 }
 
 /// BGP without an election: every node advertises, so an outage ends when the routers drop the stale route.
-fn anycast(slowest: &Router) -> Vec<OutageEstimate> {
+fn anycast_outages(slowest: &Router) -> Vec<OutageEstimate> {
     let detected = format!("routers detect it by {} and use the other nodes", slowest.detection.by);
     let at_once = "routers use the other nodes";
-    let silent = slowest.stale_route_time();
+    let stale_time = slowest.stale_route_time();
     let row = |failure, worst, how: &str| OutageEstimate { failure, worst, how: how.to_owned() };
     vec![
-        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), "withdrawn while the address still answers"),
-        row(Failure::Killed, Outage::AtMost(ROUTER_SWITCH), &format!("its sessions close immediately; {at_once}")),
-        row(Failure::Frozen, silent, &detected),
-        row(Failure::CutOff, silent, &detected),
-        row(Failure::NoCarrier, silent, &detected),
-        row(Failure::UplinkSilent, silent, &detected),
+        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH_TIME), "withdrawn while the address still answers"),
+        row(Failure::Killed, Outage::AtMost(ROUTER_SWITCH_TIME), &format!("its sessions close immediately; {at_once}")),
+        row(Failure::Frozen, stale_time, &detected),
+        row(Failure::CutOff, stale_time, &detected),
+        row(Failure::NoCarrier, stale_time, &detected),
+        row(Failure::UplinkSilent, stale_time, &detected),
     ]
 }
 
@@ -100,58 +101,59 @@ struct ElectedBgp<'a> {
     lease: &'a LeaseConfig,
     /// How the leader detects that it has lost all sessions.
     local_detection: Detection,
+    /// Whether followers advertise standby routes.
     standby: bool,
     routers: Vec<Router>,
 }
 
 impl ElectedBgp<'_> {
     fn outages(&self) -> Vec<OutageEstimate> {
-        let expiry = Outage::AtMost(self.lease.duration + TAKEOVER);
+        let expiry = Outage::AtMost(self.lease.duration + TAKEOVER_TIME);
         let takeover = format!("another node takes the lease {} after its last renewal", seconds(self.lease.duration));
-        let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER);
+        let silent_uplink = self.local_detection.after.plus(SESSION_GRACE + HANDOVER_TIME);
         let handover = "the lease is handed to a node with a BGP session";
         let stopped = OutageEstimate {
             failure: Failure::Stopped,
-            worst: Outage::AtMost(ROUTER_SWITCH),
+            worst: Outage::AtMost(ROUTER_SWITCH_TIME),
             how: "make-before-break handover, if another vipcast node is healthy".to_owned(),
         };
         let detected = format!("detected by {}, then {handover}", self.local_detection.by);
 
         vec![
             stopped,
-            self.killed(expiry, &takeover),
-            self.stale(Failure::Frozen, expiry, &takeover),
-            self.stale(Failure::CutOff, expiry, &takeover),
-            self.stale(Failure::NoCarrier, Outage::AtMost(HANDOVER), handover),
-            self.stale(Failure::UplinkSilent, silent_uplink, &detected),
-            self.api_lost(&takeover),
+            self.estimate_killed(expiry, &takeover),
+            self.estimate_stale_route(Failure::Frozen, expiry, &takeover),
+            self.estimate_stale_route(Failure::CutOff, expiry, &takeover),
+            self.estimate_stale_route(Failure::NoCarrier, Outage::AtMost(HANDOVER_TIME), handover),
+            self.estimate_stale_route(Failure::UplinkSilent, silent_uplink, &detected),
+            self.estimate_api_lost(&takeover),
         ]
     }
 
-    fn killed(&self, expiry: Outage, takeover: &str) -> OutageEstimate {
-        let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH) } else { expiry };
+    fn estimate_killed(&self, expiry: Outage, takeover: &str) -> OutageEstimate {
+        let worst = if self.standby { Outage::AtMost(ROUTER_SWITCH_TIME) } else { expiry };
         let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
         OutageEstimate { failure: Failure::Killed, worst, how: format!("its sessions close immediately; {recovery}") }
     }
 
-    fn api_lost(&self, takeover: &str) -> OutageEstimate {
+    fn estimate_api_lost(&self, takeover: &str) -> OutageEstimate {
         let valid_for = self.lease.entitlement(Duration::ZERO);
-        let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER;
-        let worst = if self.standby { ROUTER_SWITCH } else { until_takeover };
+        let until_takeover = self.lease.duration.saturating_sub(valid_for) + WITHDRAW_LEAD + TAKEOVER_TIME;
+        let worst = if self.standby { ROUTER_SWITCH_TIME } else { until_takeover };
         let recovery = if self.standby { STANDBY_RECOVERY } else { takeover };
         let how = format!("it withdraws {} after its last renewal; {recovery}", seconds(valid_for));
         OutageEstimate { failure: Failure::ApiLost, worst: Outage::AtMost(worst), how }
     }
 
     /// The estimate for a failure that leaves a stale route, at the slowest router.
-    fn stale(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
+    fn estimate_stale_route(&self, failure: Failure, worst: Outage, how: &str) -> OutageEstimate {
         let takeover = OutageEstimate { failure, worst, how: how.to_owned() };
-        let estimates = self.routers.iter().map(|router| self.at_router(router, &takeover));
+        let estimates = self.routers.iter().map(|router| self.estimate_at_router(router, &takeover));
         estimates.max_by_key(|estimate| estimate.worst).unwrap_or(takeover)
     }
 
     /// The outage at one router, given the time that the successor needs to take over.
-    fn at_router(&self, router: &Router, takeover: &OutageEstimate) -> OutageEstimate {
+    fn estimate_at_router(&self, router: &Router, takeover: &OutageEstimate) -> OutageEstimate {
         let Router { name, is_fenced, detection } = router;
         let mut estimate = takeover.clone();
         if *is_fenced {

@@ -11,6 +11,7 @@ const LOCAL_SLACK: u32 = 1;
 /// The time and mechanism for detecting a failed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::settings) struct Detection {
+    /// The time from the failure until it is detected.
     pub after: Outage,
     /// The mechanism, as a phrase that follows "by".
     pub by: String,

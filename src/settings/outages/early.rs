@@ -4,7 +4,7 @@
 //! VIPs although it cannot renew its lease.
 
 use super::bgp::is_fenced;
-use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, has_control_plane, lease};
+use super::{Failure, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, governing_lease, has_control_plane};
 use super::{outage_table, outages, seconds};
 use crate::settings::{Config, Election};
 
@@ -15,7 +15,7 @@ const TAKEOVER_INTERVALS: u32 = 5;
 pub(crate) fn describe_outages(config: &Config) -> String {
     let mut rows = outages(config);
     let has_routers = !config.bgp.peers.is_empty();
-    if lease(config).is_none() || rows.is_empty() {
+    if governing_lease(config).is_none() || rows.is_empty() {
         return outage_table(&rows, has_routers);
     }
 
@@ -23,7 +23,7 @@ pub(crate) fn describe_outages(config: &Config) -> String {
     for row in &mut rows {
         if row.failure == Failure::ApiLost && holds_over && !config.has_routes() {
             let how = "it keeps the VIP until its successor announces it".to_owned();
-            *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH), how, ..*row };
+            *row = OutageEstimate { worst: Outage::AtMost(ROUTER_SWITCH_TIME), how, ..*row };
         }
 
         apply_early_takeover(config, row);
@@ -42,7 +42,7 @@ fn apply_early_takeover(config: &Config, row: &mut OutageEstimate) {
         return;
     }
 
-    let worst = Outage::AtMost(interval * TAKEOVER_INTERVALS + TAKEOVER);
+    let worst = Outage::AtMost(interval * TAKEOVER_INTERVALS + TAKEOVER_TIME);
     if worst < row.worst {
         let how = format!(
             "a successor takes over after {TAKEOVER_INTERVALS} x {}; {} without heartbeats",
@@ -85,23 +85,26 @@ fn has_early_takeover(config: &Config, failure: Failure) -> bool {
 
 /// What happens while no node can reach the lease store.
 fn store_outage_note(config: &Config) -> String {
-    let outcome = |is_kept| if is_kept { "kept (holdover)" } else { "withdrawn" };
     let mut outcomes = Vec::new();
     if config.election.is_some() && has_control_plane(config) {
-        outcomes.push(format!("the control-plane VIP is {}", outcome(config.preserves_vip)));
+        outcomes.push(format!("the control-plane VIP is {}", describe_holdover(config.preserves_vip)));
     }
 
     if config.services.as_ref().is_some_and(|services| services.election != Election::None) {
         // Nodes cannot see each other's routes, so only heartbeats can confirm that nobody else has taken over.
         let is_confirmable = config.heartbeat_interval.is_some() && config.places_services();
         let are_kept = config.services_holdover && (!config.has_routes() || is_confirmable);
-        let mut text = format!("elected Services are {}", outcome(are_kept));
+        let mut text = format!("elected Services are {}", describe_holdover(are_kept));
         if are_kept && config.has_routes() {
             text += &format!(" unless UDP port {} is blocked between the nodes", config.heartbeat_port);
         }
         outcomes.push(text);
     }
     format!("If the lease store is down for all nodes, {}.", outcomes.join(", and "))
+}
+
+const fn describe_holdover(is_kept: bool) -> &'static str {
+    if is_kept { "kept (holdover)" } else { "withdrawn" }
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Failure, HANDOVER, Outage, OutageEstimate, ROUTER_SWITCH, TAKEOVER, seconds};
+use super::{Failure, HANDOVER_TIME, Outage, OutageEstimate, ROUTER_SWITCH_TIME, TAKEOVER_TIME, seconds};
 use crate::base::time::LATE;
 use crate::base::vip::WITHDRAW_LEAD;
 use crate::settings::LeaseConfig;
 
-/// `is_balanced` is true if clients connect through vipcast's load balancer, which fails with the process.
+/// The estimates if the holder of `lease` binds the VIP. `is_balanced` is true if clients connect through vipcast's
+/// load balancer, which fails with the process.
 pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstimate> {
     let valid_for = lease.entitlement(Duration::ZERO);
     // vipcast unbinds the address before the kernel expires it.
@@ -19,25 +20,25 @@ pub(super) fn outages(lease: &LeaseConfig, is_balanced: bool) -> Vec<OutageEstim
     // The process may die between a renewal and the refresh of the address lifetime.
     let min_remaining = lifetime.saturating_sub(lease.retry_period);
     let kernel_answers = format!("its kernel answers for at least {} more; {takeover}", seconds(min_remaining));
-    let gap = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER);
-    let after_lease = Outage::AtMost(lease.duration + TAKEOVER);
+    let after_address_expiry = Outage::AtMost(lease.duration.saturating_sub(min_remaining) + TAKEOVER_TIME);
+    let after_lease_expiry = Outage::AtMost(lease.duration + TAKEOVER_TIME);
     let killed = if is_balanced {
-        row(Failure::Killed, after_lease, format!("its kernel refuses connections; {takeover}"))
+        row(Failure::Killed, after_lease_expiry, format!("its kernel refuses connections; {takeover}"))
     } else {
-        row(Failure::Killed, gap, &kernel_answers)
+        row(Failure::Killed, after_address_expiry, &kernel_answers)
     };
 
-    let api_gap = Outage::AtMost(lease.duration.saturating_sub(unbind_after) + TAKEOVER);
+    let after_unbinding = Outage::AtMost(lease.duration.saturating_sub(unbind_after) + TAKEOVER_TIME);
     let api_lost = format!("it releases the VIP {} after its last renewal; {takeover}", seconds(unbind_after));
     let handover = "make-before-break handover, if another vipcast node is healthy";
     vec![
-        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH), handover),
+        row(Failure::Stopped, Outage::AtMost(ROUTER_SWITCH_TIME), handover),
         killed,
-        row(Failure::Frozen, gap, kernel_answers),
-        row(Failure::CutOff, after_lease, takeover),
-        row(Failure::NoCarrier, Outage::AtMost(HANDOVER), "the lease is handed to a node with carrier"),
+        row(Failure::Frozen, after_address_expiry, kernel_answers),
+        row(Failure::CutOff, after_lease_expiry, takeover),
+        row(Failure::NoCarrier, Outage::AtMost(HANDOVER_TIME), "the lease is handed to a node with carrier"),
         row(Failure::UplinkSilent, Outage::Unbounded, "undetected, because the link stays up"),
-        row(Failure::ApiLost, api_gap, api_lost),
+        row(Failure::ApiLost, after_unbinding, api_lost),
     ]
 }
 

@@ -133,7 +133,7 @@ fn the_slowest_peer_and_its_fastest_timer_decide() {
 fn the_table_has_one_line_per_failure() {
     let how = |text: &str| text.to_owned();
     let rows = [
-        OutageEstimate { failure: Failure::Stopped, worst: Outage::AtMost(ROUTER_SWITCH), how: how("a") },
+        OutageEstimate { failure: Failure::Stopped, worst: Outage::AtMost(ROUTER_SWITCH_TIME), how: how("a") },
         OutageEstimate {
             failure: Failure::NoCarrier,
             worst: Outage::AtMost(Duration::from_millis(5_300)),

@@ -19,22 +19,23 @@ pub(super) fn convert_balancers(list: &Node, file: &Source, options: &mut FileOp
     let mut copied_bytes = 0;
     for item in list.items() {
         convert_section(item, &keys::BALANCER, file, options);
-        let backends = lookup(item, "backends").map(Node::items).unwrap_or_default();
-        let backends: Vec<String> = backends.iter().map(|backend| backend_address(backend, file, options)).collect();
+        let backend_nodes = lookup(item, "backends").map(Node::items).unwrap_or_default();
+        let backends: Vec<String> =
+            backend_nodes.iter().map(|backend| backend_address(backend, file, options)).collect();
         if backends.is_empty()
             && let Some(port) = lookup(item, "backendPort")
         {
             // `--lbBackEndPort` is global, so all load balancers must agree on it.
-            let current = text(item, "backendPort");
-            let previous = members_port.replace(current);
-            if previous.is_some_and(|previous| previous != current) {
+            let port_text = text(item, "backendPort");
+            let previous = members_port.replace(port_text);
+            if previous.is_some_and(|previous| previous != port_text) {
                 options.error(&file.place(port), "differs from another load balancer's; list the backends of this one");
             }
             convert_option(&LB_BACKEND_PORT, port, file, options);
         }
 
         let vip_flag = if binds_to_vip(item, file, options) { ";vip" } else { "" };
-        let backends = backends.join(" ");
+        let backend_list = backends.join(" ");
         let ports = match lookup(item, "ports") {
             Some(ports) => ports.items(),
             // A legacy load balancer has `port` and `type` among its own keys.
@@ -42,7 +43,7 @@ pub(super) fn convert_balancers(list: &Node, file: &Source, options: &mut FileOp
         };
         for port in ports {
             let kind = text(port, "type");
-            let balancer = format!("{};type={kind}{vip_flag};backends={backends}", text(port, "port"));
+            let balancer = format!("{};type={kind}{vip_flag};backends={backend_list}", text(port, "port"));
             // Every port gets a copy of the backends, so a small file could expand to a huge value.
             copied_bytes += balancer.len();
             if copied_bytes > MAX_EXPANSION {

@@ -7,12 +7,13 @@ pub(super) struct Section {
     /// The prefix of this section's keys in the option table. `None` if no option is declared for it.
     prefix: Option<&'static str>,
     /// The keys that do not simply set an option.
-    special: &'static [Key],
+    special_keys: &'static [Key],
 }
 
 impl Section {
+    /// The special keys, followed by those that the option table declares directly in this section.
     pub(super) fn keys(&self) -> Vec<Key> {
-        let mut keys = self.special.to_vec();
+        let mut keys = self.special_keys.to_vec();
         let Some(prefix) = self.prefix else { return keys };
 
         for row in options::rows() {
@@ -25,6 +26,7 @@ impl Section {
     }
 }
 
+/// A key that a section accepts.
 #[derive(Clone, Copy)]
 pub(super) struct Key {
     /// As kube-vip spells it.
@@ -57,13 +59,14 @@ const fn key(name: &'static str, conversion: Conversion) -> Key {
     Key { name, conversion }
 }
 
+/// A key that the converter of its mapping reads together with the others.
 const fn part(name: &'static str) -> Key {
     key(name, Conversion::Part)
 }
 
 pub(super) static TOP: Section = Section {
     prefix: Some(""),
-    special: &[
+    special_keys: &[
         // The Raft-based releases, 0.1.1 to 0.3.9.
         key("localPeer", Conversion::RaftPeers(&LOCAL_PEER)),
         key("remotePeers", Conversion::RaftPeers(&REMOTE_PEERS)),
@@ -80,22 +83,22 @@ pub(super) static TOP: Section = Section {
     ],
 };
 
-static ETCD: Section = Section { prefix: Some("etcd."), special: &[] };
-static ZEBRA: Section = Section { prefix: Some("zebra."), special: &[] };
-static HEALTH: Section = Section { prefix: Some("healthCheck."), special: &[] };
+static ETCD: Section = Section { prefix: Some("etcd."), special_keys: &[] };
+static ZEBRA: Section = Section { prefix: Some("zebra."), special_keys: &[] };
+static HEALTH: Section = Section { prefix: Some("healthCheck."), special_keys: &[] };
 
 static BGP: Section = Section {
     prefix: Some("bgpConfig."),
-    special: &[key("peers", Conversion::Peers), key("zebra", Conversion::Section(&ZEBRA))],
+    special_keys: &[key("peers", Conversion::Peers), key("zebra", Conversion::Section(&ZEBRA))],
 };
 
 /// The `--peerAddress` peer. Its port is read together with the address.
-pub(super) static SINGLE_PEER: Section = Section { prefix: Some("bgpPeerConfig."), special: &[part("port")] };
+pub(super) static SINGLE_PEER: Section = Section { prefix: Some("bgpPeerConfig."), special_keys: &[part("port")] };
 
 /// The keys of a listed peer. They are read together to build one peer.
 pub(super) static PEER: Section = Section {
     prefix: None,
-    special: &[
+    special_keys: &[
         part("address"),
         part("port"),
         part("interface"),
@@ -115,7 +118,7 @@ pub(super) static PEER: Section = Section {
 /// The keys of a load balancer.
 pub(super) static BALANCER: Section = Section {
     prefix: None,
-    special: &[
+    special_keys: &[
         part("name"),
         part("type"),
         part("port"),
@@ -128,5 +131,7 @@ pub(super) static BALANCER: Section = Section {
 };
 
 /// The keys of a backend. Early releases wrote `rawURL` and `parsedURL` alongside `url`.
-pub(super) static BACKEND: Section =
-    Section { prefix: None, special: &[part("address"), part("port"), part("url"), part("rawURL"), part("parsedURL")] };
+pub(super) static BACKEND: Section = Section {
+    prefix: None,
+    special_keys: &[part("address"), part("port"), part("url"), part("rawURL"), part("parsedURL")],
+};

@@ -39,23 +39,18 @@ pub(super) fn convert_peer(node: &Node, file: &Source, options: &mut FileOptions
     let earlier_errors = options.errors.len();
     convert_section(node, &PEER, file, options);
     let mut reader = PeerReader { node, file, options };
-    let (host, mut port) = match reader.host() {
-        Some((host, port)) => (Some(host), port),
-        None => (None, BGP_PORT),
+    let (host, address_port) = reader.read_host().unzip();
+    let port = match reader.read("port", parse_port, "expected 1 to 65535") {
+        // Zero is Go's value for an unset field.
+        None | Some(0) => address_port.unwrap_or(BGP_PORT),
+        Some(port) => port,
     };
-    let given_port = reader.read("port", parse_port, "expected 1 to 65535");
-    // Zero is Go's value for an unset field.
-    if let Some(given) = given_port
-        && given != 0
-    {
-        port = given;
-    }
 
-    let asn = reader.asn(host.as_ref());
+    let asn = reader.read_asn(host.as_ref());
     let multihop = reader.read("multiHop", parse_bool, "expected true or false").unwrap_or_default();
-    let password = reader.password();
-    let mpbgp = reader.mpbgp();
-    let bfd = reader.bfd();
+    let password = reader.read_password();
+    let mpbgp = reader.read_mpbgp();
+    let bfd = reader.read_bfd();
     if options.errors.len() > earlier_errors {
         return None;
     }
@@ -96,7 +91,8 @@ impl PeerReader<'_> {
         value
     }
 
-    fn host(&mut self) -> Option<(PeerHost, u16)> {
+    /// The peer's address or interface, and the port that is written with the address or else the default one.
+    fn read_host(&mut self) -> Option<(PeerHost, u16)> {
         if let Some((address, node)) = scalar(self.node, "address") {
             let Some((ip, port)) = parse_address(address) else {
                 return self.reject(node, "is not an IP address (not shown); host names are not supported");
@@ -113,10 +109,10 @@ impl PeerReader<'_> {
         Some((PeerHost::Interface(name.to_owned()), BGP_PORT))
     }
 
-    fn asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
+    fn read_asn(&mut self, host: Option<&PeerHost>) -> Option<u32> {
         // Zero is Go's value for an unset field.
-        let given = scalar(self.node, "as").filter(|(text, _)| *text != "0");
-        let Some((text, node)) = given else {
+        let configured = scalar(self.node, "as").filter(|(text, _)| *text != "0");
+        let Some((text, node)) = configured else {
             // Only an unnumbered peer may omit its AS.
             if matches!(host, Some(PeerHost::Address(_))) {
                 return self.reject(self.node, "has no as; expected the peer's AS number, 1 to 4294967295");
@@ -129,7 +125,7 @@ impl PeerReader<'_> {
         }
     }
 
-    fn password(&mut self) -> Option<SecretString> {
+    fn read_password(&mut self) -> Option<SecretString> {
         let (text, node) = scalar(self.node, "password")?;
         match password_rules(text.as_bytes()) {
             Ok(()) => Some(text.into()),
@@ -137,19 +133,19 @@ impl PeerReader<'_> {
         }
     }
 
-    fn mpbgp(&mut self) -> MpBgp {
-        let mut given = MpBgp::default();
+    fn read_mpbgp(&mut self) -> MpBgp {
+        let mut mpbgp = MpBgp::default();
         for (name, key) in [("mpbgpNexthop", Key::NextHop), ("mpbgpIPv4", Key::Ipv4), ("mpbgpIPv6", Key::Ipv6)] {
             let Some((text, node)) = scalar(self.node, name) else { continue };
-            if let Err(reason) = given.set(key, text) {
+            if let Err(reason) = mpbgp.set(key, text) {
                 self.options.error(&self.place(node), format!("{text:?} {reason}"));
             }
         }
-        given
+        mpbgp
     }
 
     /// Joins the BFD keys in the syntax of `--bgppeers`, so that one parser validates both.
-    fn bfd(&mut self) -> Option<BfdSettings> {
+    fn read_bfd(&mut self) -> Option<BfdSettings> {
         let (enabled, node) = scalar(self.node, "bfdEnabled")?;
         let enabled = normalize_bool(enabled);
         let keys = ["bfdReceiveInterval", "bfdTransmitInterval", "bfdDetectMultiplier"];
