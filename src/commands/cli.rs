@@ -138,13 +138,13 @@ fn run_daemon(args: DaemonArgs) -> Result<ExitCode, ConfigErrors> {
 
 /// Inside a daemon's container, `check` without options checks that daemon. `kubectl exec` passes on the daemon's
 /// environment, but not its arguments.
-fn args_to_check(given: DaemonArgs) -> DaemonArgs {
-    if !given.flags.is_empty() || !is_in_image() {
-        return given;
+fn args_to_check(args: DaemonArgs) -> DaemonArgs {
+    if !args.flags.is_empty() || !is_in_image() {
+        return args;
     }
-    let Some(running) = processes::daemon_in_container(Path::new("/proc")) else { return given };
+    let Some(daemon_args) = processes::daemon_in_container(Path::new("/proc")) else { return args };
     report("checking the arguments of the daemon in this container");
-    running
+    daemon_args
 }
 
 /// Runs `check`: prints the findings and, for a valid configuration, the outage estimates.

@@ -40,6 +40,7 @@ pub(crate) use table::render;
 /// The pools of kube-vip-cloud-provider, shown if no node allocates addresses itself.
 const DEFAULT_POOL: &str = "kube-system/kubevip";
 
+/// Which cluster to read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Query {
     pub(crate) source: Source,
@@ -116,10 +117,13 @@ impl ClusterReader {
 
 /// Discovers the processes in `namespace`, queries them, and reads the pools that they use.
 async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Error> {
-    let leases = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
-    let pods = format!("/api/v1/namespaces/{namespace}/pods");
-    let (leases, pods, services) =
-        tokio::join!(api.list::<Lease>(&leases), api.list::<Pod>(&pods), api.list::<Service>("/api/v1/services"));
+    let leases_path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    let pods_path = format!("/api/v1/namespaces/{namespace}/pods");
+    let (leases, pods, services) = tokio::join!(
+        api.list::<Lease>(&leases_path),
+        api.list::<Pod>(&pods_path),
+        api.list::<Service>("/api/v1/services")
+    );
     // Either list is enough to find the nodes.
     let leases = match leases {
         Err(source) if pods.is_err() => {
@@ -129,16 +133,16 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
     };
 
     let mut warnings = Vec::new();
-    let leases = or_warn(leases, "leases", &mut warnings).unwrap_or_default();
-    let pods = or_warn(pods, "pods", &mut warnings).unwrap_or_default();
-    let services = or_warn(services, "Services", &mut warnings);
+    let leases = items_or_warn(leases, "leases", &mut warnings).unwrap_or_default();
+    let pods = items_or_warn(pods, "pods", &mut warnings).unwrap_or_default();
+    let services = items_or_warn(services, "Services", &mut warnings);
     let instances = discovery::instances(&leases, &pods, namespace);
     if instances.is_empty() {
         return Err(Error::NoInstances { namespace: namespace.to_owned(), server: api.server.clone(), warnings });
     }
 
     let responses = query_all(instances, Some(api), api.timeout).await;
-    let services = services.map(|all| all.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
+    let services = services.map(|services| services.into_iter().filter(Service::is_load_balancer).collect::<Vec<_>>());
 
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
     let metallb_namespaces: BTreeSet<&str> =
@@ -162,16 +166,16 @@ async fn read_through_api(api: &Api, namespace: &str) -> Result<ClusterData, Err
 async fn list_pool_objects(api: &Api, namespaces: &BTreeSet<&str>, warnings: &mut Vec<String>) -> Vec<Object> {
     let mut pools = Vec::new();
     for namespace in namespaces {
-        let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::encoded(namespace));
+        let path = format!("/apis/metallb.io/v1beta1/namespaces/{}/ipaddresspools", api::percent_encode(namespace));
         let list = api.list(&path).await;
-        let objects = or_warn(list, "IPAddressPools", warnings).unwrap_or_default();
+        let objects = items_or_warn(list, "IPAddressPools", warnings).unwrap_or_default();
         pools.extend(objects);
     }
     pools
 }
 
 /// The items of a list, or `None` after adding a warning that names their `kind`.
-fn or_warn<T>(list: Result<Vec<T>, api::Error>, kind: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
+fn items_or_warn<T>(list: Result<Vec<T>, api::Error>, kind: &str, warnings: &mut Vec<String>) -> Option<Vec<T>> {
     match list {
         Ok(items) => Some(items),
         Err(error) => {
@@ -190,14 +194,15 @@ async fn read_pools(
     warnings: &mut Vec<String>,
 ) -> BTreeMap<String, BTreeMap<String, String>> {
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
-    let named: BTreeSet<&str> = statuses.filter_map(|status| status.pool.as_deref()).collect();
+    let configured_pools: BTreeSet<&str> = statuses.filter_map(|status| status.pool.as_deref()).collect();
 
     let mut pools = BTreeMap::new();
-    let uses_default = named.is_empty();
-    let names = if uses_default { BTreeSet::from_iter(default_pool) } else { named };
+    let uses_default = configured_pools.is_empty();
+    let names = if uses_default { BTreeSet::from_iter(default_pool) } else { configured_pools };
     for pool in names {
         let (namespace, name) = pool.split_once('/').unwrap_or_default();
-        let path = format!("/api/v1/namespaces/{}/configmaps/{}", api::encoded(namespace), api::encoded(name));
+        let path =
+            format!("/api/v1/namespaces/{}/configmaps/{}", api::percent_encode(namespace), api::percent_encode(name));
         match api.get::<ConfigMap>(&path).await {
             Ok(map) => {
                 pools.insert(pool.to_owned(), map.data.unwrap_or_default());

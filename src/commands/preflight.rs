@@ -24,7 +24,8 @@ use serde::Serialize;
 
 use crate::settings::{Config, ConfigErrors, Finding};
 
-/// The outcome of a check.
+/// The outcome of a check. The variants have released names, and are ordered by severity, so that the maximum of
+/// several verdicts is the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -105,16 +106,17 @@ pub struct PreflightReport {
 impl PreflightReport {
     /// The results for an invalid configuration, for which no other checks run.
     pub(crate) fn from_errors(ConfigErrors(errors): &ConfigErrors) -> Self {
-        Self { checks: errors.iter().map(|error| finding(Verdict::Wrong, error)).collect() }
+        Self { checks: errors.iter().map(|error| check_from_finding(Verdict::Wrong, error)).collect() }
     }
 
     /// The initial results for a valid configuration. `notes` describe options that have no effect.
     pub(crate) fn from_findings(warnings: &[Finding], notes: &[Finding]) -> Self {
-        let mut checks: Vec<Check> = warnings.iter().map(|warning| finding(Verdict::Warning, warning)).collect();
+        let mut checks: Vec<Check> =
+            warnings.iter().map(|warning| check_from_finding(Verdict::Warning, warning)).collect();
         if checks.is_empty() {
             checks.push(Check::pass("configuration", "valid"));
         }
-        checks.extend(notes.iter().map(|note| finding(Verdict::Good, note)));
+        checks.extend(notes.iter().map(|note| check_from_finding(Verdict::Good, note)));
         Self { checks }
     }
 
@@ -124,7 +126,7 @@ impl PreflightReport {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         match runtime {
             Ok(runtime) => {
-                checks.extend(runtime.block_on(run_checks(config)));
+                checks.extend(runtime.block_on(run_all_checks(config)));
                 // A hung DNS query must not block exit.
                 runtime.shutdown_background();
             }
@@ -152,11 +154,11 @@ enum LeaseState {
     Unknown,
 }
 
-fn finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
+fn check_from_finding(verdict: Verdict, Finding { subject, text }: &Finding) -> Check {
     Check::new(subject.clone(), verdict, text.clone())
 }
 
-async fn run_checks(config: &Config) -> Vec<Check> {
+async fn run_all_checks(config: &Config) -> Vec<Check> {
     let mut checks = host::run_checks(config);
     checks.extend(vips::run_checks(config).await);
     // The LAN check needs the state of the lease, but the API results are listed last.

@@ -79,28 +79,30 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Action, 
             return Err(UsageError::new(error, partial.subcommand_name()));
         }
     };
-    if matches.subcommand().is_none() && flags(&matches).next().is_some() {
+    if matches.subcommand().is_none() && daemon_flags(&matches).next().is_some() {
         return Err(UsageError::NoCommand);
     }
     if positional_warning(&matches).is_some()
-        && let Some(flag) = unsafe_switch(&matches)
+        && let Some(flag) = find_unsafe_switch(&matches)
     {
         return Err(UsageError::DetachedValue { flag });
     }
-    Ok(action(&matches))
+    Ok(select_action(&matches))
 }
 
 /// An enabled switch that can give an address two owners, and so must not be enabled by a mistaken `--flag false`.
-fn unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
+fn find_unsafe_switch(matches: &ArgMatches) -> Option<&'static str> {
     let (_, sub_matches) = matches.subcommand()?;
-    let enabled = flags(sub_matches).filter(|(_, value)| value == "true");
+    let enabled = daemon_flags(sub_matches).filter(|(_, value)| value == "true");
     enabled.map(|(spec, _)| spec.flag).find(|flag| [SINGLE_NODE.flag, ARP_TAKE.flag].contains(flag))
 }
 
 /// The warning about positional arguments of the daemon, if there are any.
 fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
     let (_, sub_matches) = matches.subcommand()?;
-    let count = sub_matches.try_get_many::<String>(POSITIONAL).ok()??.count();
+    // Only the subcommands of the daemon define this argument.
+    let Ok(Some(positionals)) = sub_matches.try_get_many::<String>(POSITIONAL) else { return None };
+    let count = positionals.count();
     let text = format!(
         "{count} ignored (not shown, in case of a password); write booleans as --flag=false, because \"--flag false\" \
          enables the flag, and write lists without spaces"
@@ -110,11 +112,11 @@ fn positional_warning(matches: &ArgMatches) -> Option<Finding> {
 
 fn daemon_args(command: Command, global: &ArgMatches, sub_matches: &ArgMatches) -> DaemonArgs {
     // As in kube-vip, flags may also precede the subcommand.
-    let flags = flags(global).chain(flags(sub_matches)).collect();
+    let flags = daemon_flags(global).chain(daemon_flags(sub_matches)).collect();
     DaemonArgs { command, flags, warning: positional_warning(global) }
 }
 
-fn action(matches: &ArgMatches) -> Action {
+fn select_action(matches: &ArgMatches) -> Action {
     if let Some(request) = cluster::request(matches) {
         return Action::Cluster(request);
     }
@@ -162,7 +164,7 @@ fn manifest_action(name: &str, global: &ArgMatches, sub_matches: &ArgMatches) ->
         return help_action();
     };
     let levels = [global].into_iter().chain(levels);
-    Action::Manifest(request, levels.flat_map(flags).collect())
+    Action::Manifest(request, levels.flat_map(daemon_flags).collect())
 }
 
 fn reference_page(sub_matches: &ArgMatches) -> String {
@@ -177,10 +179,10 @@ fn help_action() -> Action {
 }
 
 /// The daemon options at one level of the command line.
-fn flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> {
+fn daemon_flags(matches: &ArgMatches) -> impl Iterator<Item = (&'static Spec, String)> {
     OPTIONS.iter().flat_map(|&spec| {
         // Not every subcommand defines every flag.
-        let values = matches.try_get_many::<String>(spec.flag).ok().flatten().into_iter().flatten();
-        values.map(move |value| (spec, value.clone()))
+        let values = matches.try_get_many::<String>(spec.flag).unwrap_or_default();
+        values.into_iter().flatten().map(move |value| (spec, value.clone()))
     })
 }

@@ -34,6 +34,7 @@ pub(crate) struct ClusterRequest {
     mode: Mode,
 }
 
+/// How often the cluster is read, and what decides the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Once,
@@ -46,7 +47,7 @@ enum Mode {
 pub(super) fn args() -> impl Iterator<Item = Arg> {
     let cluster = Arg::new(CLUSTER).long(CLUSTER).action(ArgAction::SetTrue).overrides_with(CLUSTER);
     let watch = Arg::new(WATCH).long(WATCH).short('w').action(ArgAction::SetTrue).requires(CLUSTER);
-    let all = [
+    let args = [
         cluster.conflicts_with(CONTROL_SOCKET.flag).help("show every VIP, node and address pool of the cluster"),
         watch.conflicts_with("ready").help("print the status again every 2 s, until interrupted"),
         value_arg("kubeconfig", "PATH", "kubeconfig to use [default: $KUBECONFIG, then ~/.kube/config]"),
@@ -68,7 +69,7 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         value_arg("timeout", "SECONDS", "timeout of each request [default: 5]")
             .value_parser(clap::value_parser!(u64).range(1..=MAX_TIMEOUT_SECONDS)),
     ];
-    all.into_iter().map(|arg| arg.help_heading("Cluster"))
+    args.into_iter().map(|arg| arg.help_heading("Cluster"))
 }
 
 /// A flag that takes a value and applies only with `--cluster`.
@@ -134,7 +135,7 @@ fn is_status_flag(arg: &OsStr) -> bool {
     arg.as_encoded_bytes().starts_with(b"-") && arg != "--version" && arg != "-V"
 }
 
-/// `None` for any other command line.
+/// Interprets a `status --cluster` command line. `None` for any other.
 pub(super) fn request(global: &ArgMatches) -> Option<ClusterRequest> {
     let matches = global.subcommand_matches("status")?;
     if !matches.get_flag(CLUSTER) {
@@ -192,7 +193,7 @@ async fn show(ClusterRequest { query, json, mode }: ClusterRequest) -> Result<Ex
     // The overview is printed even if `--ready` fails, because it shows the cause.
     let code = print_overview(&overview, json);
     if mode == Mode::Ready
-        && let Some(reason) = overview.unready()
+        && let Some(reason) = overview.unready_reason()
     {
         return Ok(fail(reason));
     }

@@ -19,7 +19,6 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
         (path, content)
     });
     HostFacts {
-        // The same as the node name of uname(2).
         host_name: host_name(),
         service_account_namespace: read_trimmed(SERVICE_ACCOUNT_NAMESPACE),
         password_files: passwords.collect(),
@@ -31,6 +30,7 @@ pub(super) fn read(raw: &RawConfig, inputs: &RuntimeInputs) -> HostFacts {
     }
 }
 
+/// The host's name, which is also the node name of uname(2).
 pub(super) fn host_name() -> Option<String> {
     read_trimmed("/proc/sys/kernel/hostname")
 }
@@ -47,5 +47,5 @@ fn interfaces() -> Option<Vec<String>> {
 fn read_trimmed(path: &str) -> Option<String> {
     let text = files::read_to_string(Path::new(path), MAX_FILE_SIZE).ok()?;
     let text = text.trim();
-    (!text.is_empty()).then(|| text.to_owned())
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }

@@ -64,13 +64,13 @@ fn decode(bytes: Vec<u8>) -> Result<String, ReadError> {
         && let Some((mark, units)) = pairs.split_first()
         && [BOM_LITTLE_ENDIAN, BOM_BIG_ENDIAN].contains(mark)
     {
-        let unit = if *mark == BOM_LITTLE_ENDIAN { u16::from_le_bytes } else { u16::from_be_bytes };
-        let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
+        let decode_unit = if *mark == BOM_LITTLE_ENDIAN { u16::from_le_bytes } else { u16::from_be_bytes };
+        let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(decode_unit)).collect();
         return text.map_err(|_| ReadError::InvalidUtf16);
     }
     String::from_utf8(bytes).map_err(|error| {
-        let valid = error.utf8_error().valid_up_to();
-        let line = 1 + error.as_bytes().iter().take(valid).filter(|byte| **byte == b'\n').count();
+        let valid_length = error.utf8_error().valid_up_to();
+        let line = 1 + error.as_bytes().iter().take(valid_length).filter(|byte| **byte == b'\n').count();
         ReadError::InvalidUtf8 { line }
     })
 }

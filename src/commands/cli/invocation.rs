@@ -47,12 +47,12 @@ impl Invocation {
     }
 
     fn check(&self, raw: &RawConfig, facts: &HostFacts) -> Result<Checked, ConfigErrors> {
-        check(raw, self.command, facts).map(|checked| check_kubernetes_addr(raw, checked))
+        check(raw, self.command, facts).map(|checked| warn_of_invalid_kubernetes_addr(raw, checked))
     }
 }
 
 /// Adds a warning if the Kubernetes client cannot use `kubernetes_addr`.
-fn check_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
+fn warn_of_invalid_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
     if let Err(error) = parse_kubernetes_addr(&checked.config.kubernetes_addr) {
         checked.warnings.push(Finding { subject: raw.name(&KUBERNETES_ADDRESS), text: error.to_string() });
     }
@@ -62,17 +62,17 @@ fn check_kubernetes_addr(raw: &RawConfig, mut checked: Checked) -> Checked {
 /// The variables of this process that concern vipcast.
 pub(super) fn environment() -> Result<Vec<(String, String)>, ConfigErrors> {
     #[expect(clippy::disallowed_methods, reason = "this is where the environment is read, once")]
-    let all = std::env::vars_os();
-    variables(all)
+    let environment = std::env::vars_os();
+    variables(environment)
 }
 
 /// Selects the known variables and likely misspellings of them.
 pub(super) fn variables(
-    all: impl Iterator<Item = (OsString, OsString)>,
+    environment: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, ConfigErrors> {
     let mut variables = Vec::new();
     let mut errors = Vec::new();
-    for (name, value) in all {
+    for (name, value) in environment {
         let Some(name) = name.to_str() else { continue };
         let is_known = OPTIONS.iter().any(|spec| spec.variables.contains(&name));
         if !is_known && intended_variable(name).is_none() {

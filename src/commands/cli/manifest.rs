@@ -103,13 +103,13 @@ pub(super) fn generate(
             Ok(rbac::manifest(&Options::new(request, flags, variables).with_file(read), scope))
         }
         ManifestKind::Pod | ManifestKind::DaemonSet => {
-            workload(&Options::for_workload(request, flags, variables, read)?)
+            generate_workload(&Options::for_workload(request, flags, variables, read)?)
         }
     }
 }
 
 /// Generates the Pod or the DaemonSet.
-fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
+fn generate_workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let requirements = Requirements::derive(options)?;
     let mut notes = Vec::from_iter(options.file_warning.clone());
     notes.extend_from_slice(&requirements.warnings);
@@ -121,7 +121,7 @@ fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
         let option = Origin::Flag.name(mode);
         notes.push(format!("warning: {option}: not supported; vipcast will refuse to start with it"));
     }
-    notes.extend(advice(options));
+    notes.extend(usage_notes(options));
 
     let yaml = if options.request.what == ManifestKind::DaemonSet {
         yaml::document(&objects::daemon_set(options, spec))
@@ -132,7 +132,7 @@ fn workload(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
 }
 
 /// Notes and warnings about the manifest-specific options.
-fn advice(options: &Options<'_>) -> Vec<String> {
+fn usage_notes(options: &Options<'_>) -> Vec<String> {
     let request = options.request;
     let mut notes = Vec::new();
     if request.what == ManifestKind::DaemonSet && !options.is_on(&CONTROL_PLANE) && options.has_services() {

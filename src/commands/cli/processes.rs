@@ -42,13 +42,17 @@ fn sockets_beside(own: &Path, standard: &[PathBuf]) -> Vec<PathBuf> {
 pub(super) fn daemon_in_container(proc: &Path) -> Option<DaemonArgs> {
     // The pod may share its process namespace with the host, but never its mount namespace.
     let own_namespace = fs::read_link(proc.join("self/ns/mnt")).ok()?;
-    let is_in_container = |process: &PathBuf| fs::read_link(process.join("ns/mnt")).is_ok_and(|it| it == own_namespace);
-    let mut daemons = entries(proc).filter(is_in_container).filter_map(|process| daemon_args(&process));
+    let processes = entries(proc).filter(|process| is_in_mount_namespace(process, &own_namespace));
+    let mut daemons = processes.filter_map(|process| daemon_args(&process));
     let only = daemons.next()?;
     if daemons.next().is_some() { None } else { Some(only) }
 }
 
-/// `None` unless the process with this procfs directory is a vipcast daemon.
+fn is_in_mount_namespace(process: &Path, namespace: &Path) -> bool {
+    fs::read_link(process.join("ns/mnt")).is_ok_and(|link| link == namespace)
+}
+
+/// The command line of the process with this procfs directory, if it is a vipcast daemon.
 fn daemon_args(process: &Path) -> Option<DaemonArgs> {
     // The daemon sets this name, whatever its binary is called.
     if fs::read(process.join("comm")).ok()? != b"vipcast\n" {
@@ -62,9 +66,10 @@ fn daemon_args(process: &Path) -> Option<DaemonArgs> {
     }
 }
 
-/// Empty if the directory cannot be read.
+/// The paths in a directory. Empty if it cannot be read.
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    let entries = fs::read_dir(directory).into_iter().flatten();
+    entries.filter_map(Result::ok).map(|entry| entry.path())
 }
 
 #[cfg(test)]

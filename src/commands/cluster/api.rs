@@ -15,6 +15,7 @@ const PAGE_SIZE: usize = 500;
 /// The number of characters of a server's error message that are shown.
 const MAX_MESSAGE_CHARS: usize = 200;
 
+/// Why a request to the API server or to a node failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("forbidden; `vipcast manifest viewer --proxy` prints the permissions")]
@@ -47,12 +48,14 @@ impl Error {
         matches!(self, Self::Forbidden | Self::NotFound)
     }
 
-    /// RBAC does not apply to a direct request, and vipcast always has a status.
+    /// Reinterprets the error of a request that went directly to a node. vipcast neither forbids its status page nor
+    /// lacks it, so another program must have answered.
     pub(super) fn for_direct_request(self) -> Self {
         if self.is_rejection() { Self::NotVipcast } else { self }
     }
 }
 
+/// A connection to the API server.
 #[derive(Clone)]
 pub(super) struct Api {
     pub(super) client: Client,
@@ -61,6 +64,7 @@ pub(super) struct Api {
     pub(super) timeout: Duration,
 }
 
+/// One page of a list.
 #[derive(Deserialize)]
 struct Page<T> {
     metadata: Continuation,
@@ -88,8 +92,10 @@ impl Api {
         let mut items = Vec::new();
         let mut token = String::new();
         loop {
-            let page: Page<T> = self.get(&format!("{path}?limit={PAGE_SIZE}&continue={}", encoded(&token))).await?;
+            let page: Page<T> =
+                self.get(&format!("{path}?limit={PAGE_SIZE}&continue={}", percent_encode(&token))).await?;
             items.extend(page.items.unwrap_or_default());
+            // A server that repeats its token must not cause an endless loop.
             match page.metadata.token.filter(|next| !next.is_empty() && *next != token) {
                 Some(next) => token = next,
                 None => return Ok(items),
@@ -122,7 +128,7 @@ fn error_detail(body: &[u8]) -> String {
 }
 
 /// Encodes a path segment or a query value.
-pub(super) fn encoded(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
     utf8_percent_encode(text, RESERVED).to_string()
 }

@@ -13,7 +13,7 @@ use crate::controller::metallb::Object;
 use crate::daemon::status::document::NodeStatus;
 use crate::settings::listed;
 
-/// Everything that was read.
+/// The input from which the overview is built.
 #[derive(Debug, Default)]
 pub(super) struct ClusterData {
     pub(super) responses: Vec<NodeResponse>,
@@ -63,6 +63,7 @@ impl Service {
         ["/metadata/namespace", "/metadata/name"].map(|pointer| self.text(pointer).unwrap_or_default()).join("/")
     }
 
+    /// In a JSON pointer, `~1` stands for a slash within a key.
     fn address_annotation(&self) -> Option<&str> {
         self.text("/metadata/annotations/kube-vip.io~1loadbalancerIPs")
     }
@@ -83,10 +84,8 @@ impl Service {
         let requested = self.address_annotation().or(self.text("/spec/loadBalancerIP")).into_iter().flat_map(listed);
         let ingress = self.0.pointer("/status/loadBalancer/ingress").and_then(Value::as_array).into_iter().flatten();
         let assigned = ingress.filter_map(|entry| entry.get("ip")?.as_str());
-        requested
-            .chain(assigned)
-            .filter_map(|text| text.parse().ok())
-            .filter(|ip: &IpAddr| !ip.is_unspecified())
-            .collect()
+        let addresses = requested.chain(assigned).filter_map(|text| text.parse::<IpAddr>().ok());
+        // The unspecified address is a request for DHCP.
+        addresses.filter(|address| !address.is_unspecified()).collect()
     }
 }

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::address::{Address, DEFAULT_PORT};
-use super::api::encoded;
+use super::api::percent_encode;
 use super::data::NodeResponse;
 use super::pod::{Container, Pod};
 use crate::ownership::election::candidates::{HEALTH, LEASE, PAGE, REASON};
@@ -21,7 +21,7 @@ use crate::settings::split_host_port;
 /// One process. A node can run two: one for the control plane and one for Services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Instance {
-    /// Unknown for an address from the command line.
+    /// The node's name, which is unknown for an address from the command line.
     pub(super) node: Option<String>,
     /// Where it serves its status, if that is known.
     pub(super) address: Option<Address>,
@@ -29,6 +29,7 @@ pub(super) struct Instance {
     pub(super) report: Option<LeaseReport>,
 }
 
+/// The pod in which a process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PodInfo {
     namespace: String,
@@ -44,8 +45,8 @@ pub(super) struct PodInfo {
 pub(super) struct LeaseReport {
     pub(super) state: String,
     pub(super) reason: String,
-    /// In Unix seconds on its own clock.
-    pub(super) written: i64,
+    /// The time of the write, in Unix seconds on the process's clock.
+    pub(super) renewed_at: i64,
 }
 
 impl Instance {
@@ -55,8 +56,8 @@ impl Instance {
 
     /// The addresses to query. A Lease keeps the old address of a renumbered node, but the kubelet updates the pod.
     pub(super) fn addresses(&self) -> Vec<Address> {
-        let of_pod = self.pod.as_ref().and_then(|pod| pod.address.as_ref());
-        let mut addresses: Vec<Address> = self.address.iter().chain(of_pod).cloned().collect();
+        let pod_address = self.pod.as_ref().and_then(|pod| pod.address.as_ref());
+        let mut addresses: Vec<Address> = self.address.iter().chain(pod_address).cloned().collect();
         addresses.dedup();
         addresses
     }
@@ -70,7 +71,7 @@ impl Instance {
     pub(super) fn proxy_path(&self) -> Option<String> {
         let PodInfo { namespace, name, .. } = self.pod.as_ref()?;
         let port = self.port()?;
-        Some(format!("/api/v1/namespaces/{namespace}/pods/{}:{port}/proxy/status", encoded(name)))
+        Some(format!("/api/v1/namespaces/{namespace}/pods/{}:{port}/proxy/status", percent_encode(name)))
     }
 
     pub(super) fn port(&self) -> Option<u16> {
@@ -82,7 +83,7 @@ impl Instance {
 pub(super) fn instances(leases: &[Lease], pods: &[Pod], namespace: &str) -> Vec<Instance> {
     // One process has a Lease for the control plane and one for Services. The newer one takes precedence.
     let mut candidates: Vec<Instance> = leases.iter().filter_map(from_candidate_lease).collect();
-    candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.written));
+    candidates.sort_by_key(|instance| instance.report.as_ref().map(|report| report.renewed_at));
     let mut instances = Instances::new();
     for instance in candidates {
         let key = ProcessKey { node: instance.node.clone(), port: instance.port() };
@@ -137,6 +138,7 @@ struct Listener<'a> {
     port: Option<u16>,
 }
 
+/// Where the daemon in `container` serves its status, according to its options or else its node's Lease.
 fn status_listener<'a>(instances: &Instances, container: Container<'a>, node: &Option<String>) -> Listener<'a> {
     if let Some(text) = container.option(&HTTP) {
         return parse_listener(text);
@@ -158,7 +160,8 @@ fn parse_listener(text: &str) -> Listener<'_> {
     match split_host_port(text) {
         Some((host, port)) if !is_loopback_host(host) => {
             let is_specific = host.parse::<IpAddr>().is_ok_and(|ip| !ip.is_unspecified());
-            Listener { host: is_specific.then_some(host), port: Some(port) }
+            let host = if is_specific { Some(host) } else { None };
+            Listener { host, port: Some(port) }
         }
         Some(_) | None => Listener { host: None, port: None },
     }
@@ -179,7 +182,7 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
     let report = LeaseReport {
         state: annotations.get(HEALTH)?.clone(),
         reason: annotations.get(REASON).cloned().unwrap_or_default(),
-        written: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
+        renewed_at: lease.spec.as_ref()?.renew_time.as_ref()?.0.as_second(),
     };
     let (node, _) = annotations.get(INSTANCE)?.rsplit_once('/')?;
     Some(Instance {
@@ -191,30 +194,30 @@ fn from_candidate_lease(lease: &Lease) -> Option<Instance> {
 }
 
 /// The candidates that the responses mention and that have not been queried.
-pub(super) fn referred(responses: &[NodeResponse]) -> Vec<Instance> {
-    let mut known: BTreeSet<(&str, Option<u16>)> =
+pub(super) fn unqueried_candidates(responses: &[NodeResponse]) -> Vec<Instance> {
+    let mut seen_processes: BTreeSet<(&str, Option<u16>)> =
         responses.iter().map(|response| (response.node(), response.instance.port())).collect();
-    let addresses: BTreeSet<&Address> =
+    let queried_addresses: BTreeSet<&Address> =
         responses.iter().filter_map(|response| response.instance.address.as_ref()).collect();
-    let nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
+    let queried_nodes: BTreeSet<&str> = responses.iter().map(NodeResponse::node).collect();
 
     let statuses = responses.iter().filter_map(|response| response.status.as_ref().ok());
     let others = statuses.flat_map(|status| &status.other_nodes);
-    let mut new = Vec::new();
+    let mut candidates = Vec::new();
     for other in others {
         let address = other.page.as_deref().and_then(Address::from_page_url);
         let is_queried = match &address {
-            Some(address) => addresses.contains(address),
-            None => nodes.contains(other.node.as_str()),
+            Some(address) => queried_addresses.contains(address),
+            None => queried_nodes.contains(other.node.as_str()),
         };
         if is_queried {
             continue;
         }
 
-        let is_new = known.insert((&other.node, address.as_ref().map(Address::port)));
+        let is_new = seen_processes.insert((&other.node, address.as_ref().map(Address::port)));
         if is_new {
-            new.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });
+            candidates.push(Instance { node: Some(other.node.clone()), address, ..Instance::default() });
         }
     }
-    new
+    candidates
 }

@@ -63,7 +63,7 @@ pub(super) async fn query_all(mut instances: Vec<Instance>, api: Option<&Api>, t
         let queries = stream::iter(instances).map(|instance| query_node(instance, api, timeout));
         let round: Vec<NodeResponse> = queries.buffer_unordered(CONCURRENCY).collect().await;
         responses.extend(round);
-        instances = discovery::referred(&responses);
+        instances = discovery::unqueried_candidates(&responses);
     }
 
     // Two addresses may lead to one process.

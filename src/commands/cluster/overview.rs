@@ -43,6 +43,7 @@ pub(super) struct Election {
     pub(super) renewed_seconds_ago: Option<i64>,
 }
 
+/// Whether clients can reach a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum VipState {
@@ -56,6 +57,7 @@ pub(super) enum VipState {
     Down,
 }
 
+/// One VIP, or one Service that has no address.
 #[derive(Debug, Serialize)]
 pub(super) struct Vip {
     /// `null` for a Service that has no address.
@@ -71,6 +73,7 @@ pub(super) struct Vip {
     pub(super) reasons: Vec<Reason>,
 }
 
+/// One explanation of why a VIP is not up.
 #[derive(Debug, Serialize)]
 pub(super) struct Reason {
     /// The nodes that report it.
@@ -89,8 +92,9 @@ pub(super) struct Node {
     pub(super) state: String,
     /// Why it is unhealthy or unreachable.
     pub(super) reason: Option<String>,
+    /// The version of vipcast.
     pub(super) vipcast: Option<String>,
-    /// Set unless it is the default.
+    /// The node's priority, unless it is the default.
     pub(super) priority: Option<u8>,
     /// The number of VIPs that it owns and announces.
     pub(super) vips: usize,
@@ -134,23 +138,25 @@ impl Overview {
 
         // A node that cannot be queried may still serve VIPs, unless it has stopped long ago.
         let unreachable = nodes.iter().filter(|node| !node.reachable && node.may_be_running());
-        let vips = vips::rows(cluster, &unreachable.map(|node| node.node.as_str()).collect());
+        let unreachable_names = unreachable.map(|node| node.node.as_str()).collect();
+        let vips = vips::rows(cluster, &unreachable_names);
 
-        let taken = cluster.services.iter().flat_map(Service::addresses).collect();
-        let config_maps = cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &taken));
+        let used_addresses = cluster.services.iter().flat_map(Service::addresses).collect();
+        let config_maps = cluster.pools.iter().flat_map(|(name, data)| pools::usage(name, data, &used_addresses));
+        let pool_objects = cluster.pool_objects.iter().flat_map(pools::from_status);
         Self {
             version: VERSION,
             time: Utc(wall).to_string(),
             leases: elections(&cluster.leases, now),
             vips,
             nodes,
-            pools: config_maps.chain(cluster.pool_objects.iter().flat_map(pools::from_status)).collect(),
+            pools: config_maps.chain(pool_objects).collect(),
             warnings: cluster.warnings.clone(),
         }
     }
 
     /// Why `--ready` fails, if it does.
-    pub(crate) fn unready(&self) -> Option<String> {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
         if !self.nodes.iter().any(|node| node.reachable) {
             return Some("no node is reachable".to_owned());
         }
@@ -219,7 +225,7 @@ fn unreachable_node(row: Node, instance: &Instance, error: &NodeError, now: i64)
     let last_report = instance.report.as_ref().map(|report| LastReport {
         state: report.state.clone(),
         reason: Some(report.reason.clone()).filter(|reason| !reason.is_empty()),
-        seconds_ago: (now - report.written).max(0),
+        seconds_ago: (now - report.renewed_at).max(0),
     });
     Node { state: "unreachable".to_owned(), reason: Some(reason), last_report, ..row }
 }

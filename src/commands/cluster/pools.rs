@@ -39,12 +39,14 @@ impl Usage {
     }
 
     /// The rows of a pool, one for each of its families.
-    fn of_pool(config_map: &str, pool: &AddressPool, taken: &BTreeSet<IpAddr>) -> Vec<Self> {
+    fn rows_for_pool(config_map: &str, pool: &AddressPool, used_addresses: &BTreeSet<IpAddr>) -> Vec<Self> {
         let mut rows = Vec::new();
         for (is_v6, family) in [(false, "IPv4"), (true, "IPv6")] {
             if pool.has_family(is_v6) {
-                let used =
-                    taken.iter().filter(|address| address.is_ipv6() == is_v6 && pool.contains(**address)).count();
+                let used = used_addresses
+                    .iter()
+                    .filter(|address| address.is_ipv6() == is_v6 && pool.contains(**address))
+                    .count();
                 rows.push(Self {
                     family: Some(family),
                     size: pool.size(is_v6),
@@ -58,38 +60,42 @@ impl Usage {
 }
 
 /// The usage of each pool in a ConfigMap's `data`.
-pub(super) fn usage(config_map: &str, data: &BTreeMap<String, String>, taken: &BTreeSet<IpAddr>) -> Vec<Usage> {
+pub(super) fn usage(
+    config_map: &str,
+    data: &BTreeMap<String, String>,
+    used_addresses: &BTreeSet<IpAddr>,
+) -> Vec<Usage> {
     let pool = Pool::new(data.clone());
-    let mut all = Vec::new();
+    let mut rows = Vec::new();
     for (key, text) in data.iter().filter(|(key, _)| is_pool_key(key)) {
         let row = || Usage::new(Some(config_map), key);
         match pool.pool(key, text) {
-            Err(item) => all.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row() }),
-            Ok(pool) if is_dhcp(&pool.ranges) => all.push(Usage { family: Some("DHCP"), ..row() }),
-            Ok(pool) => all.extend(Usage::of_pool(config_map, &pool, taken)),
+            Err(item) => rows.push(Usage { error: Some(format!("{item:?} is not a valid range")), ..row() }),
+            Ok(pool) if is_dhcp(&pool.ranges) => rows.push(Usage { family: Some("DHCP"), ..row() }),
+            Ok(pool) => rows.extend(Usage::rows_for_pool(config_map, &pool, used_addresses)),
         }
     }
-    all
+    rows
 }
 
 /// The usage of an IPAddressPool, as the allocator has reported it.
 pub(super) fn from_status(pool: &Object) -> Vec<Usage> {
-    let mut all = Vec::new();
+    let mut rows = Vec::new();
     for family in ["IPv4", "IPv6"] {
         let assigned = reported_count(pool, "assigned", family);
         let available = reported_count(pool, "available", family);
         let size = u128::from(assigned) + u128::from(available);
         if size > 0 {
             let used = usize::try_from(assigned).unwrap_or(usize::MAX);
-            all.push(Usage { family: Some(family), size, used, ..Usage::new(None, pool.name()) });
+            rows.push(Usage { family: Some(family), size, used, ..Usage::new(None, pool.name()) });
         }
     }
 
-    if all.is_empty() {
+    if rows.is_empty() {
         let error = Some("no usage is reported; kubectl describe shows whether the pool is invalid".to_owned());
-        all.push(Usage { error, ..Usage::new(None, pool.name()) });
+        rows.push(Usage { error, ..Usage::new(None, pool.name()) });
     }
-    all
+    rows
 }
 
 /// A counter in the status of an IPAddressPool, such as `assignedIPv4`; 0 if it is absent.
@@ -123,19 +129,19 @@ mod tests {
         ];
         for data in pools.into_iter().flat_map(|text| [data(text, false), data(text, true)]) {
             let pool = Pool::new(data.clone());
-            let mut taken = AddressUsers::new();
+            let mut used_addresses = AddressUsers::new();
             for wanted in
                 [false, true].map(|is_v6| ServiceRequest { families: vec![is_v6], ..ServiceRequest::default() })
             {
-                while let Ok(grant) = pool.allocate("default", &wanted, &[], &taken, |_| false) {
-                    taken.insert(grant.addresses[0], Vec::new());
+                while let Ok(grant) = pool.allocate("default", &wanted, &[], &used_addresses, |_| false) {
+                    used_addresses.insert(grant.addresses[0], Vec::new());
                 }
             }
             let others = ["10.0.1.0", "10.9.0.1", "fd09::1"].map(|text| text.parse().unwrap());
-            let rows = usage("a/b", &data, &taken.keys().copied().chain(others).collect());
+            let rows = usage("a/b", &data, &used_addresses.keys().copied().chain(others).collect());
             assert!(rows.iter().all(|row| row.size == row.used as u128), "{data:?}: {rows:?}");
-            assert_eq!(rows.iter().map(|row| row.used).sum::<usize>(), taken.len(), "{data:?}");
-            assert!(taken.len() > 4, "{data:?}");
+            assert_eq!(rows.iter().map(|row| row.used).sum::<usize>(), used_addresses.len(), "{data:?}");
+            assert!(used_addresses.len() > 4, "{data:?}");
         }
     }
 

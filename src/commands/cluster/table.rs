@@ -13,7 +13,10 @@ const MAX_SHOWN: usize = 3;
 const MAX_EXACT: u128 = 99_999_999;
 /// Shorter ages are printed as whole seconds, which is all the precision that is known.
 const ROUNDED_FROM_SECONDS: u32 = 10;
+/// The state of a working BGP session in the status document.
+const ESTABLISHED: &str = "Established";
 
+/// The summary, followed by the tables of VIPs, nodes and pools.
 pub(crate) fn render(overview: &Overview) -> String {
     let Overview { time, leases, vips, nodes, pools, warnings, .. } = overview;
     let mut text = Text::default();
@@ -24,7 +27,7 @@ pub(crate) fn render(overview: &Overview) -> String {
         &format!("{up} of {} VIPs up, {reachable} of {} instances reachable, {time}", vips.len(), nodes.len()),
     );
     for lease in leases {
-        text.field("lease", &election(lease));
+        text.field("lease", &describe_election(lease));
     }
     for warning in warnings {
         text.field("warning", warning);
@@ -47,7 +50,7 @@ pub(crate) fn render(overview: &Overview) -> String {
     text.0
 }
 
-fn ago(seconds: i64) -> String {
+fn format_age(seconds: i64) -> String {
     match u32::try_from(seconds) {
         Ok(seconds @ ROUNDED_FROM_SECONDS..) => {
             age(&Since { seconds_ago: seconds.into(), ..Since::default() }) + " ago"
@@ -56,19 +59,19 @@ fn ago(seconds: i64) -> String {
     }
 }
 
-fn election(Election { name, holder, renewed_seconds_ago }: &Election) -> String {
-    let renewed = renewed_seconds_ago.map(|seconds| format!(", renewed {}", ago(seconds))).unwrap_or_default();
+fn describe_election(Election { name, holder, renewed_seconds_ago }: &Election) -> String {
+    let renewed = renewed_seconds_ago.map(|seconds| format!(", renewed {}", format_age(seconds))).unwrap_or_default();
     match holder {
         Some(holder) => format!("{name}: held by {holder}{renewed}"),
         None => format!("{name}: no holder"),
     }
 }
 
-/// The first names, or `none`.
-fn names(all: &BTreeSet<String>, none: &str) -> String {
-    let first = all.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match all.len() {
-        0 => none.to_owned(),
+/// Lists the first few names and counts the rest.
+fn format_names(names: &BTreeSet<String>, if_empty: &str) -> String {
+    let first = names.iter().take(MAX_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => if_empty.to_owned(),
         1..=MAX_SHOWN => first,
         count => format!("{first} and {} more", count - MAX_SHOWN),
     }
@@ -87,24 +90,24 @@ fn vip_row(Vip { address, control_plane, services, state, owners, standby, .. }:
         VipState::Down => "DOWN",
     };
 
-    let mut users = names(services, "");
+    let mut users = format_names(services, "");
     if *control_plane {
         users = format!("control plane, {users}").trim_end_matches([',', ' ']).to_owned();
     }
 
-    let mut owner = names(owners, "-") + note;
+    let mut owner = format_names(owners, "-") + note;
     if !standby.is_empty() {
         owner.push_str("; standby: ");
-        owner.push_str(&names(standby, ""));
+        owner.push_str(&format_names(standby, ""));
     }
     vec![or_dash(*address), users, state.to_owned(), owner]
 }
 
 fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
-    let name = address.map_or_else(|| names(services, ""), |address| address.to_string());
+    let name = address.map_or_else(|| format_names(services, ""), |address| address.to_string());
     let mut remarks = Vec::new();
     for reason in reasons.iter().take(MAX_SHOWN) {
-        let nodes = names(&reason.nodes, "");
+        let nodes = format_names(&reason.nodes, "");
         let source = if nodes.is_empty() { String::new() } else { format!(" (from {nodes})") };
         remarks.push(format!("{name}: {}{source}", reason.text));
     }
@@ -115,11 +118,12 @@ fn vip_remarks(Vip { address, services, reasons, .. }: &Vip) -> Vec<String> {
 }
 
 fn node_row(node: &Node) -> Vec<String> {
-    let up = node.peers.iter().filter(|peer| peer.state == "Established").count();
+    let established_sessions = node.peers.iter().filter(|peer| peer.state == ESTABLISHED).count();
     let name = if node.node.is_empty() { "-" } else { node.node.as_str() };
     let health = if node.reachable { state_label(&node.state) } else { "UNREACHABLE" };
-    let vips = node.reachable.then_some(node.vips);
-    let sessions = if node.peers.is_empty() { "-".to_owned() } else { format!("{up}/{}", node.peers.len()) };
+    let vips = if node.reachable { Some(node.vips) } else { None };
+    let sessions =
+        if node.peers.is_empty() { "-".to_owned() } else { format!("{established_sessions}/{}", node.peers.len()) };
     vec![
         name.to_owned(),
         or_dash(node.address.as_ref()),
@@ -135,11 +139,11 @@ fn node_remarks(node: &Node) -> Vec<String> {
     let mut remarks = Vec::from_iter(node.reason.clone());
     if let Some(last) = &node.last_report {
         let state = state_label(&last.state);
-        let reason = detail(last.reason.as_deref());
-        remarks.push(format!("last reported {} in its Lease: {state}{reason}", ago(last.seconds_ago)));
+        let reason = detail_suffix(last.reason.as_deref());
+        remarks.push(format!("last reported {} in its Lease: {state}{reason}", format_age(last.seconds_ago)));
     }
-    for peer in node.peers.iter().filter(|peer| peer.state != "Established") {
-        let error = detail(peer.last_error.as_deref());
+    for peer in node.peers.iter().filter(|peer| peer.state != ESTABLISHED) {
+        let error = detail_suffix(peer.last_error.as_deref());
         remarks.push(format!("peer {} is {}{error}", peer.peer, peer.state));
     }
 
@@ -148,7 +152,7 @@ fn node_remarks(node: &Node) -> Vec<String> {
 }
 
 /// `: TEXT`, or nothing.
-fn detail(text: Option<&str>) -> String {
+fn detail_suffix(text: Option<&str>) -> String {
     text.map(|text| format!(": {text}")).unwrap_or_default()
 }
 

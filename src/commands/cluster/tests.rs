@@ -103,7 +103,7 @@ fn an_address_has_a_default_port() {
 fn each_referred_candidate_is_queried_once() {
     let other = |node: &str, page: &str| json!({"node": node, "state": "fit", "reason": null, "page": page});
     let others = json!({"other_nodes": [other("n2", "http://10.0.0.2:2112/"), other("n4", "http://10.0.0.4:2112/")]});
-    let new = discovery::referred(&[reachable("n1", others.clone()), reachable("n2", others)]);
+    let new = discovery::unqueried_candidates(&[reachable("n1", others.clone()), reachable("n2", others)]);
     assert_eq!(new, [Instance { node: Some("n4".to_owned()), ..Instance::at(Address::parse("10.0.0.4").unwrap()) }]);
 }
 
@@ -203,7 +203,7 @@ cidr-global  a/pool     IPv4    3     4
 cidr-global  a/pool     IPv6    0     1.8e19
 ";
     assert_eq!(render(&overview), expected);
-    assert_eq!(overview.unready().unwrap(), "3 of 4 VIPs are not up");
+    assert_eq!(overview.unready_reason().unwrap(), "3 of 4 VIPs are not up");
 }
 
 #[tokio::test]

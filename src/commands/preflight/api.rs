@@ -11,6 +11,7 @@ use crate::settings::{Config, Election, LeaseStoreKind};
 /// The timeout of an API request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The results of the checks in this module.
 pub(super) struct ApiChecks {
     pub(super) checks: Vec<Check>,
     /// The state of the control-plane lease.
@@ -21,7 +22,7 @@ pub(super) async fn run_checks(config: &Config) -> ApiChecks {
     let mut checks: Vec<Check> = health::run_check(config).await.into_iter().collect();
     match &config.lease_store {
         LeaseStoreKind::Kubernetes => {}
-        LeaseStoreKind::Etcd(members) => checks.extend(store::check_etcd(config, members, &vips(config)).await),
+        LeaseStoreKind::Etcd(etcd) => checks.extend(store::check_etcd(config, etcd, &vips(config)).await),
         LeaseStoreKind::Members(members) => checks.push(store::check_members(members).await),
     }
     let mut lease_state = LeaseState::Unknown;

@@ -8,16 +8,17 @@ use crate::ownership::health::monitor;
 use crate::ownership::health::vip_port::{Reachability, VipPort, loopback_only};
 use crate::settings::Config;
 
-/// `None` if the health check is off.
+/// Probes the server once. `None` if the health check is off.
 pub(super) async fn run_check(config: &Config) -> Option<Check> {
-    let check = config.health.as_ref()?;
+    let health = config.health.as_ref()?;
     let name = "health check";
-    let mut prober = HttpProber::new(monitor::probe_target(check, config, vips(config)));
-    let url = check.target.url();
-    Some(match tokio::time::timeout(check.timeout, prober.check()).await {
+    let mut prober = HttpProber::new(monitor::probe_target(health, config, vips(config)));
+    let url = health.target.url();
+    let result = tokio::time::timeout(health.timeout, prober.check()).await;
+    let check = match result {
         Ok(Ok(())) => check_vip_port(config, name, &url).await,
         // The check is misconfigured, unless this user just cannot read its credentials.
-        Ok(Err(ProbeError::Fault(why))) => {
+        Ok(Err(ProbeError::Fault(reason))) => {
             // Missing credentials may still appear, but invalid ones must be fixed.
             let awaits_credentials = config.election.is_some() && validity(&config.kubeconfig).is_err();
             let verdict = if !is_root() {
@@ -27,14 +28,15 @@ pub(super) async fn run_check(config: &Config) -> Option<Check> {
             } else {
                 Verdict::Wrong
             };
-            Check::new(name, verdict, format!("{url}: {why}"))
+            Check::new(name, verdict, format!("{url}: {reason}"))
         }
-        Ok(Err(ProbeError::Failed(why) | ProbeError::Refused(why))) => {
-            Check::warning(name, format!("{url}: {why}")).remedy("this node is unhealthy until the URL returns 200")
+        Ok(Err(ProbeError::Failed(reason) | ProbeError::Refused(reason))) => {
+            Check::warning(name, format!("{url}: {reason}")).remedy("this node is unhealthy until the URL returns 200")
         }
-        Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", check.timeout))
+        Err(_) => Check::warning(name, format!("{url}: timed out after {:?}", health.timeout))
             .remedy("this node is unhealthy until the URL returns 200"),
-    })
+    };
+    Some(check)
 }
 
 /// The result of a health check that has passed, which also depends on whether clients could connect to the VIPs.

@@ -59,10 +59,10 @@ fn check_capabilities(config: &Config, status: &str, is_root: bool) -> Check {
     let Some(effective_mask) = effective_capabilities(status) else {
         return Check::unknown(name, "failed to read the capabilities from /proc/self/status");
     };
-    let (held, missing): (Vec<_>, Vec<_>) =
+    let (granted, missing): (Vec<_>, Vec<_>) =
         config.capabilities().into_iter().partition(|capability| effective_mask & (1 << capability.bit) != 0);
     if missing.is_empty() {
-        return Check::pass(name, join_names(&held));
+        return Check::pass(name, join_names(&granted));
     }
 
     let list: Vec<String> =
@@ -87,6 +87,7 @@ fn join_names(capabilities: &[Capability]) -> String {
 /// The effective user, from `/proc/self/status`.
 fn effective_uid(status: &str) -> Option<u32> {
     let line = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+    // The real user ID comes first.
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -111,13 +112,16 @@ fn check_kernel_version() -> Check {
 
 fn parse_kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(['.', '-']).map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    let major = numbers.next()?.ok()?;
+    let minor = numbers.next()?.ok()?;
+    Some((major, minor))
 }
 
 fn check_interface(name: &str) -> Check {
     let check = format!("interface {name}");
     let name = primary_name(name);
-    match fs::read_to_string(format!("/sys/class/net/{name}/operstate")).as_deref().map(str::trim) {
+    let operstate = fs::read_to_string(format!("/sys/class/net/{name}/operstate"));
+    match operstate.as_deref().map(str::trim) {
         Ok(state @ ("up" | "unknown")) => Check::pass(check, format!("state {state}")),
         Ok(state) => Check::warning(check, format!("state {state}"))
             .remedy("bring the interface up, or in BGP mode bind VIPs to lo")

@@ -39,7 +39,7 @@ impl ProbeError {
     }
 }
 
-/// The holder of the lease, if there is one, is expected to answer for the VIPs.
+/// Runs the checks in ARP mode. The holder of the lease, if there is one, is expected to answer for the VIPs.
 pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check> {
     if config.arp.is_none() {
         return Vec::new();
@@ -54,8 +54,8 @@ pub(super) async fn run_checks(config: &Config, lease: LeaseState) -> Vec<Check>
     }
 
     let mut checks = check_sysctls(interface);
-    let local = addresses.all().await.unwrap_or_default();
-    checks.extend(check_conflicts(config, interface, &local, lease).await);
+    let local_addresses = addresses.all().await.unwrap_or_default();
+    checks.extend(check_conflicts(config, interface, &local_addresses, lease).await);
     checks
 }
 
@@ -134,7 +134,12 @@ fn is_default_route_interface(interface: &str) -> bool {
 }
 
 /// Probes each VIP for address conflicts.
-async fn check_conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAddr>, lease: LeaseState) -> Vec<Check> {
+async fn check_conflicts(
+    config: &Config,
+    interface: &str,
+    local_addresses: &BTreeSet<IpAddr>,
+    lease: LeaseState,
+) -> Vec<Check> {
     let addresses = config.vip_addresses();
     let hosts_by_vip = match probe(interface, &addresses).await {
         Ok(hosts) => hosts,
@@ -144,7 +149,7 @@ async fn check_conflicts(config: &Config, interface: &str, local: &BTreeSet<IpAd
     let mut checks = Vec::new();
     for vip in addresses {
         let hosts = hosts_by_vip.get(&vip).map(Vec::as_slice).unwrap_or_default();
-        checks.push(conflict_result(vip, hosts, local.contains(&vip), lease));
+        checks.push(conflict_result(vip, hosts, local_addresses.contains(&vip), lease));
     }
     checks
 }
@@ -179,10 +184,11 @@ fn conflict_result(vip: IpAddr, hosts: &[Mac], is_local: bool, lease: LeaseState
 async fn probe(interface: &str, addresses: &[IpAddr]) -> Result<BTreeMap<IpAddr, Vec<Mac>>, ProbeError> {
     let (_watch, links) = LinkWatch::new().await.map_err(ProbeError::host)?;
     let links = links.get();
-    let link = links.iter().find(|(_, link)| link.name == interface).map(|(index, link)| (*index, link.mac));
-    let Some((index, Some(mac))) = link else { return Err(ProbeError::NotEthernet(interface.to_owned())) };
+    let not_ethernet = || ProbeError::NotEthernet(interface.to_owned());
+    let (index, link) = links.iter().find(|(_, link)| link.name == interface).ok_or_else(not_ethernet)?;
+    let mac = link.mac.ok_or_else(not_ethernet)?;
 
-    let lan = Lan::on_link(index, mac).map_err(ProbeError::host)?;
+    let lan = Lan::on_link(*index, mac).map_err(ProbeError::host)?;
     lan.listen_for(addresses).map_err(ProbeError::host)?;
     for address in addresses {
         lan.probe(*address).map_err(ProbeError::host)?;

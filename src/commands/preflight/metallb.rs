@@ -41,8 +41,9 @@ pub(super) async fn run_checks(config: &Config, namespace: &str, endpoint: &Endp
         }
     };
 
-    let local = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
-    let nodes = NodeView { inventory: &inventory, local: &local, honors_exclude_label: config.honors_exclude_label };
+    let local_labels = inventory.get(&config.node_name).map_or_else(Labels::new, |node| node.labels.clone());
+    let nodes =
+        NodeView { inventory: &inventory, local: &local_labels, honors_exclude_label: config.honors_exclude_label };
     let translation = Translator::default().translate(&store, &nodes);
     let model = &translation.model;
     let summary = format!(
@@ -75,11 +76,12 @@ fn subject(kind: Kind, name: &str) -> String {
     format!("{} {name}", kind.name())
 }
 
-fn read_failure(what: &str, error: &ReadError) -> Check {
-    Check::unknown("MetalLB objects", format!("failed to read {what}: {error}"))
+fn read_failure(resource: &str, error: &ReadError) -> Check {
+    Check::unknown("MetalLB objects", format!("failed to read {resource}: {error}"))
 }
 
-/// `None` if one of MetalLB's own kinds cannot be read, because the results for the others would mislead.
+/// Lists the objects, and adds a check for each failure. Returns `None` if one of MetalLB's own kinds cannot be read,
+/// because the results for the others would mislead.
 async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Check>) -> Option<Store> {
     let mut store = Store::default();
     let mut missing = Vec::new();
@@ -105,7 +107,8 @@ async fn read_objects(namespace: &str, endpoint: &Endpoint, checks: &mut Vec<Che
     Some(store)
 }
 
-/// An access review cannot show this permission, because it is granted by name.
+/// Warns if the account cannot read the CRDs. An access review cannot show this permission, because it is granted by
+/// name.
 async fn check_crd_access(endpoint: &Endpoint) -> Option<Check> {
     let api = Kind::Definition.api(endpoint.client.clone(), "");
     let path = format!("{}/{}", api.resource_url(), Kind::Pool.definition());

@@ -29,6 +29,7 @@ pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
         return vec![Check::unknown("peers", text)];
     }
     let mut checks = vec![check_router_id(config).await];
+    // The speaker settings require a router ID, so a placeholder stands in for a derived one.
     let id = config.bgp.router_id.unwrap_or(Ipv4Addr::LOCALHOST);
     let speaker = speaker::settings(config, id);
     let peers = speaker.peers.iter().map(|peer| probe(format!("peer {}", peer.name()), peer, &speaker));
@@ -74,11 +75,11 @@ async fn check_router_id(config: &Config) -> Check {
         return Check::pass(name, id.to_string());
     }
     let peers: Vec<IpAddr> = config.bgp.peers.iter().filter_map(|peer| peer.host.address()).collect();
-    let local = match backends::addresses(config).await {
+    let local_addresses = match backends::addresses(config).await {
         Ok(addresses) => addresses.all().await.unwrap_or_default(),
         Err(_) => Default::default(),
     };
-    match router_id(Identity::find(&peers, &local, &config.vip_addresses())) {
+    match router_id(Identity::find(&peers, &local_addresses, &config.vip_addresses())) {
         Some(id) => Check::pass(name, format!("{id}, derived from the node's addresses")),
         None => Check::fail(name, "this host has neither an IPv4 nor a global IPv6 address")
             .remedy("set --bgpRouterID (bgp_routerid)"),
@@ -101,13 +102,14 @@ fn existing_session(subject: String, owner: &str) -> PeerCheck {
 /// Connects to a peer, unless a process on this host already has a session with it. A peer that closes the connection
 /// is retried for [`IDLE_HOLD_TIME`].
 async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) -> PeerCheck {
-    let unknown = |why: &str| PeerCheck { check: Check::unknown(&subject, why), reachability: Reachability::Other };
+    let unknown =
+        |reason: &str| PeerCheck { check: Check::unknown(&subject, reason), reachability: Reachability::Other };
     if peer.host.address().is_none() {
         return unknown("unnumbered peer, discovered at run time");
     }
 
     let deadline = now() + IDLE_HOLD_TIME;
-    let reached = loop {
+    let outcome = loop {
         match connected_speaker(peer, speaker) {
             Ok(Some(other)) => {
                 return existing_session(subject, other.process_name().as_deref().unwrap_or("another process"));
@@ -120,15 +122,15 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) ->
         }
         match reach(peer, speaker, CONNECT_TIMEOUT).await {
             Ok(Reach::Closes) if now() < deadline => sleep(RETRY_INTERVAL).await,
-            reached => break reached,
+            outcome => break outcome,
         }
     };
 
     let is_unreachable = matches!(
-        reached,
+        outcome,
         Ok(Reach::Closes | Reach::Rejects(_) | Reach::Refused | Reach::TimedOut | Reach::OutOfReach | Reach::Failed(_))
     );
-    let check = describe_probe(subject, peer, reached);
+    let check = describe_probe(subject, peer, outcome);
     let reachability = match check.verdict {
         Verdict::Good => Reachability::Usable,
         Verdict::Unknown | Verdict::Warning | Verdict::Wrong if is_unreachable => Reachability::Unreachable,
@@ -137,8 +139,8 @@ async fn probe(subject: String, peer: &PeerSettings, speaker: &SpeakerConfig) ->
     PeerCheck { check, reachability }
 }
 
-fn describe_probe(subject: String, peer: &PeerSettings, reached: Result<Reach, Error>) -> Check {
-    match reached {
+fn describe_probe(subject: String, peer: &PeerSettings, outcome: Result<Reach, Error>) -> Check {
+    match outcome {
         Ok(Reach::Answers { asn: Some(asn), .. }) if peer.asn.is_some_and(|expected| expected != asn) => {
             Check::fail(subject, format!("is in AS {asn}, not {}", peer.asn.unwrap_or_default()))
                 .remedy("correct --peerAS, or the second field of --bgppeers")
@@ -147,7 +149,7 @@ fn describe_probe(subject: String, peer: &PeerSettings, reached: Result<Reach, E
             Check::pass(subject, format!("is reachable from {}, and is in AS {asn}", from.ip()))
         }
         Ok(Reach::Answers { from, asn: None }) => Check::pass(subject, format!("is reachable from {}", from.ip())),
-        Ok(Reach::Rejects(why)) => Check::fail(subject, format!("rejected the session: {why}"))
+        Ok(Reach::Rejects(reason)) => Check::fail(subject, format!("rejected the session: {reason}"))
             .remedy("configure this node as a neighbour on the router, and check the router's log"),
         Ok(Reach::Closes) => Check::fail(subject, "accepted the connection and closed it immediately").remedy(
             "configure this node as a neighbour on the router; if it is one, retry in a minute, because some routers \
@@ -167,7 +169,7 @@ fn describe_probe(subject: String, peer: &PeerSettings, reached: Result<Reach, E
             Check::fail(subject, format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()))
                 .remedy("check that the router is up, is not filtered, and does not require a TCP-MD5 password")
         }
-        Ok(Reach::Failed(why)) => Check::fail(subject, format!("cannot be reached: {why}")),
+        Ok(Reach::Failed(reason)) => Check::fail(subject, format!("cannot be reached: {reason}")),
         Err(error) => Check::fail(subject, format!("failed to {error}")),
     }
 }

@@ -41,8 +41,9 @@ struct Requirement<'a> {
     verbs: &'static [&'static str],
     /// `None` for all namespaces.
     namespace: Option<&'a str>,
-    /// The consequence of a missing verb, and its severity.
+    /// The consequence of a missing verb.
     impact: &'static str,
+    /// The severity of that consequence.
     verdict: Verdict,
 }
 
@@ -73,19 +74,19 @@ impl<'a> Requirement<'a> {
     }
 
     /// The verbs that the account lacks; none if the alternative is permitted.
-    async fn missing(&self, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
-        let denied = self.denied(self.resource, endpoint).await?;
+    async fn missing_verbs(&self, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+        let denied = self.denied_verbs(self.resource, endpoint).await?;
         // The daemon falls back only if the list is denied.
         if denied.contains(&"list")
             && let Some(alternative) = self.alternative
-            && self.denied(alternative, endpoint).await?.is_empty()
+            && self.denied_verbs(alternative, endpoint).await?.is_empty()
         {
             return Ok(Vec::new());
         }
         Ok(denied)
     }
 
-    async fn denied(&self, resource: Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
+    async fn denied_verbs(&self, resource: Resource, endpoint: &Endpoint) -> Result<Vec<&'static str>, CallError> {
         let Resource { group, name: resource } = resource;
         let mut denied = Vec::new();
         for &verb in self.verbs {
@@ -98,6 +99,7 @@ impl<'a> Requirement<'a> {
     }
 }
 
+/// The permissions of all enabled features.
 fn requirements(config: &Config) -> Vec<Requirement<'_>> {
     let mut requirements = config.services.as_ref().map(service_requirements).unwrap_or_default();
     for namespace in lease_namespaces(config) {
@@ -188,7 +190,7 @@ pub(super) async fn check_account(config: &Config, endpoint: &Endpoint) -> Vec<C
     let mut findings = Vec::new();
     let mut rules = Vec::new();
     for requirement in requirements(config) {
-        let verbs = match requirement.missing(endpoint).await {
+        let verbs = match requirement.missing_verbs(endpoint).await {
             Ok(verbs) if verbs.is_empty() => continue,
             Ok(verbs) => verbs,
             Err(error) => return vec![Check::unknown(name, format!("access review failed: {error}"))],

@@ -11,8 +11,8 @@ impl PreflightReport {
         if config.priority != Priority::default() {
             self.checks.push(priority_check(config.priority));
         }
-        if let Some(all) = &config.hooks {
-            self.checks.extend(hook_checks(all, offline));
+        if let Some(settings) = &config.hooks {
+            self.checks.extend(hook_checks(settings, offline));
         }
         self
     }
@@ -26,16 +26,16 @@ fn priority_check(Priority { value, failback }: Priority) -> Check {
     Check::pass("priority", format!("{value}; this node {behaviour}"))
 }
 
-fn hook_checks(all: &Hooks, offline: bool) -> Vec<Check> {
+fn hook_checks(settings: &Hooks, offline: bool) -> Vec<Check> {
     // The HTTP client needs a runtime, although it sends nothing.
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
 
     let mut checks = Vec::new();
     for event in Event::ALL {
-        let Some(hook) = event.hook(all) else { continue };
+        let Some(hook) = event.hook(settings) else { continue };
         let name = format!("{} hook", event.name());
-        let result = if offline { Ok(()) } else { hooks::inspect(all, hook) };
+        let result = if offline { Ok(()) } else { hooks::inspect(settings, hook) };
         checks.push(match result {
             Ok(()) => Check::pass(name, format!("{hook} (not run)")),
             Err(error) => Check::fail(name, error.to_string()),

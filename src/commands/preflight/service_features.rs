@@ -17,7 +17,7 @@ use crate::settings::ServicesConfig;
 /// The timeout for listing the Services.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns no check for a feature that no Service uses.
+/// Checks that this node supports each feature that some Service uses.
 pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> Vec<Check> {
     let name = "Service annotations";
     let usage = match tokio::time::timeout(LIST_TIMEOUT, Usage::list(config, endpoint.client.clone())).await {
@@ -43,7 +43,9 @@ pub(super) async fn run_checks(config: &ServicesConfig, endpoint: &Endpoint) -> 
     for (name, lookup) in usage.names.iter().zip(lookups) {
         let subject = format!("Service name {name}");
         checks.push(match lookup {
-            Ok(all) => Check::pass(subject, all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
+            Ok(addresses) => {
+                Check::pass(subject, addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+            }
             Err(error) => Check::warning(subject, format!("does not resolve: {error}")).remedy("add it to DNS"),
         });
     }
@@ -63,7 +65,7 @@ fn check_kernel_support(name: &str, finding: &str, probe: impl FnOnce() -> Resul
     }
 }
 
-/// `vlans` has the name and the parent of each interface.
+/// Checks that the VLAN interfaces exist or can be created. `vlans` has the name and the parent of each interface.
 async fn check_vlans(vlans: &[(String, String)]) -> Vec<Check> {
     if vlans.is_empty() {
         return Vec::new();

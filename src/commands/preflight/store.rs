@@ -16,31 +16,34 @@ use crate::settings::{Config, EtcdConfig, LeaseConfig, MembersConfig};
 
 /// The timeout of a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// A dry run that collides with a renewal ends before validating admission, and is repeated.
+/// How often the dry run is tried. One that conflicts with a renewal ends before validating admission, and so shows
+/// nothing.
 const DRY_RUN_ATTEMPTS: usize = 3;
 
 /// Checks that the other members respond.
 pub(super) async fn check_members(config: &MembersConfig) -> Check {
     let name = "members";
     let count = config.others.len() + 1;
-    let failed = match local_member(config, READ_TIMEOUT, false) {
+    // This member is only used for probing. Its task never runs.
+    let is_clean = false;
+    let failures = match local_member(config, READ_TIMEOUT, is_clean) {
         Ok((member, _)) => member.probe_members().await,
         Err(error) => return Check::fail(name, format!("failed to {error}")),
     };
-    if failed.is_empty() {
+    if failures.is_empty() {
         return Check::pass(name, format!("all {count} members are reachable"));
     }
 
-    let verdict = if failed.iter().all(|(_, error)| is_transient(error)) { Verdict::Warning } else { Verdict::Wrong };
-    let failed: Vec<String> = failed.iter().map(|(member, error)| format!("{member}: {error}")).collect();
+    let verdict = if failures.iter().all(|(_, error)| is_transient(error)) { Verdict::Warning } else { Verdict::Wrong };
+    let messages: Vec<String> = failures.iter().map(|(member, error)| format!("{member}: {error}")).collect();
     let quorum = count / 2 + 1;
-    Check::new(name, verdict, failed.join("; ")).remedy(format!(
+    Check::new(name, verdict, messages.join("; ")).remedy(format!(
         "a quorum needs {quorum} of {count} members that run vipcast, list each other's addresses, and have \
          synchronised clocks and the same --memberKeyFile (member_key_file)"
     ))
 }
 
-/// Whether the member may just not be running or configured yet. `Other` is clock skew.
+/// Whether the member may just not be running or configured yet. Clock skew is reported as `ErrorKind::Other`.
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),

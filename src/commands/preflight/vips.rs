@@ -18,18 +18,18 @@ use crate::settings::Config;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run_checks(config: &Config) -> Vec<Check> {
-    check_all(config).await.unwrap_or_else(|error| vec![describe_error(&error)])
+    check_vips(config).await.unwrap_or_else(|error| vec![describe_error(&error)])
 }
 
-async fn check_all(config: &Config) -> Result<Vec<Check>, net::Error> {
+async fn check_vips(config: &Config) -> Result<Vec<Check>, net::Error> {
     let vips: BTreeSet<IpAddr> = config.vip_addresses().into_iter().collect();
     let addresses = backends::addresses(config).await?;
-    let own = addresses.all().await?;
+    let local_addresses = addresses.all().await?;
     let leftovers = addresses.leftovers(&vips).await?;
 
     let mut checks = Vec::new();
     for vip in vips {
-        let is_local = own.contains(&vip) || leftovers.contains(&vip);
+        let is_local = local_addresses.contains(&vip) || leftovers.contains(&vip);
         checks.push(check_vip(config, &addresses, vip, is_local).await);
     }
     Ok(checks)

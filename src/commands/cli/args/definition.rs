@@ -73,21 +73,21 @@ pub(super) fn command() -> Clap {
 
 /// The flags of the daemon that are not specific to a subcommand.
 pub(in crate::commands::cli) fn global_options() -> Vec<Arg> {
-    OPTIONS.iter().filter(|spec| spec.is_flag).map(|spec| arg(spec)).collect()
+    OPTIONS.iter().filter(|spec| spec.is_flag).map(|spec| option_arg(spec)).collect()
 }
 
 /// The global flags, and those that only the subcommand `command` accepts.
 fn options_of(command: &str) -> Vec<Arg> {
     let accepted = OPTIONS.iter().filter(|spec| {
-        let is_local = spec.local.iter().any(|(owner, _)| *owner == command);
-        spec.is_flag || is_local
+        let is_command_flag = spec.local.iter().any(|(owner, _)| *owner == command);
+        spec.is_flag || is_command_flag
     });
     accepted.map(|spec| arg_of_command(spec, command)).collect()
 }
 
 /// The flag with the additional spellings that kube-vip accepts only in `command`.
 fn arg_of_command(spec: &Spec, command: &str) -> Arg {
-    let mut arg = arg(spec);
+    let mut arg = option_arg(spec);
     for &(owner, spelling) in spec.local {
         if owner != command {
             continue;
@@ -115,7 +115,8 @@ fn with_check_flags(command: Clap) -> Clap {
         )
 }
 
-fn arg(spec: &Spec) -> Arg {
+/// The flag of a daemon option.
+fn option_arg(spec: &Spec) -> Arg {
     let summary = COMMON_OPTIONS.iter().find(|(flag, _)| *flag == spec.flag).map(|(_, summary)| *summary);
     let arg = Arg::new(spec.flag)
         .long(spec.flag)

@@ -74,12 +74,10 @@ impl UsageError {
 fn similar_flag(argument: &str) -> Option<&'static str> {
     const MAX_DISTANCE: usize = 2;
     let name = argument.strip_prefix("--")?.split('=').next().unwrap_or_default();
-    let flags = OPTIONS
-        .iter()
-        .filter(|spec| spec.is_flag)
-        .flat_map(|spec| [spec.flag].into_iter().chain(spec.aliases.iter().copied()));
+    let specs = OPTIONS.iter().filter(|spec| spec.is_flag);
+    let flags = specs.flat_map(|spec| spec.aliases.iter().copied().chain([spec.flag]));
     let (edits, flag) = flags.map(|flag| (distance(name, flag), flag)).min()?;
     // Two edits can turn a very short name into an unrelated flag.
     let max_edits = MAX_DISTANCE.min(name.len() / 2 + 1);
-    (edits <= max_edits).then_some(flag)
+    if edits <= max_edits { Some(flag) } else { None }
 }

@@ -53,6 +53,7 @@ pub(in crate::commands::cli) struct Caller {
 /// What the command prints.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::commands::cli) struct Outcome {
+    /// The output for stdout.
     pub text: String,
     /// The sockets that were skipped, for stderr.
     pub notes: Vec<String>,
@@ -75,7 +76,7 @@ impl Reply {
     /// A socket without a listener is worth a note, because its process has crashed and may come back.
     fn skip_note(&self) -> Option<String> {
         let is_stale = matches!(self.result, Err(Error::Client(client::Error::Deserted(_))));
-        is_stale.then(|| format!("skipped {}: its process is not running", self.socket.display()))
+        if is_stale { Some(format!("skipped {}: its process is not running", self.socket.display())) } else { None }
     }
 
     /// A process that does not respond counts as serving, because nothing shows that it has stopped.
@@ -86,6 +87,7 @@ impl Reply {
         }
     }
 
+    /// Whether a process listens on the socket, even if the request failed.
     const fn has_process(&self) -> bool {
         !matches!(self.result, Err(Error::Client(client::Error::Absent(_) | client::Error::Deserted(_))))
     }
@@ -104,11 +106,12 @@ pub(in crate::commands::cli) fn send(request: &ControlRequest, caller: &Caller) 
         return send_to_all(&request.what, own, others);
     }
     if matches!(request.what, Operation::Drain { .. }) {
-        return drain_one(&request.what, &own, &other_sockets(&own));
+        return drain_selected_process(&request.what, &own, &other_sockets(&own));
     }
     send_to_all(&request.what, own, Vec::new())
 }
 
+/// Whether the request goes to all processes of the node instead of the selected one.
 fn concerns_whole_node(request: &ControlRequest, caller: &Caller) -> bool {
     let names_socket = request.socket.is_some() || caller.variable.is_some();
     // A pod's probes run `status`. They must neither pass nor fail because of another pod.
@@ -117,7 +120,7 @@ fn concerns_whole_node(request: &ControlRequest, caller: &Caller) -> bool {
 }
 
 /// Drains the process at `own`, and names those of `others` that still serve. They are only queried.
-fn drain_one(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcome, Error> {
+fn drain_selected_process(drain: &Operation, own: &Path, others: &[PathBuf]) -> Result<Outcome, Error> {
     let status = execute(drain, own)?;
 
     let query = Operation::Status { json: false, ready: false };
@@ -159,7 +162,8 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
     // With no other process, a missing one at `own` is an error instead of being skipped.
     if !others.iter().any(Reply::has_process) {
         let notes = others.iter().filter_map(Reply::skip_note).collect();
-        return Ok(Outcome { text: describe(operation, &own.result?)?, notes, errors: Vec::new() });
+        let status = own.result?;
+        return Ok(Outcome { text: describe(operation, &status)?, notes, errors: Vec::new() });
     }
 
     let mut replies: Vec<Reply> = [own].into_iter().chain(others).collect();
@@ -167,7 +171,7 @@ fn send_to_all(operation: &Operation, own: PathBuf, others: Vec<PathBuf>) -> Res
     replies.retain(Reply::has_process);
     match <[Reply; 1]>::try_from(replies) {
         Ok([only]) => outcome.text = describe(operation, &only.result?)?,
-        Err(several) => combine(operation, several, &mut outcome)?,
+        Err(several) => combine_replies(operation, several, &mut outcome)?,
     }
     Ok(outcome)
 }
@@ -206,6 +210,7 @@ struct Document<'a> {
     other_processes: &'a [Process],
 }
 
+/// The status of one process, with the socket that identifies it.
 #[derive(Serialize)]
 struct Process {
     control_socket: String,
@@ -214,7 +219,7 @@ struct Process {
 }
 
 /// Adds the results of several processes, each under the path of its socket.
-fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) -> Result<(), Error> {
+fn combine_replies(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) -> Result<(), Error> {
     let mut processes = Vec::new();
     for Reply { socket, result } in replies {
         let control_socket = socket.display().to_string();
@@ -226,7 +231,7 @@ fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) ->
 
     if matches!(operation, Operation::Status { json: true, .. }) {
         if let Some((first, other_processes)) = processes.split_first() {
-            outcome.text = json(&Document { first: &first.status, other_processes })?;
+            outcome.text = format_json(&Document { first: &first.status, other_processes })?;
         }
         return Ok(());
     }
@@ -249,7 +254,7 @@ fn combine(operation: &Operation, replies: Vec<Reply>, outcome: &mut Outcome) ->
 /// The output for one process.
 fn describe(operation: &Operation, status: &NodeStatus) -> Result<String, Error> {
     Ok(match operation {
-        Operation::Status { json: true, .. } => json(status)?,
+        Operation::Status { json: true, .. } => format_json(status)?,
         Operation::Status { json: false, .. } => table::render(status),
         Operation::Drain { .. } => drain_message(status, NODE_IS_IDLE),
         Operation::Undrain => undrain_message(status),
@@ -257,7 +262,7 @@ fn describe(operation: &Operation, status: &NodeStatus) -> Result<String, Error>
     })
 }
 
-fn json(document: &impl Serialize) -> Result<String, serde_json::Error> {
+fn format_json(document: &impl Serialize) -> Result<String, serde_json::Error> {
     Ok(escape_json(&serde_json::to_string_pretty(document)?) + "\n")
 }
 

@@ -25,14 +25,11 @@ const OUTPUT_HELP: &str = "\
 
 /// `manifest`, `kubeadm`, `sample`.
 pub(in super::super) fn commands() -> [Clap; 3] {
-    let pod = |name: &'static str, about: &'static str| {
-        leaf_command(name, about).args([in_cluster_arg(), image_arg(), password_arg()])
-    };
     let config = value_arg(CONFIG, "PATH", "kubeconfig path; accepted for compatibility and ignored");
     [
         parent_command("manifest", "Generate a Kubernetes manifest").subcommands([
-            pod("pod", "Generate a static pod for /etc/kubernetes/manifests"),
-            pod("daemonset", "Generate a DaemonSet")
+            pod_command("pod", "Generate a static pod for /etc/kubernetes/manifests"),
+            pod_command("daemonset", "Generate a DaemonSet")
                 .arg(switch_arg(TAINT, "run only on control-plane nodes, and tolerate their taints")),
             leaf_command("rbac", "Generate the service account and its RBAC rules").args([
                 in_cluster_arg(),
@@ -44,14 +41,19 @@ pub(in super::super) fn commands() -> [Clap; 3] {
             super::crds::command(),
         ]),
         parent_command("kubeadm", "Generate the static pod for a kubeadm control plane").subcommands([
-            pod("init", "Generate the static pod for the first node"),
-            pod(JOIN, "Generate the static pod for a joining node").arg(config),
+            pod_command("init", "Generate the static pod for the first node"),
+            pod_command(JOIN, "Generate the static pod for a joining node").arg(config),
         ]),
         parent_command("sample", "Generate sample files in the format of kube-vip 0.1").subcommands([
             leaf_command("config", "Generate a configuration file for `start -c`").arg(image_arg()),
             leaf_command("manifest", "Generate a pod that reads that file").arg(image_arg()),
         ]),
     ]
+}
+
+/// A command that generates a Pod or a DaemonSet.
+fn pod_command(name: &'static str, about: &'static str) -> Clap {
+    leaf_command(name, about).args([in_cluster_arg(), image_arg(), password_arg()])
 }
 
 /// A parent command, which also accepts flags before its subcommand.
@@ -110,10 +112,12 @@ pub(in super::super) fn request<'a>(
     name: &str,
     group: &'a ArgMatches,
 ) -> Option<(ManifestRequest, [&'a ArgMatches; 2])> {
-    let (leaf, own) = group.subcommand()?;
+    let (leaf, leaf_matches) = group.subcommand()?;
     let what = match (name, leaf) {
         ("manifest", "daemonset") => ManifestKind::DaemonSet,
-        ("manifest", "rbac") => ManifestKind::Rbac { role: is_set(own, ROLE), rolebinding: is_set(own, ROLE_BINDING) },
+        ("manifest", "rbac") => {
+            ManifestKind::Rbac { role: is_set(leaf_matches, ROLE), rolebinding: is_set(leaf_matches, ROLE_BINDING) }
+        }
         ("sample", "config") => ManifestKind::SampleConfig,
         ("sample", "manifest") => ManifestKind::SampleManifest,
         ("manifest", "pod") | ("kubeadm", "init" | JOIN) => ManifestKind::Pod,
@@ -122,13 +126,13 @@ pub(in super::super) fn request<'a>(
     };
     let request = ManifestRequest {
         what,
-        in_cluster: is_set(own, IN_CLUSTER),
-        taint: is_set(own, TAINT),
-        password_in_manifest: is_set(own, PASSWORD),
-        image: value_of(own, IMAGE),
-        config: value_of(own, CONFIG).is_some(),
+        in_cluster: is_set(leaf_matches, IN_CLUSTER),
+        taint: is_set(leaf_matches, TAINT),
+        password_in_manifest: is_set(leaf_matches, PASSWORD),
+        image: value_of(leaf_matches, IMAGE),
+        config: value_of(leaf_matches, CONFIG).is_some(),
     };
-    Some((request, [group, own]))
+    Some((request, [group, leaf_matches]))
 }
 
 /// Whether a switch is on. `false` if the subcommand does not have it.

@@ -34,7 +34,7 @@ pub(super) fn pod(
 
     let (volumes, mounts) = volumes::build(options, requirements, &secrets, notes)?.into_parts();
     let environment = environment::build(options, &secrets);
-    if options.is_given(&NODE_NAME) {
+    if options.is_set_by_flag_or_variable(&NODE_NAME) {
         notes.push("note: --nodeName is omitted, because each pod uses the name of its node".to_owned());
     }
 
@@ -46,7 +46,7 @@ pub(super) fn pod(
         env: Some(environment.variables),
         liveness_probe: probes::liveness(options),
         readiness_probe: probes::readiness(options),
-        resources: options.is_vipcast().then(resources),
+        resources: if options.is_vipcast() { Some(resource_requests()) } else { None },
         security_context: Some(security_context(options, requirements)),
         volume_mounts: non_empty(mounts),
         ..Container::default()
@@ -57,7 +57,7 @@ pub(super) fn pod(
 fn arguments(options: &Options<'_>, flags: Vec<String>) -> Vec<String> {
     let mut arguments = vec!["manager".to_owned()];
     arguments.extend(flags);
-    if options.is_vipcast() && options.is_given(&KUBECONFIG) && options.raw.file_path().is_some() {
+    if options.is_vipcast() && options.is_set_by_flag_or_variable(&KUBECONFIG) && options.raw.file_path().is_some() {
         // The flag's file is mounted here, and must take precedence over a path in the configuration file.
         arguments.push(format!("--{}={ADMIN_CONF}", KUBECONFIG.flag));
     }
@@ -104,16 +104,17 @@ fn security_context(options: &Options<'_>, requirements: &Requirements) -> Secur
         return SecurityContext { privileged: Some(true), ..SecurityContext::default() };
     }
     let add = requirements.capabilities.iter().map(|&name| name.to_owned()).collect();
-    SecurityContext {
-        allow_privilege_escalation: options.is_vipcast().then_some(false),
-        capabilities: Some(Capabilities { add: Some(add), drop: Some(vec!["ALL".to_owned()]) }),
-        read_only_root_filesystem: options.is_vipcast().then_some(true),
-        ..SecurityContext::default()
+    let capabilities = Capabilities { add: Some(add), drop: Some(vec!["ALL".to_owned()]) };
+    let mut context = SecurityContext { capabilities: Some(capabilities), ..SecurityContext::default() };
+    if options.is_vipcast() {
+        context.allow_privilege_escalation = Some(false);
+        context.read_only_root_filesystem = Some(true);
     }
+    context
 }
 
 /// Requests without limits, because CPU throttling would cause missed deadlines.
-fn resources() -> ResourceRequirements {
+fn resource_requests() -> ResourceRequirements {
     let quantity = |name: &str, amount: &str| (name.to_owned(), Quantity(amount.to_owned()));
     let requests = [quantity("cpu", "50m"), quantity("memory", "32Mi")].into_iter().collect();
     ResourceRequirements { requests: Some(requests), ..ResourceRequirements::default() }

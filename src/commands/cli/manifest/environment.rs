@@ -156,7 +156,7 @@ pub(super) fn build(options: &Options<'_>, secrets: &Secrets) -> Environment {
         let text = match secrets.substitution(spec) {
             Some(Substitution::Replace(text)) => text.as_str(),
             Some(Substitution::Omit) => continue,
-            None if options.is_given(spec) => options.raw.get(spec).text,
+            None if options.is_set_by_flag_or_variable(spec) => options.raw.get(spec).text,
             None if !spec.is_one_of(&written_defaults) => continue,
             None if spec.is_one_of(&[&LB_METHOD]) => DEFAULT_LB_METHOD,
             None => spec.default,

@@ -8,7 +8,8 @@ use crate::settings::options::{
 };
 use crate::settings::password_files;
 
-/// Counts the root. A shallower directory, such as `/etc/kubernetes`, also holds the files of other programs.
+/// The number of path components, including the root, from which a directory counts as dedicated. A shallower one, such
+/// as `/etc/kubernetes`, also holds the files of other programs.
 const MIN_DIRECTORY_DEPTH: usize = 4;
 /// Shallow directories that belong to vipcast, kube-vip or the cloud controller manager.
 const DEDICATED_DIRECTORIES: [&str; 3] = ["/etc/vipcast", "/etc/kube-vip", "/etc/cloud-sa"];
@@ -36,9 +37,9 @@ pub(super) fn operator_secret_files(options: &Options<'_>) -> Vec<String> {
     let mut files: Vec<String> = paths.filter_map(|path| path.to_str().map(str::to_owned)).collect();
 
     // A hostPath cannot be mounted inside the read-only ConfigMap volume, so files there come from the Secret.
-    if let Some(directory) = options.first_value(&CONFIG_FILE).and_then(own_directory) {
+    if let Some(directory) = options.first_value(&CONFIG_FILE).and_then(dedicated_directory) {
         for TlsFile { path, .. } in tls_files(options) {
-            if own_directory(path) == Some(directory) {
+            if dedicated_directory(path) == Some(directory) {
                 files.push(path.to_owned());
             }
         }
@@ -51,8 +52,8 @@ pub(super) fn operator_secret_files(options: &Options<'_>) -> Vec<String> {
 }
 
 /// The file's directory, if it is specific enough to mount, unlike `/etc` or `/`.
-pub(super) fn own_directory(path: &str) -> Option<&str> {
+pub(super) fn dedicated_directory(path: &str) -> Option<&str> {
     let directory = Path::new(path).parent()?.to_str()?;
     let is_deep = Path::new(directory).components().count() >= MIN_DIRECTORY_DEPTH;
-    (is_deep || DEDICATED_DIRECTORIES.contains(&directory)).then_some(directory)
+    if is_deep || DEDICATED_DIRECTORIES.contains(&directory) { Some(directory) } else { None }
 }

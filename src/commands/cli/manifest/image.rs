@@ -8,8 +8,8 @@ pub(super) struct Image(String);
 
 impl Image {
     /// The image that `--image` selects. As in kube-vip, the tag defaults to the program's version.
-    pub(super) fn new(given: Option<&str>) -> Self {
-        let image = given.unwrap_or(DEFAULT_IMAGE);
+    pub(super) fn new(flag_value: Option<&str>) -> Self {
+        let image = flag_value.unwrap_or(DEFAULT_IMAGE);
         if last_segment(image).contains([':', '@']) {
             return Self(image.to_owned());
         }

@@ -26,9 +26,9 @@ pub(super) fn pod(options: &Options<'_>, spec: PodSpec) -> Pod {
 
 /// Builds the DaemonSet.
 pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
-    let name = BTreeMap::from([(SELECTOR_LABEL.to_owned(), DAEMON_SET.to_owned())]);
-    let mut labels = name.clone();
-    labels.insert("app.kubernetes.io/version".to_owned(), version(&options.image));
+    let selector_labels = BTreeMap::from([(SELECTOR_LABEL.to_owned(), DAEMON_SET.to_owned())]);
+    let mut labels = selector_labels.clone();
+    labels.insert("app.kubernetes.io/version".to_owned(), version_label(&options.image));
     let metadata = ObjectMeta {
         name: Some(DAEMON_SET.to_owned()),
         namespace: Some(options.namespace().to_owned()),
@@ -39,12 +39,12 @@ pub(super) fn daemon_set(options: &Options<'_>, spec: PodSpec) -> DaemonSet {
         metadata: Some(ObjectMeta { labels: Some(labels), ..ObjectMeta::default() }),
         spec: Some(spec),
     };
-    let selector = LabelSelector { match_labels: Some(name), ..LabelSelector::default() };
+    let selector = LabelSelector { match_labels: Some(selector_labels), ..LabelSelector::default() };
     DaemonSet { metadata, spec: Some(DaemonSetSpec { selector, template, ..DaemonSetSpec::default() }), status: None }
 }
 
 /// The image tag if it is a valid label value, otherwise the program's version.
-fn version(image: &Image) -> String {
+fn version_label(image: &Image) -> String {
     match image.tag() {
         Some(tag) if is_label_value(tag) => tag.to_owned(),
         Some(_) | None => env!("CARGO_PKG_VERSION").to_owned(),

@@ -72,13 +72,15 @@ impl<'a> Options<'a> {
         options.check_booleans()?;
 
         let mut implied = options.implied_flags();
-        implied.retain(|(spec, _)| !options.is_given(spec));
+        implied.retain(|(spec, _)| !options.is_set_by_flag_or_variable(spec));
         if !implied.is_empty() {
             flags.extend(implied.into_iter().map(|(spec, text)| (spec, text.to_owned())));
             options = Self::new(request, flags, variables).with_file(read);
         }
 
-        let may_have_vip = options.is_given(&ADDRESS) || options.is_given(&VIP) || options.has_config_file();
+        let may_have_vip = options.is_set_by_flag_or_variable(&ADDRESS)
+            || options.is_set_by_flag_or_variable(&VIP)
+            || options.has_config_file();
         if options.is_on(&CONTROL_PLANE) && !may_have_vip {
             return Err(option_error(&ADDRESS, "no VIP is set; expected a value such as 10.0.0.40 or 2001:db8::40"));
         }
@@ -122,7 +124,7 @@ impl<'a> Options<'a> {
     }
 
     /// Whether a flag or a variable sets the option. The configuration file does not count.
-    pub fn is_given(&self, spec: &'static Spec) -> bool {
+    pub fn is_set_by_flag_or_variable(&self, spec: &'static Spec) -> bool {
         self.raw.get(spec).origin != Origin::Default
     }
 
@@ -158,7 +160,7 @@ impl<'a> Options<'a> {
     }
 
     pub fn has_config_file(&self) -> bool {
-        self.is_given(&CONFIG_FILE)
+        self.is_set_by_flag_or_variable(&CONFIG_FILE)
     }
 
     /// Whether the settings of the configuration file are known.

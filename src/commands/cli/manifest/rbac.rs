@@ -53,7 +53,7 @@ impl Rule {
         Self { group, resources, verbs }
     }
 
-    const fn of(access: &Access) -> Self {
+    const fn from_access(access: &Access) -> Self {
         Self::new(access.group, access.resources, access.verbs)
     }
 
@@ -85,7 +85,7 @@ const SERVICES: [Rule; 3] = [
 const ENDPOINTS: Rule = Rule::new(CORE, &["endpoints"], &["list", "watch"]);
 /// For the address pool.
 const POOL: Rule = Rule::new(CORE, &["configmaps"], &["list", "watch"]);
-/// For telling the deletion of a MetalLB object from that of its CRD.
+/// For distinguishing the deletion of a MetalLB object from that of its CRD.
 const CRDS: Rule = Rule::new("apiextensions.k8s.io", &["customresourcedefinitions"], &["get"]);
 
 /// The rules of kube-vip's manifest, used for its image and for unsupported modes.
@@ -101,7 +101,8 @@ const KUBE_VIP_RULES: [Rule; 7] = [
 
 /// The service account with its roles and bindings.
 pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
-    let account = ServiceAccount { metadata: meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
+    let account =
+        ServiceAccount { metadata: object_meta(NAME, Some(options.namespace())), ..ServiceAccount::default() };
     let mut documents = vec![yaml::document(&account)];
     documents.extend(metallb_role(options));
     let mut notes = Vec::from_iter(options.file_warning.clone());
@@ -113,7 +114,7 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
         }
         Scope::RoleBindings => {
             documents.push(yaml::document(&cluster_role(options)));
-            for (namespace, _) in by_namespace(options) {
+            for (namespace, _) in rules_by_namespace(options) {
                 let binding = binding(NAME, namespace, options.namespace(), role_ref("ClusterRole", CLUSTER_ROLE));
                 documents.push(yaml::document(&binding));
             }
@@ -129,8 +130,8 @@ pub(super) fn manifest(options: &Options<'_>, scope: Scope) -> Manifest {
 /// The access to MetalLB's namespace. It includes Secrets, so it is never part of the ClusterRole.
 fn metallb_role(options: &Options<'_>) -> Vec<String> {
     let Some(namespace) = options.metallb_namespace() else { return Vec::new() };
-    let rules = policies(options, access::IN_NAMESPACE.iter().map(Rule::of).collect());
-    let role = Role { metadata: meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
+    let rules = policy_rules(options, access::IN_NAMESPACE.iter().map(Rule::from_access).collect());
+    let role = Role { metadata: object_meta(METALLB_ROLE, Some(namespace)), rules: Some(rules) };
     let binding = binding(METALLB_ROLE, namespace, options.namespace(), role_ref("Role", METALLB_ROLE));
     vec![yaml::document(&role), yaml::document(&binding)]
 }
@@ -152,8 +153,8 @@ fn role_notes(options: &Options<'_>) -> Vec<String> {
 }
 
 fn cluster_role(options: &Options<'_>) -> ClusterRole {
-    let rules = policies(options, cluster_rules(options));
-    ClusterRole { metadata: meta(CLUSTER_ROLE, None), rules: Some(rules), aggregation_rule: None }
+    let rules = policy_rules(options, cluster_rules(options));
+    ClusterRole { metadata: object_meta(CLUSTER_ROLE, None), rules: Some(rules), aggregation_rule: None }
 }
 
 fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
@@ -163,7 +164,7 @@ fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
     let nodes = if options.is_on(&ENABLE_NODE_LABELING) { NODE_LABELING } else { NODES };
     let mut rules = vec![LEASES, API_SERVER_DISCOVERY, nodes, EVENTS];
     if options.metallb_namespace().is_some() {
-        rules.extend([Rule::of(&access::NAMESPACES), CRDS]);
+        rules.extend([Rule::from_access(&access::NAMESPACES), CRDS]);
     }
     for (_, rule) in service_rules(options) {
         if !rules.contains(&rule) {
@@ -175,7 +176,7 @@ fn cluster_rules(options: &Options<'_>) -> Vec<Rule> {
 
 fn cluster_binding(account_namespace: &str) -> ClusterRoleBinding {
     ClusterRoleBinding {
-        metadata: meta(CLUSTER_BINDING, None),
+        metadata: object_meta(CLUSTER_BINDING, None),
         role_ref: role_ref("ClusterRole", CLUSTER_ROLE),
         subjects: Some(vec![account_subject(account_namespace)]),
     }
@@ -213,16 +214,16 @@ fn pool_namespace(pool: &str) -> &str {
 }
 
 /// Groups the rules by the namespaces of the lease, the `kubernetes` Service, the Services and the pool.
-fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+fn rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     if !options.runs_supported_mode() {
-        return kube_vip_by_namespace(options);
+        return kube_vip_rules_by_namespace(options);
     }
     let lease = lease_namespace(options);
     let base =
         [(lease, LEASES), (lease, EVENTS), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY), (DEFAULT_NAMESPACE, EVENTS)];
     let mut namespaces: Vec<(&str, Vec<Rule>)> = Vec::new();
     for (namespace, rule) in base.into_iter().chain(service_rules(options)) {
-        match namespaces.iter_mut().find(|(known, _)| *known == namespace) {
+        match namespaces.iter_mut().find(|(other, _)| *other == namespace) {
             Some((_, rules)) if rules.contains(&rule) => {}
             Some((_, rules)) => rules.push(rule),
             None => namespaces.push((namespace, vec![rule])),
@@ -232,11 +233,11 @@ fn by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
 }
 
 /// kube-vip's rules go into the pod's namespace, except those for cluster-scoped resources, which a Role cannot grant.
-fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
+fn kube_vip_rules_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule>)> {
     let namespaced = KUBE_VIP_RULES.into_iter().filter(|rule| !rule.is_cluster_scoped());
     let mut namespaces: Vec<(&str, Vec<Rule>)> = vec![(options.namespace(), namespaced.collect())];
     for (namespace, rule) in [(lease_namespace(options), LEASES), (DEFAULT_NAMESPACE, API_SERVER_DISCOVERY)] {
-        match namespaces.iter_mut().find(|(known, _)| *known == namespace) {
+        match namespaces.iter_mut().find(|(other, _)| *other == namespace) {
             // The pod's namespace already has these rules.
             Some(_) if namespace == options.namespace() => {}
             Some((_, rules)) => rules.push(rule),
@@ -249,8 +250,8 @@ fn kube_vip_by_namespace<'a>(options: &'a Options<'_>) -> Vec<(&'a str, Vec<Rule
 /// A Role and a RoleBinding for each namespace.
 fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
     let mut documents = Vec::new();
-    for (namespace, rules) in by_namespace(options) {
-        let role = Role { metadata: meta(NAME, Some(namespace)), rules: Some(policies(options, rules)) };
+    for (namespace, rules) in rules_by_namespace(options) {
+        let role = Role { metadata: object_meta(NAME, Some(namespace)), rules: Some(policy_rules(options, rules)) };
         documents.push(yaml::document(&role));
         let binding = binding(NAME, namespace, options.namespace(), role_ref("Role", NAME));
         documents.push(yaml::document(&binding));
@@ -258,12 +259,12 @@ fn namespaced_roles(options: &Options<'_>) -> Vec<String> {
     documents
 }
 
-fn meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
+fn object_meta(name: &str, namespace: Option<&str>) -> ObjectMeta {
     ObjectMeta { name: Some(name.to_owned()), namespace: namespace.map(str::to_owned), ..ObjectMeta::default() }
 }
 
 /// Builds the policy rules, restricting ConfigMaps to the pool and CRDs to MetalLB's.
-fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
+fn policy_rules(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
     let list = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
     let pool = options.first_value(&SERVICES_POOL).and_then(|name| name.rsplit('/').next());
     let mut policies = Vec::new();
@@ -288,7 +289,7 @@ fn policies(options: &Options<'_>, rules: Vec<Rule>) -> Vec<PolicyRule> {
 
 /// A RoleBinding in `namespace` for the service account.
 fn binding(name: &str, namespace: &str, account_namespace: &str, role_ref: RoleRef) -> RoleBinding {
-    let metadata = meta(name, Some(namespace));
+    let metadata = object_meta(name, Some(namespace));
     RoleBinding { metadata, role_ref, subjects: Some(vec![account_subject(account_namespace)]) }
 }
 

@@ -18,6 +18,7 @@ const ALL_CAPABILITIES: [&str; 4] = ["NET_ADMIN", "NET_BIND_SERVICE", "NET_RAW",
 /// The longest `graceful-shutdown` that a peer can have.
 const MAX_GRACEFUL_SHUTDOWN: Duration = Duration::from_secs(60);
 
+/// What the pod must provide so that vipcast works on every node.
 pub(super) struct Requirements {
     /// The Linux capabilities to add.
     pub capabilities: BTreeSet<&'static str>,
@@ -32,6 +33,8 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
+    /// Determines the requirements of a Pod or a DaemonSet.
+    ///
     /// # Errors
     /// If vipcast would reject the options on every node.
     pub fn derive(options: &Options<'_>) -> Result<Self, ConfigErrors> {
@@ -71,7 +74,7 @@ impl Requirements {
         self.needs_kubeconfig = false;
         for raw in options.configurations() {
             match check(raw, Command::Manager, &HostFacts::elsewhere(raw)) {
-                Ok(checked) => self.add_valid(checked),
+                Ok(checked) => self.add_valid_configuration(checked),
                 Err(errors) if is_validation_conclusive(options) => return Err(errors),
                 Err(ConfigErrors(errors)) => {
                     // Only a valid configuration can show that it needs no kubeconfig.
@@ -86,7 +89,7 @@ impl Requirements {
         Ok(())
     }
 
-    fn add_valid(&mut self, Checked { config, mut warnings, .. }: Checked) {
+    fn add_valid_configuration(&mut self, Checked { config, mut warnings, .. }: Checked) {
         self.capabilities.extend(config.capabilities().iter().map(|capability| capability.name));
         if needs_kubeconfig(&config) {
             self.needs_kubeconfig = true;

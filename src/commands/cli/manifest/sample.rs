@@ -20,7 +20,7 @@ const CONFIG: &str = "/etc/kube-vip/config.yaml";
 /// The whole directory is mounted, because it may also contain the member key.
 const DIRECTORY: &str = "/etc/kube-vip";
 
-/// The keys of version 0.1.1, in its order.
+/// The configuration file of kube-vip 0.1.1, with the keys in that version's order.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Config {
@@ -70,13 +70,14 @@ struct Backend {
 pub(super) fn config(options: &Options<'_>) -> Result<Manifest, ConfigErrors> {
     let peers_are_backends = options.is_on(&ADD_PEERS);
     // A load balancer without backends uses the members.
-    let examples = if peers_are_backends { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
-    let balancer = load_balancer(options, examples)?;
+    let example_backends = if peers_are_backends { "" } else { "192.168.0.1:6443,192.168.0.2:6443,192.168.0.3:6443" };
+    let balancer = load_balancer(options, example_backends)?;
 
-    let local = value_or(options, &LOCAL_PEER, "server1:192.168.0.1:10000");
-    let local_peer = parse_peer(&local).ok_or_else(|| invalid_value(options, &LOCAL_PEER, "id:address:port"))?;
-    let remote = value_or(options, &REMOTE_PEERS, "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
-    let remote_peers = listed(&remote).map(parse_peer).collect::<Option<_>>();
+    let local_peer_text = value_or(options, &LOCAL_PEER, "server1:192.168.0.1:10000");
+    let local_peer =
+        parse_peer(&local_peer_text).ok_or_else(|| invalid_value(options, &LOCAL_PEER, "id:address:port"))?;
+    let remote_peers_text = value_or(options, &REMOTE_PEERS, "server2:192.168.0.2:10000,server3:192.168.0.3:10000");
+    let remote_peers = listed(&remote_peers_text).map(parse_peer).collect::<Option<_>>();
     let remote_peers = remote_peers.ok_or_else(|| invalid_value(options, &REMOTE_PEERS, "id:address:port"))?;
 
     let config = Config {

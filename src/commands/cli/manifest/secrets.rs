@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::files::{operator_secret_files, own_directory};
+use super::files::{dedicated_directory, operator_secret_files};
 use super::options::Options;
 use super::{ManifestKind, option_error};
 use crate::settings::hooks::Url;
@@ -38,7 +38,7 @@ pub(super) enum Substitution {
 /// The options that were changed, and the files that replace their secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Secrets {
-    /// By flag.
+    /// The changes to the options, by flag.
     substitutions: BTreeMap<&'static str, Substitution>,
     /// The files that the operator must create in [`DIRECTORY`]: a description of the content, by file name.
     pub files: BTreeMap<String, String>,
@@ -62,28 +62,27 @@ impl Secrets {
         if options.has_value(&PEER_PASS) {
             secrets.extract_peer_password(options);
         }
-        if options.is_given(&BGP_PEERS) {
+        if options.is_set_by_flag_or_variable(&BGP_PEERS) {
             secrets.extract_listed_passwords(options)?;
         }
         if !options.is_vipcast() && !secrets.files.is_empty() {
-            let spec = if options.is_given(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
+            let spec = if options.is_set_by_flag_or_variable(&PEER_PASS) { &PEER_PASS } else { &BGP_PEERS };
             let text = "kube-vip reads passwords only from its environment, which would expose them in the \
                         manifest; remove them and add them manually, or set --passwordInManifest";
             return Err(option_error(spec, text));
         }
 
-        secrets.omit_remaining(options);
+        secrets.omit_other_secrets(options);
         secrets.extract_metal_token(options);
         Ok(secrets)
     }
 
     /// Omits the secret options other than the BGP password and the hooks.
-    fn omit_remaining(&mut self, options: &Options<'_>) {
+    fn omit_other_secrets(&mut self, options: &Options<'_>) {
         // The pod needs its hooks. They are secret only because they may hold credentials.
-        let handled = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY]
-            .map(|spec| spec.flag);
+        let exempt = [&PEER_PASS, &GAIN_COMMAND, &GAIN_URL, &GAIN_BODY, &LOSS_COMMAND, &LOSS_URL, &LOSS_BODY];
         for &spec in OPTIONS {
-            if spec.kind == Kind::Secret && !handled.contains(&spec.flag) && options.has_value(spec) {
+            if spec.kind == Kind::Secret && !spec.is_one_of(&exempt) && options.has_value(spec) {
                 self.substitutions.insert(spec.flag, Substitution::Omit);
             }
         }
@@ -99,7 +98,7 @@ impl Secrets {
         }
         for file in operator_secret_files(options) {
             // Any other file is mounted from the node.
-            if own_directory(&file).is_none() {
+            if dedicated_directory(&file).is_none() {
                 continue;
             }
             let Some(name) = Path::new(&file).file_name() else { continue };
@@ -174,7 +173,7 @@ impl Secrets {
 
     /// Points the option `spec` to a new file, unless the operator has set that option.
     fn add_token_file(&mut self, options: &Options<'_>, spec: &'static Spec, file: &str, content: String) {
-        if options.is_given(spec) {
+        if options.is_set_by_flag_or_variable(spec) {
             return;
         }
         self.substitutions.insert(spec.flag, Substitution::Replace(format!("{DIRECTORY}/{file}")));
@@ -186,11 +185,14 @@ impl Secrets {
         let namespace = options.namespace();
         let operator_files: String = self.operator_files.values().map(|path| format!(" --from-file={path}")).collect();
         if self.files.is_empty() {
+            if operator_files.is_empty() {
+                return Vec::new();
+            }
             let create = format!("kubectl -n {namespace} create secret generic {NAME}{operator_files}");
             let note = format!(
                 "note: password files are mounted from a Secret; create it before applying the manifest: {create}"
             );
-            return if operator_files.is_empty() { Vec::new() } else { vec![note] };
+            return vec![note];
         }
 
         let is_static = options.request.what == ManifestKind::Pod;

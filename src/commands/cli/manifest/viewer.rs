@@ -8,7 +8,7 @@ use crate::settings::is_dns_subdomain;
 
 pub(in crate::commands::cli) const NAME: &str = "viewer";
 /// The name of every generated object, and of the default group.
-const OBJECT: &str = "vipcast-viewer";
+const OBJECT_NAME: &str = "vipcast-viewer";
 const RBAC: &str = "rbac.authorization.k8s.io";
 const NAMESPACE: &str = "kube-system";
 
@@ -53,11 +53,11 @@ pub(in crate::commands::cli) fn generate(matches: &ArgMatches) -> String {
 }
 
 fn subjects(matches: &ArgMatches) -> Vec<Value> {
-    let given = |flag| matches.get_many::<String>(flag).into_iter().flatten();
-    let mut subjects: Vec<Value> = given("user").map(|name| subject("User", name)).collect();
-    subjects.extend(given("group").map(|name| subject("Group", name)));
+    let values_of = |flag| matches.get_many::<String>(flag).into_iter().flatten();
+    let mut subjects: Vec<Value> = values_of("user").map(|name| subject("User", name)).collect();
+    subjects.extend(values_of("group").map(|name| subject("Group", name)));
     if subjects.is_empty() {
-        subjects.push(subject("Group", OBJECT));
+        subjects.push(subject("Group", OBJECT_NAME));
     }
     subjects
 }
@@ -92,20 +92,24 @@ impl Role {
 /// The roles for all Services, for vipcast's namespace and for the pool.
 fn roles(matches: &ArgMatches) -> [Role; 3] {
     let text = |name| matches.get_one::<String>(name).map_or("", String::as_str);
-    let mut own_rules = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
+    let mut namespace_rules = vec![rule("coordination.k8s.io", "leases", "list"), rule("", "pods", "list")];
     if matches.get_flag("proxy") {
-        own_rules.push(rule("", "pods/proxy", "get"));
+        namespace_rules.push(rule("", "pods/proxy", "get"));
     }
 
     let pool = text("servicesPool");
     let (pool_namespace, pool_name) = pool.split_once('/').unwrap_or((NAMESPACE, pool));
     let pool_rule =
         json!({"apiGroups": [""], "resourceNames": [pool_name], "resources": ["configmaps"], "verbs": ["get"]});
-    let pool_metadata = json!({"name": format!("{OBJECT}-pool"), "namespace": pool_namespace});
+    let pool_metadata = json!({"name": format!("{OBJECT_NAME}-pool"), "namespace": pool_namespace});
     let cluster_rules = vec![rule("", "services", "list"), rule("metallb.io", "ipaddresspools", "list")];
     [
-        Role { kind: "ClusterRole", metadata: json!({"name": OBJECT}), rules: cluster_rules },
-        Role { kind: "Role", metadata: json!({"name": OBJECT, "namespace": text("namespace")}), rules: own_rules },
+        Role { kind: "ClusterRole", metadata: json!({"name": OBJECT_NAME}), rules: cluster_rules },
+        Role {
+            kind: "Role",
+            metadata: json!({"name": OBJECT_NAME, "namespace": text("namespace")}),
+            rules: namespace_rules,
+        },
         Role { kind: "Role", metadata: pool_metadata, rules: vec![pool_rule] },
     ]
 }

@@ -2,11 +2,11 @@
 //!
 //! A static pod can mount only paths of its node. A DaemonSet takes passwords from a Secret and the configuration file
 //! from a ConfigMap. Such a volume replaces a whole directory, so a file that has no directory of its own (see
-//! [`own_directory`]) is mounted from the node in both cases.
+//! [`dedicated_directory`]) is mounted from the node in both cases.
 
 use std::path::Path;
 
-use super::files::{TlsFile, operator_secret_files, own_directory, tls_files};
+use super::files::{TlsFile, dedicated_directory, operator_secret_files, tls_files};
 use super::mounts::{HostPathType, Mounts};
 use super::options::Options;
 use super::probes::status_command;
@@ -50,7 +50,7 @@ pub(super) fn build(
 /// A kubeconfig that a flag names is mounted at the default path, as in kube-vip.
 fn mount_kubeconfig(options: &Options<'_>, mounts: &mut Mounts) {
     for path in options.values_or_default(&KUBECONFIG) {
-        let mount_path = if options.is_given(&KUBECONFIG) { ADMIN_CONF } else { path };
+        let mount_path = if options.is_set_by_flag_or_variable(&KUBECONFIG) { ADMIN_CONF } else { path };
         // With the type File, the kubelet waits for it. FileOrCreate would leave an empty file that breaks kubeadm.
         mounts.add_host_path("kubeconfig", path, HostPathType::File, mount_path);
     }
@@ -62,10 +62,10 @@ fn mount_credentials(options: &Options<'_>, secrets: &Secrets, mounts: &mut Moun
         mount_secret_directory(options, mounts, NAME, DIRECTORY);
     }
     let secret_files = operator_secret_files(options);
-    for (n, file) in secret_files.iter().enumerate() {
-        match own_directory(file) {
-            Some(directory) => mount_secret_directory(options, mounts, &format!("passwords-{n}"), directory),
-            None => mounts.add_host_path(&format!("password-{n}"), file, HostPathType::File, file),
+    for (index, file) in secret_files.iter().enumerate() {
+        match dedicated_directory(file) {
+            Some(directory) => mount_secret_directory(options, mounts, &format!("passwords-{index}"), directory),
+            None => mounts.add_host_path(&format!("password-{index}"), file, HostPathType::File, file),
         }
     }
 
@@ -136,7 +136,7 @@ fn mount_secret_directory(options: &Options<'_>, mounts: &mut Mounts, volume: &s
 fn mount_provider_config(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec<String>) {
     let Some(path) = options.first_value(&PROVIDER_CONFIG) else { return };
     let is_static = options.request.what == ManifestKind::Pod;
-    match own_directory(path) {
+    match dedicated_directory(path) {
         Some(directory) if !is_static => {
             mounts.add_secret("cloud-sa-volume", CLOUD_SECRET, directory);
             let namespace = options.namespace();
@@ -165,7 +165,7 @@ fn mount_config_file(options: &Options<'_>, mounts: &mut Mounts, notes: &mut Vec
         );
     }
 
-    match own_directory(path) {
+    match dedicated_directory(path) {
         Some(directory) if is_static => {
             mounts.add_host_path("configuration", directory, HostPathType::Directory, directory)
         }

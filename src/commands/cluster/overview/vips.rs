@@ -3,6 +3,9 @@
 //! A node's status lists the VIPs that it knows. `wanted` means that the node is meant to announce the VIP, and
 //! `why_not` is the sentence that explains why it does not. Every node but the owner has such a sentence, so a row
 //! shows only those from the most specific source.
+//!
+//! The status document is a released interface that has these reasons only as sentences, and the nodes may run other
+//! releases. A few sentences of `daemon::status::report::reasons` are therefore recognised by their text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,17 +23,20 @@ const HOLDS_SUFFIX: &str = " holds the lease";
 struct Reports<'a> {
     is_control_plane: bool,
     services: BTreeSet<String>,
+    /// The nodes that announce it.
     owners: BTreeSet<String>,
     /// Whether some owner has no problem with it.
     is_up: bool,
     /// Whether some node cannot forward egress traffic to the owner.
     is_egress_blocked: bool,
+    /// The nodes that advertise standby routes for it.
     standby: BTreeSet<String>,
     /// The nodes, by what they report. Lower keys are more specific.
     reasons: BTreeMap<(ReasonSource, String), BTreeSet<&'a str>>,
 }
 
-/// The source of a reason, from the most to the least specific.
+/// The source of a reason. The variants are ordered from the most to the least specific, so that the first key of
+/// `Reports::reasons` has the most specific source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReasonSource {
     /// A node that is meant to announce the VIP.
@@ -60,10 +66,10 @@ pub(super) fn rows(cluster: &ClusterData, unreachable: &BTreeSet<&str>) -> Vec<V
 
 /// Tests whether a process advertises only standby routes for a VIP. Older releases report that only as their role.
 pub(super) fn standby_predicate(status: &NodeStatus) -> impl Fn(&document::Vip) -> bool {
-    let listed: BTreeSet<&String> = status.standby.iter().collect();
-    let by_role =
-        listed.is_empty() && status.leadership.as_ref().is_some_and(|leadership| leadership.role == Role::Standby);
-    move |vip| listed.contains(&vip.address) || (by_role && vip.services.is_empty())
+    let standby_addresses: BTreeSet<&String> = status.standby.iter().collect();
+    let by_role = standby_addresses.is_empty()
+        && status.leadership.as_ref().is_some_and(|leadership| leadership.role == Role::Standby);
+    move |vip| standby_addresses.contains(&vip.address) || (by_role && vip.services.is_empty())
 }
 
 fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
@@ -75,8 +81,10 @@ fn collect_reports(cluster: &ClusterData) -> BTreeMap<RowKey, Reports<'_>> {
     }
 
     // A Service that no node mentions still needs a row.
-    let known: BTreeSet<String> = by_row.values().flat_map(|reports| reports.services.iter().cloned()).collect();
-    for service in cluster.services.iter().filter(|service| service.is_ours() && !known.contains(&service.name())) {
+    let reported_services: BTreeSet<String> =
+        by_row.values().flat_map(|reports| reports.services.iter().cloned()).collect();
+    let our_services = cluster.services.iter().filter(|service| service.is_ours());
+    for service in our_services.filter(|service| !reported_services.contains(&service.name())) {
         for key in row_keys(&service.name(), service.addresses().into_iter()) {
             by_row.entry(key).or_default().services.insert(service.name());
         }
@@ -88,12 +96,13 @@ fn add_vip_reports<'a>(by_row: &mut BTreeMap<RowKey, Reports<'a>>, status: &'a N
     let is_standby = standby_predicate(status);
     let leader = status.leadership.as_ref().and_then(|leadership| leadership.holder.as_ref());
     let hooks = status.hooks.iter().flat_map(|hooks| &hooks.failing);
-    let failing: BTreeMap<_, _> = hooks.filter(|hook| hook.event == "gain").map(|hook| (&hook.address, hook)).collect();
+    let gain_hooks = hooks.filter(|hook| hook.event == "gain");
+    let failing_hooks: BTreeMap<_, _> = gain_hooks.map(|hook| (&hook.address, hook)).collect();
 
     for vip in &status.vips {
         let Ok(address) = vip.address.parse() else { continue };
         let reports = by_row.entry(RowKey::Address(address)).or_default();
-        reports.add(&status.node, vip, is_standby(vip), failing.get(&vip.address).copied());
+        reports.add_node_report(&status.node, vip, is_standby(vip), failing_hooks.get(&vip.address).copied());
         // A standby has no reason of its own that would name the leader.
         if is_standby(vip)
             && vip.services.is_empty()
@@ -145,7 +154,7 @@ fn row_keys(service: &str, addresses: impl Iterator<Item = IpAddr>) -> Vec<RowKe
 
 impl<'a> Reports<'a> {
     /// Records one node's view of the VIP. `hook` is its gain hook for this address, if that is failing.
-    fn add(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
+    fn add_node_report(&mut self, node: &'a str, vip: &document::Vip, is_standby: bool, hook: Option<&FailingHook>) {
         self.services.extend(vip.services.iter().cloned());
         // A VIP that is requested, but by no Service, belongs to the control plane.
         let is_requested = !vip.why_not.as_deref().is_some_and(is_leftover);
@@ -184,8 +193,8 @@ impl<'a> Reports<'a> {
 
         let Self { is_control_plane: control_plane, services, mut owners, standby, reasons: reported, .. } = self;
         if state == VipState::Unknown {
-            let named = reported.keys().filter_map(|(_, text)| named_owner(text));
-            owners.extend(named.filter(|node| unreachable.contains(node)).map(str::to_owned));
+            let named_owners = reported.keys().filter_map(|(_, text)| named_owner(text));
+            owners.extend(named_owners.filter(|node| unreachable.contains(node)).map(str::to_owned));
         }
         Vip { address, control_plane, services, state, owners, standby, reasons }
     }

@@ -60,7 +60,7 @@ fn a_node_is_not_reported_as_idle_until_every_process_has_drained() {
         idle.drain.done = true;
         let replies = vec![Reply { socket: "a".into(), result: Ok(idle) }, Reply { socket: "b".into(), result: other }];
         let mut outcome = Outcome::default();
-        combine(&DRAIN, replies, &mut outcome).unwrap();
+        combine_replies(&DRAIN, replies, &mut outcome).unwrap();
         let expected = "a: n1 is drained: this process has stopped serving, but another may still serve";
         assert_eq!(outcome.text.lines().next(), Some(expected));
     }
@@ -78,7 +78,7 @@ fn draining_one_process_names_those_that_still_serve() {
          run `vipcast drain --controlSocket {other}`, or drain all processes by setting neither --controlSocket nor \
          control_socket\n"
     );
-    assert_eq!(drain_one(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
+    assert_eq!(drain_selected_process(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
 }
 
 #[test]
@@ -92,14 +92,14 @@ fn draining_the_last_serving_process_reports_an_idle_node() {
     let others = [process_with(&dir, "b.sock", idle), stale];
 
     let text = "n1 is drained: nothing is announced or bound here\n".to_owned();
-    assert_eq!(drain_one(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
+    assert_eq!(drain_selected_process(&DRAIN, &own, &others).unwrap(), Outcome { text, ..Outcome::default() });
 }
 
 #[test]
 fn the_only_process_prints_as_if_it_had_been_named() {
     let dir = Dir::new("worker");
     let services = process(&dir, "services.sock", "services-only");
-    let expected = Outcome { text: json(&status("services-only")).unwrap(), ..Outcome::default() };
+    let expected = Outcome { text: format_json(&status("services-only")).unwrap(), ..Outcome::default() };
     assert_eq!(send_to_all(&JSON, dir.0.join("vipcast.sock"), vec![services]).unwrap(), expected);
 }
 
