@@ -51,8 +51,15 @@ impl Marker {
         exists.unwrap_or_default()
     }
 
+    /// Creates the marker. After an error it exists only if it did before.
     pub(super) fn create(&self) -> Result<(), MarkerError> {
-        create_durably(&self.0).map_err(|error| MarkerError::Create(self.0.clone(), error))
+        let existed = self.0.exists();
+        let Err(error) = create_durably(&self.0) else { return Ok(()) };
+        if !existed {
+            // If only the sync has failed, the file would drain the node at its next start.
+            let _ = fs::remove_file(&self.0);
+        }
+        Err(MarkerError::Create(self.0.clone(), error))
     }
 
     /// Removes the marker. It is no error if there is none.
