@@ -8,6 +8,8 @@ pub(crate) fn of_control_plane(config: &Config) -> Vec<Claim> {
     config.vips.iter().map(|vip| control_plane_claim(config, *vip)).collect()
 }
 
+/// The VIP follows its own lease if it has one, and otherwise the main lease. Without an election, every healthy node
+/// serves it.
 fn control_plane_claim(config: &Config, vip: Vip) -> Claim {
     let nodes = match (&config.election, config.vip_leases.get(&vip)) {
         (Some(main), Some(name)) => Nodes::Holder(ObjectName::new(&main.namespace, name)),

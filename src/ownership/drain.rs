@@ -7,6 +7,7 @@ pub(crate) mod cordon;
 mod marker;
 
 use std::path::Path;
+use std::time::Duration;
 
 use crate::base::clock::{Timer, now};
 use crate::base::publish;
@@ -16,7 +17,7 @@ use crate::protocols::bgp::SpeakerHandle;
 use marker::Marker;
 pub(crate) use marker::MarkerError;
 
-/// The active drain requests.
+/// Why the node is drained, and how far the drain has progressed. The node is drained while either request is active.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DrainState {
     /// A request by `vipcast drain`.
@@ -37,7 +38,7 @@ pub(crate) struct ManualDrain {
 }
 
 impl DrainState {
-    /// Whether any drain request is active.
+    /// Whether a drain is requested, manually or by a cordon. It may not be effective yet.
     pub(crate) const fn is_wanted(&self) -> bool {
         self.manual.is_some() || self.cordoned
     }
@@ -48,7 +49,7 @@ impl DrainState {
         let before = self.clone();
         change(self);
         if self.is_wanted() != before.is_wanted() {
-            self.since = self.is_wanted().then_some(at);
+            self.since = if self.is_wanted() { Some(at) } else { None };
             self.is_effective = false;
         }
         *self != before
@@ -58,8 +59,9 @@ impl DrainState {
 /// The handle behind `vipcast drain` and `vipcast undrain`.
 #[derive(Debug)]
 pub(crate) struct DrainControl {
+    /// The state that [`run`] executes and the status reports.
     drains: publish::Sender<DrainState>,
-    /// `None` without a control socket.
+    /// The file that records a persistent drain. `None` without a control socket.
     marker: Option<Marker>,
 }
 
@@ -128,19 +130,20 @@ pub(crate) async fn run(
 
         // Without advertised routes no traffic has to move first.
         let has_routes = speaker.status().get().values().any(|status| !status.announced.is_empty());
+        let grace_period = if has_routes { speaker.graceful_shutdown() } else { Duration::ZERO };
         let pending_since = if current.is_effective { None } else { current.since };
-        let due = pending_since.map(|since| if has_routes { since + speaker.graceful_shutdown() } else { since });
+        let effective_at = pending_since.map(|since| since + grace_period);
 
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return Ok(()) },
-            () = timer.until(due) => {
+            () = timer.until(effective_at) => {
                 drains.update_if(|drains| {
                     // The drain may have been cancelled in the meantime.
-                    let is_due = drains.since == pending_since && !drains.is_effective;
-                    if is_due {
+                    let is_still_pending = drains.since == pending_since && !drains.is_effective;
+                    if is_still_pending {
                         drains.is_effective = true;
                     }
-                    is_due
+                    is_still_pending
                 });
             }
         }

@@ -71,6 +71,7 @@ pub(crate) enum Reply<V> {
 /// The acceptor state of one register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor<V> {
+    /// The highest ballot so far. Requests with a lower one are rejected.
     promised: Ballot,
     accepted: Accepted<V>,
 }
@@ -109,7 +110,7 @@ impl<V: Clone> Acceptor<V> {
 
     /// Adopts a chosen value if the local one is older.
     pub fn learn(&mut self, ballot: Ballot, value: Versioned<V>) {
-        if self.accepted.as_ref().is_none_or(|(known, _)| *known < ballot) {
+        if self.accepted.as_ref().is_none_or(|(accepted_ballot, _)| *accepted_ballot < ballot) {
             self.promised = self.promised.max(ballot);
             self.accepted = Some((ballot, value));
         }
@@ -148,6 +149,7 @@ pub struct Proposer<V> {
     phase: Phase<V>,
 }
 
+/// The request whose replies a proposer is collecting.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Phase<V> {
     /// Collects the accepted values without requesting a promise.
@@ -179,7 +181,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
             }
             (Phase::Accepting { count, value }, Reply::Accepted) => {
                 *count += 1;
-                (*count == self.majority).then(|| Step::Done(Some(value.clone())))
+                if *count == self.majority { Some(Step::Done(Some(value.clone()))) } else { None }
             }
             // The reply belongs to another request.
             (Phase::Reading(_) | Phase::Preparing(_), Reply::Accepted)
@@ -217,6 +219,7 @@ impl<V: Clone + PartialEq> Proposer<V> {
         }
     }
 
+    /// Starts phase 2 with `value`.
     fn accept(&mut self, value: Versioned<V>) -> Step<V> {
         self.phase = Phase::Accepting { count: 0, value: value.clone() };
         Step::Send(Request::Accept(self.ballot, value))

@@ -19,11 +19,11 @@ pub(crate) fn watch_peering(
     }
 
     let local_as = config.bgp.local_as;
-    let initial = peering(local_as, &peers.get_and_update());
+    let initial = summarize_peering(local_as, &peers.get_and_update());
     let (sender, receiver) = publish::channel(Some(initial));
     tokio::spawn(async move {
         while peers.changed().await.is_ok() {
-            let current = peering(local_as, &peers.get_and_update());
+            let current = summarize_peering(local_as, &peers.get_and_update());
             sender.set(Some(current));
         }
     });
@@ -35,12 +35,12 @@ pub(crate) fn watch_silent_sessions(
     peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
 ) -> publish::Receiver<usize> {
     let (sender, receiver) = publish::channel(0);
-    tokio::spawn(silence::count(peers, sender));
+    tokio::spawn(silence::publish_count(peers, sender));
     receiver
 }
 
 /// This node's AS and those of its routers, which decide whether routers can compare the MED of two nodes.
-fn peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
+fn summarize_peering(local_as: u32, peers: &BTreeMap<PeerKey, PeerStatus>) -> Peering {
     // A peer can have a local AS of its own. If the sessions differ in that, the first one stands for the node.
     let with_known_router = peers.values().find(|status| status.remote_as().is_some());
     let first = with_known_router.or_else(|| peers.values().next());

@@ -37,7 +37,7 @@ use crate::ownership::liveness::{
 };
 use crate::settings::LeaseConfig;
 
-use absence::Replaceable;
+use absence::AbsenceTracker;
 pub(crate) use fence::FenceStep;
 pub use fence::{DEFAULT_STEP, LONGEST_STEP, MARGIN, standby_prepend};
 pub(crate) use handover::overlap_end;
@@ -63,6 +63,7 @@ pub(crate) enum HoldoverPolicy {
 /// What the grant for a set of addresses depends on, apart from the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Announcement {
+    /// Whether the addresses are served for the first time, are settled on this node, or are being handed over.
     pub(crate) tenure: Tenure,
     /// The prepend count once the Lease no longer protects the owner.
     pub(crate) holdover_prepend: u8,
@@ -94,9 +95,11 @@ pub(crate) struct Session {
     guard: Guard,
     /// Whether requests to the lease store currently succeed.
     store: StoreHealth,
+    /// How far the ownership has been extended beyond the entitlement.
     holdover: Holdover,
-    /// `None` if only a write to the lease store can replace the owner.
-    replaceable: Option<Replaceable>,
+    /// Tracks whether a successor has taken over during an outage. `None` if only a write to the lease store can
+    /// replace the owner.
+    absence_tracker: Option<AbsenceTracker>,
 }
 
 // Requests and their outcomes.
@@ -112,7 +115,7 @@ impl Session {
             guard: Guard::new(mode),
             store: StoreHealth::default(),
             holdover: Holdover::default(),
-            replaceable: is_replaceable.then(Replaceable::default),
+            absence_tracker: if is_replaceable { Some(AbsenceTracker::default()) } else { None },
         }
     }
 
@@ -125,10 +128,10 @@ impl Session {
     /// the promises of `group` from now on.
     pub(crate) fn sending_write(&mut self, now: Instant, group: Option<Group>) {
         self.store.sending(now);
-        if let Some(replaceable) = &mut self.replaceable
+        if let Some(absence_tracker) = &mut self.absence_tracker
             && let Some(group) = &group
         {
-            replaceable.record_group(group);
+            absence_tracker.record_group(group);
         }
         self.guard.sending(now, group);
     }
@@ -137,8 +140,8 @@ impl Session {
     ///
     /// This grants nothing, because the write may have released the Lease. See [`Self::renew`].
     pub(crate) fn confirm(&mut self, now: Instant, sent: Instant, group: Option<Group>) -> Duration {
-        if let Some(replaceable) = &mut self.replaceable {
-            replaceable.record_write();
+        if let Some(absence_tracker) = &mut self.absence_tracker {
+            absence_tracker.record_write();
         }
         self.guard.confirmed(now, sent, group);
         self.store.succeeded(now)
@@ -285,10 +288,10 @@ impl Session {
 
     /// The ownership at `now`, if the Lease alone does not grant it.
     pub(crate) fn extension(&self, now: Instant) -> Option<Extension> {
-        if self.is_absent() { None } else { self.extension_if_present(now) }
+        if self.is_absent() { None } else { self.extension_ignoring_absence(now) }
     }
 
-    fn extension_if_present(&self, now: Instant) -> Option<Extension> {
+    fn extension_ignoring_absence(&self, now: Instant) -> Option<Extension> {
         if !self.allows_holdover() {
             return None;
         }
@@ -330,8 +333,8 @@ impl Session {
     /// When [`Self::interest`] or [`Self::extension`] next changes, if [`Self::hold_over`] and
     /// [`Self::update_absence`] are called then.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let of_absence = self.replaceable.iter().flat_map(Replaceable::deadlines);
-        let deadlines = of_absence.chain(self.store.fails_at()).chain(self.holdover.deadline(now));
+        let absence_deadlines = self.absence_tracker.iter().flat_map(AbsenceTracker::deadlines);
+        let deadlines = absence_deadlines.chain(self.store.fails_at()).chain(self.holdover.deadline(now));
         deadlines.filter(|at| now < *at).min()
     }
 }

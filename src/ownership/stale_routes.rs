@@ -10,7 +10,8 @@ use crate::settings::ROUTER_SLACK;
 /// The longest time that the Lease's `vipcast.io/stale` annotation can hold.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// How long a router may keep a failed peer's routes. Without a hold time, that is effectively forever.
+/// How long a router may keep a failed peer's routes: the hold time, with slack for routers that act late. Without a
+/// hold time, that is effectively forever.
 pub(crate) fn stale_bound(hold_time: Option<Duration>) -> Duration {
     match hold_time {
         Some(hold_time) if !hold_time.is_zero() => hold_time * ROUTER_SLACK,

@@ -34,7 +34,7 @@ impl Elector {
 
     /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
     pub const fn set_stale(&mut self, stale: Duration) {
-        self.0.set_stale(stale);
+        self.0.set_stale_bound(stale);
     }
 
     /// Updates this node's health. The elector claims nothing before the first call.
@@ -59,12 +59,12 @@ impl Elector {
 
     /// Records that the VIPs are bound and advertised to every established peer in `term`.
     pub fn announced(&mut self, at: Moment, term: u64) {
-        self.0.announced(at, term);
+        self.0.record_announcement(at, term);
     }
 
     /// Records that all VIPs are withdrawn and unbound.
     pub fn silent(&mut self, at: Moment) {
-        self.0.withdrawn(at);
+        self.0.record_withdrawal(at);
     }
 
     /// Stops campaigning and offers a held lease to a healthy candidate, renewing it meanwhile. Reports

@@ -61,7 +61,7 @@ impl Fence {
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
     pub const fn set_stale(&mut self, stale: Duration) {
-        self.0.set_stale(stale);
+        self.0.set_stale_bound(stale);
     }
 
     /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
@@ -72,13 +72,13 @@ impl Fence {
     /// The annotations for a claim.
     #[must_use]
     pub fn claim(&self, now: Instant) -> Notes {
-        self.0.claim(now)
+        self.0.claim_annotations(now)
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
     #[must_use]
     pub fn renewal(&self, now: Instant) -> Notes {
-        self.0.renewal(now)
+        self.0.renewal_annotations(now)
     }
 
     /// Applies a confirmed write by this node in `term`.

@@ -26,13 +26,13 @@ pub(crate) fn watch(
 
 /// Keeps the last known state while the Node cannot be read, so that an API outage neither starts nor ends a drain.
 async fn run(mut node: publish::Receiver<Lookup>, drains: publish::Sender<DrainState>) {
-    let mut logged = LogThrottle::default();
+    let mut throttle = LogThrottle::default();
     node.mark_changed();
     while node.changed().await.is_ok() {
         let lookup = node.get_and_update();
         match &*lookup {
             Lookup::Found(node) => set_cordoned(&drains, node.is_cordoned),
-            Lookup::Failed(reason) if logged.should_log(now(), reason) => tracing::warn!(
+            Lookup::Failed(reason) if throttle.should_log(now(), reason) => tracing::warn!(
                 reason,
                 event = "cordon_watch_failed",
                 "cannot determine whether this node is cordoned; keeping the last known state"

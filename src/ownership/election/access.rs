@@ -49,7 +49,10 @@ impl Access {
         let Self::Denied { first, last } = self else { return None };
         // A server that is not ready denies all requests, so only a denial since then counts.
         let applies = last >= healthy_since && last.saturating_since(first) >= BOOTSTRAP_DELAY;
-        applies.then(|| (last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
+        if !applies {
+            return None;
+        }
+        Some((last + renew_deadline).min(first + MAX_BOOTSTRAP_TIME))
     }
 }
 

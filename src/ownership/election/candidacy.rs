@@ -36,11 +36,14 @@ pub(crate) struct CensusChannels {
     pub(crate) observes: publish::Receiver<bool>,
 }
 
-/// This node among the candidates for one lease.
+/// This node's membership among the candidates for one lease. It writes the node's candidate Lease, and watches those
+/// of the other nodes.
 #[derive(Debug)]
 pub(crate) struct Candidacy {
+    /// The lease that the candidates run for.
     config: LeaseConfig,
     node: String,
+    /// This process's instance ID.
     instance: String,
     store: SharedStore,
     /// The URL of this node's status page.
@@ -54,6 +57,7 @@ pub(crate) struct Candidacy {
     heartbeats: Client,
     /// This node's AS and those of its routers.
     peering: publish::Receiver<Option<Peering>>,
+    /// Publishes the other candidates' heartbeat addresses, sessions and priorities.
     rivals: publish::Sender<Rivals>,
 }
 
@@ -199,15 +203,15 @@ impl Candidacy {
             let is_written = writer.write(self, &condition).await;
 
             // The jitter keeps nodes that started together from writing together.
-            let pause =
-                if is_written { PERIOD.mul_f64(rand::random_range(PERIOD_JITTER)) } else { self.config.retry_period };
-            let next = clock::now() + pause;
+            let period = PERIOD.mul_f64(rand::random_range(PERIOD_JITTER));
+            let pause = if is_written { period } else { self.config.retry_period };
+            let next_write_at = clock::now() + pause;
             let contact_changed = async { evidence.wait_for(|evidence| evidence.own != contact).await.is_ok() };
             tokio::select! {
                 Ok(()) = conditions.changed() => {}
                 Ok(()) = peering.changed() => {}
                 true = contact_changed => {}
-                () = timer.until(Some(next)) => {}
+                () = timer.until(Some(next_write_at)) => {}
             }
         }
     }

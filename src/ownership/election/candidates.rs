@@ -106,8 +106,9 @@ impl CandidateRecord {
 /// The candidate Leases of all other nodes.
 #[derive(Debug)]
 pub(crate) struct CandidateTable {
-    own: String,
-    /// By node.
+    /// This node's name. Its own Lease is ignored.
+    own_node: String,
+    /// The candidates by node name, including expired ones.
     entries: BTreeMap<String, Entry>,
     /// When an entry was last added or changed, initially the creation time of the table.
     updated_at: Instant,
@@ -115,11 +116,12 @@ pub(crate) struct CandidateTable {
     is_listed: bool,
 }
 
+/// A candidate's Lease, and what the watch has shown of its history.
 #[derive(Debug)]
 struct Entry {
     record: CandidateRecord,
     /// When it was last seen to change, or first seen.
-    changed: Instant,
+    changed_at: Instant,
     /// Whether a live update was observed. An entry known only from a list may belong to a failed node.
     is_alive: bool,
     /// Since when the same instance has been continuously observed as healthy.
@@ -128,15 +130,27 @@ struct Entry {
 
 impl Entry {
     fn is_expired(&self, now: Instant) -> bool {
-        now >= self.changed + GONE_AFTER
+        now >= self.changed_at + GONE_AFTER
+    }
+
+    fn is_healthy(&self, now: Instant) -> bool {
+        self.healthy_since.is_some() && !self.is_expired(now)
+    }
+
+    /// Whether the node probably runs. An entry that is known only from a list has no sign of life but its timestamp.
+    fn seems_alive(&self, wall: MicroTime) -> bool {
+        let age = self.record.renewed.map(|renewed| renewed.seconds().abs_diff(wall.seconds()));
+        self.is_alive || age.is_some_and(|seconds| seconds <= GONE_AFTER.as_secs())
     }
 }
 
 /// The sort key of a healthy candidate, most significant field first. The lowest is preferred.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// Whether the process does not place Service addresses, and would serve them all itself.
     is_older_release: bool,
-    /// `is_only_listed`, if all priorities are equal. It then takes precedence over the number of sessions.
+    /// Whether no live update has been seen and all priorities are equal. Such a candidate ranks behind the live ones,
+    /// however many sessions it has.
     is_demoted: bool,
     sessions: Reverse<usize>,
     priority: Reverse<u8>,
@@ -146,9 +160,9 @@ struct Rank {
 }
 
 impl CandidateTable {
-    /// Creates an empty table that ignores the node named `own`.
-    pub(crate) fn new(now: Instant, own: &str) -> Self {
-        Self { own: own.to_owned(), entries: BTreeMap::new(), updated_at: now, is_listed: false }
+    /// Creates an empty table that ignores the node named `own_node`.
+    pub(crate) fn new(now: Instant, own_node: &str) -> Self {
+        Self { own_node: own_node.to_owned(), entries: BTreeMap::new(), updated_at: now, is_listed: false }
     }
 
     /// Applies a full list taken at `version`. Unlisted entries are removed unless they are newer than the list, which
@@ -170,25 +184,27 @@ impl CandidateTable {
         self.update(now, record, self.is_listed);
     }
 
-    /// `is_live` is true if the update proves that the node is alive.
+    /// Stores `record` unless it repeats or predates the stored one. `is_live` is true if it proves that the node is
+    /// alive.
     fn update(&mut self, now: Instant, record: CandidateRecord, is_live: bool) {
-        if record.candidate.node == self.own {
+        if record.candidate.node == self.own_node {
             return;
         }
-        let known = self.entries.get(&record.candidate.node);
-        if known.is_some_and(|entry| record.has_same_content(&entry.record) || record.is_before(&entry.record)) {
+        let previous = self.entries.get(&record.candidate.node);
+        if previous.is_some_and(|entry| record.has_same_content(&entry.record) || record.is_before(&entry.record)) {
             return;
         }
 
         // An expired entry starts afresh. A list does not prove it alive: the change may predate its failure.
-        let known = known.filter(|entry| !entry.is_expired(now));
-        let is_alive = is_live || known.is_some_and(|entry| entry.is_alive);
+        let unexpired = previous.filter(|entry| !entry.is_expired(now));
+        let is_alive = is_live || unexpired.is_some_and(|entry| entry.is_alive);
 
-        let same_process = known.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
+        let same_process = unexpired.filter(|entry| entry.record.candidate.instance == record.candidate.instance);
         let was_healthy_since = same_process.and_then(|entry| entry.healthy_since);
-        let healthy_since = (record.health == NodeHealth::Healthy).then(|| was_healthy_since.unwrap_or(now));
+        let is_healthy = record.health == NodeHealth::Healthy;
+        let healthy_since = if is_healthy { Some(was_healthy_since.unwrap_or(now)) } else { None };
 
-        self.entries.insert(record.candidate.node.clone(), Entry { record, changed: now, is_alive, healthy_since });
+        self.entries.insert(record.candidate.node.clone(), Entry { record, changed_at: now, is_alive, healthy_since });
         self.updated_at = now;
     }
 
@@ -206,8 +222,7 @@ impl CandidateTable {
     /// Like [`Self::others`]; among candidates with equally many routers, a higher priority comes first. If
     /// priorities differ, being known only from a list just breaks ties, or a new leader would ignore them for 12 s.
     pub(crate) fn by_priority(&self, now: Instant, priority: impl Fn(&str) -> Priority) -> OtherCandidates {
-        let is_healthy = |entry: &&Entry| entry.healthy_since.is_some() && !entry.is_expired(now);
-        let mut healthy: Vec<&Entry> = self.entries.values().filter(is_healthy).collect();
+        let mut healthy: Vec<&Entry> = self.entries.values().filter(|entry| entry.is_healthy(now)).collect();
 
         let priority_of = |entry: &Entry| priority(&entry.record.candidate.node).value;
         let first_priority = healthy.first().map(|first| priority_of(first));
@@ -232,14 +247,12 @@ impl CandidateTable {
             return Census::Unknown;
         }
 
-        // An entry that is known only from a list has no other sign of life than its timestamp.
-        let is_recent = |time: MicroTime| time.seconds().abs_diff(at.wall.seconds()) <= GONE_AFTER.as_secs();
         let mut census = Census::Current;
         for entry in self.entries.values() {
             if entry.is_expired(at.now) || is_placing(&entry.record.candidate.instance) {
                 continue;
             }
-            if entry.is_alive || entry.record.renewed.is_some_and(is_recent) {
+            if entry.seems_alive(at.wall) {
                 return Census::Older;
             }
             census = Census::PerhapsOlder;
@@ -262,8 +275,8 @@ impl CandidateTable {
     /// When an expiry next changes the result of [`CandidateTable::others`].
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let unexpired = self.entries.values().filter(|entry| !entry.is_expired(now));
-        let unknown = Some(self.unknown_at()).filter(|at| now < *at);
-        unexpired.map(|entry| entry.changed + GONE_AFTER).chain(unknown).min()
+        let expiries = unexpired.map(|entry| entry.changed_at + GONE_AFTER);
+        expiries.chain([self.unknown_at()]).filter(|at| now < *at).min()
     }
 }
 

@@ -37,24 +37,24 @@ pub(crate) struct Rival {
     pub(crate) sessions: usize,
     pub(crate) priority: Priority,
     /// When it was last seen to write its Lease. Tracked only if it has fail-back enabled.
-    pub(crate) written: Option<Instant>,
+    pub(crate) written_at: Option<Instant>,
 }
 
 /// The other candidates, by node name.
 pub(crate) type Rivals = BTreeMap<String, Rival>;
 
-/// The other candidates for one lease.
+/// The other candidates for one lease. It applies each watch event to both views.
 pub(crate) struct Directory {
     /// This node's name.
-    own: String,
+    own_node: String,
     table: CandidateTable,
     rivals: Rivals,
 }
 
 impl Directory {
-    /// Creates an empty directory that ignores the node named `own`.
-    pub(crate) fn new(now: Instant, own: &str) -> Self {
-        Self { own: own.to_owned(), table: CandidateTable::new(now, own), rivals: Rivals::new() }
+    /// Creates an empty directory that ignores the node named `own_node`.
+    pub(crate) fn new(now: Instant, own_node: &str) -> Self {
+        Self { own_node: own_node.to_owned(), table: CandidateTable::new(now, own_node), rivals: Rivals::new() }
     }
 
     /// Applies a full list taken at `version`.
@@ -76,11 +76,11 @@ impl Directory {
         self.table.remove(node);
     }
 
-    /// Records the candidate as a rival, and returns the rest of `report` for the table. `written` is when the Lease
-    /// was written, if that was observed.
-    fn insert_rival(&mut self, report: CandidateReport, written: Option<Instant>) -> CandidateRecord {
+    /// Records the candidate as a rival, and returns the rest of `report` for the table. `written_at` is `None` for a
+    /// listed Lease, whose write was not observed.
+    fn insert_rival(&mut self, report: CandidateReport, written_at: Option<Instant>) -> CandidateRecord {
         let CandidateReport { record, contact, peering, priority } = report;
-        if record.candidate.node == self.own {
+        if record.candidate.node == self.own_node {
             return record;
         }
 
@@ -92,7 +92,7 @@ impl Directory {
             sessions: record.established_sessions,
             priority,
             // Only fail-back needs this, and it makes every periodic write wake the elections.
-            written: if priority.failback.is_some() { written } else { None },
+            written_at: if priority.failback.is_some() { written_at } else { None },
         };
         self.rivals.insert(record.candidate.node.clone(), rival);
         record

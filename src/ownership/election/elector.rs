@@ -65,7 +65,7 @@ const IMMEDIATE_RETRIES: u8 = 4;
 /// The maximum number of unconfirmed writes to track. Dropping the oldest is safe: at worst the lease is lost.
 const MAX_UNCONFIRMED: usize = 64;
 
-/// The last known state of the Lease.
+/// The last known state of the Lease. `free_at` is the time from which the lease may be claimed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum View {
     /// No record or list has arrived.
@@ -74,7 +74,7 @@ enum View {
     Absent { version: Version, free_at: Instant },
     /// Held by another process, possibly a previous one on this node, or vacant.
     Theirs { record: Record, free_at: Instant, provenance: Provenance },
-    /// As this process wrote it.
+    /// The record names this process as the holder.
     Ours(Holding),
 }
 
@@ -116,7 +116,7 @@ impl Shutdown {
 struct InFlight {
     attempt: Attempt,
     sent: Instant,
-    /// The version that was known at that time.
+    /// The version of the Lease that was known when the request was sent.
     known_version: Version,
 }
 
@@ -133,20 +133,24 @@ pub(crate) struct Elector {
     config: LeaseConfig,
     /// This process's fields in the records that it writes.
     author: Author,
+    /// The last known state of the Lease.
     view: View,
     /// The entitlement, the successors and holdover. It applies only while `view` is [`View::Ours`].
     session: Session,
     /// Whether `BecameHolder` has been reported without a subsequent `Lost`.
     is_leader: bool,
     shutdown: Shutdown,
+    /// This node's health, which decides whether it campaigns, and whether it hands over as leader.
     health: NodeHealth,
     /// Whether this node runs no API server for the VIP's clients.
     is_worker: bool,
+    /// The candidates that could receive a handover.
     others: OtherCandidates,
     /// The handover offers made so far.
     offers: Offers,
     /// Set while this node keeps announcing after a successor has acquired the lease.
     overlap: Option<Overlap>,
+    /// Chooses the AS prepend count of this node's routes.
     fence: Fence,
     /// What a follower knows about the leader, and what its claim waits for.
     failover: Failover,
@@ -159,13 +163,15 @@ pub(crate) struct Elector {
     /// When standby routes expire: see [`Leadership::Follower`].
     standby_until: Option<Instant>,
     /// Until when a sibling may be serving under the lease.
-    shared_until: Option<Instant>,
+    sibling_serves_until: Option<Instant>,
     /// Writes that were sent and are not known to have failed.
     unconfirmed: Vec<Write>,
+    /// The request that awaits its response. No other request is sent meanwhile.
     in_flight: Option<InFlight>,
     /// Whether the next request must be a consistent read.
     needs_read: bool,
-    /// The earliest time for the next request.
+    /// The earliest time for the next request. It is in the future only during the pause after a failed request.
+    /// Otherwise it is in the past, initially at boot, so a request scheduled for this time is sent at once.
     not_before: Instant,
     /// How many of the [`IMMEDIATE_RETRIES`] are left.
     retries_left: u8,
@@ -182,6 +188,7 @@ pub(crate) struct Elector {
     last_duplicate: Option<Duplicate>,
     /// The duration in the last [`Event::DurationMismatch`].
     reported_duration: Option<i32>,
+    /// The requests and events that [`Elector::poll_action`] has yet to return.
     actions: VecDeque<Action>,
 }
 
@@ -206,7 +213,7 @@ impl Elector {
             outranked_at: None,
             ranking: Ranking::default(),
             standby_until: None,
-            shared_until: None,
+            sibling_serves_until: None,
             unconfirmed: Vec::new(),
             in_flight: None,
             needs_read: false,
@@ -262,15 +269,16 @@ impl Elector {
         self.actions.pop_front()
     }
 
+    /// When this node must stop announcing, if it is the leader or is completing a handover.
     fn leadership_ends_at(&self) -> Option<Instant> {
         if let Some(overlap) = &self.overlap {
             return Some(overlap.until);
         }
-        if self.is_leader && self.is_ours() { self.session.until() } else { None }
+        if self.is_leader && self.is_holder() { self.session.until() } else { None }
     }
 
-    /// Whether the last known record is this process's. Its entitlement may have ended.
-    const fn is_ours(&self) -> bool {
+    /// Whether the last known record names this process as the holder. Its entitlement may have ended.
+    const fn is_holder(&self) -> bool {
         matches!(self.view, View::Ours(_))
     }
 
@@ -282,6 +290,7 @@ impl Elector {
         }
     }
 
+    /// The version of the last known state. It is empty, and comparable with no other, if nothing is known.
     fn known_version(&self) -> Version {
         match &self.view {
             View::Unknown => Version::default(),
@@ -299,7 +308,7 @@ impl Elector {
     /// Applies the passage of time. Every input starts with this, so that none acts on an expired entitlement.
     fn expire(&mut self, now: Instant) {
         self.update_failover(now);
-        if self.is_ours() && !self.session.is_entitled(now) {
+        if self.is_holder() && !self.session.is_entitled(now) {
             self.step_down(Loss::Expired);
         }
         self.expire_overlap(now);

@@ -42,16 +42,18 @@ pub(crate) enum Notice {
     Restored,
 }
 
-/// One candidate's fencing state.
+/// One candidate's knowledge of the routes that routers may still have, and the prepend count that it derives for its
+/// own term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Fence {
     /// The local AS. `None` disables the annotations.
     asn: Option<u32>,
     /// The configured step. If `None`, fencing is enabled only when needed.
     step: Option<u8>,
-    detection: Detection,
+    /// Whether the nodes' AS numbers call for fencing.
+    automatic: AutomaticFencing,
     /// How long routers keep this node's routes after it fails, if known.
-    stale: Option<Duration>,
+    stale_bound: Option<Duration>,
     /// For each observed prepend count, when the routes with that count expire.
     stale_routes: BTreeMap<u8, Instant>,
     /// The annotations of the last observed holder.
@@ -65,7 +67,7 @@ pub(crate) struct Fence {
 /// The result of comparing this node's AS numbers with the other candidates'. It matters without a configured step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(not(feature = "daemon"), expect(dead_code, reason = "only the daemon compares the nodes' ASes"))]
-enum Detection {
+enum AutomaticFencing {
     /// No need has been found. Fencing is enabled only if the previous holder's record calls for it.
     #[default]
     Undecided,
@@ -82,8 +84,9 @@ struct OwnTerm {
     /// The prepend count. `None` if fencing is off.
     prepend: Option<u8>,
     /// When earlier leaders' routes expire. `None` if the full margin already applies.
-    clear_at: Option<Instant>,
-    /// The same time for a term without fencing. A longer path would lose to those routes.
+    stale_until: Option<Instant>,
+    /// When the earlier leaders' routes expire, for a term that began without fencing. Fencing cannot start before,
+    /// because the longer path would lose to those routes.
     unfenced_until: Instant,
 }
 
@@ -97,22 +100,22 @@ impl Fence {
     /// Creates a fence that never prepends.
     #[cfg(feature = "daemon")]
     pub(crate) fn off(asn: u32) -> Self {
-        Self { detection: Detection::Disabled, ..Self::new(asn, None) }
+        Self { automatic: AutomaticFencing::Disabled, ..Self::new(asn, None) }
     }
 
     /// Turns fencing on for good, also in the current term. Returns whether that is a change.
     #[cfg(feature = "daemon")]
     pub(crate) fn require(&mut self) -> bool {
-        let is_new = self.detection == Detection::Undecided && self.step.is_none();
+        let is_new = self.automatic == AutomaticFencing::Undecided && self.step.is_none();
         if is_new {
-            self.detection = Detection::Required;
+            self.automatic = AutomaticFencing::Required;
         }
         is_new
     }
 
     /// Sets how long routers may keep this node's routes after it fails: the maximum over all sessions so far.
-    pub(crate) const fn set_stale(&mut self, stale: Duration) {
-        self.stale = Some(stale);
+    pub(crate) const fn set_stale_bound(&mut self, stale_bound: Duration) {
+        self.stale_bound = Some(stale_bound);
     }
 
     /// Applies another holder's record. Its routes may persist for its lease duration plus its stale bound.
@@ -120,37 +123,37 @@ impl Fence {
         // Other clients preserve the annotations, which then describe an earlier holder. A release keeps them valid.
         let is_released_by_vipcast = record.spec.holder().is_none() && record.instance().is_some();
         let is_of_vipcast = record.is_of_vipcast() || is_released_by_vipcast;
-        let annotated = if is_of_vipcast { record.fence_annotations() } else { FenceAnnotations::default() };
-        let own_stale = self.stale.unwrap_or_default();
-        let stale = annotated.stale.unwrap_or_else(|| own_stale.max(FOREIGN_STALE_BOUND));
+        let annotations = if is_of_vipcast { record.fence_annotations() } else { FenceAnnotations::default() };
+        let own_bound = self.stale_bound.unwrap_or_default();
+        let stale = annotations.stale.unwrap_or_else(|| own_bound.max(FOREIGN_STALE_BOUND));
 
         let was_unfenced = self.last_annotations.is_some_and(|last| last.prepend.is_none());
         let is_same_term = self.last_term.is_some() && self.last_term == record.term();
-        if was_unfenced && is_same_term && annotated.prepend.is_some() {
+        if was_unfenced && is_same_term && annotations.prepend.is_some() {
             // The holder has enabled fencing within its term, which has replaced its route without prepends.
             self.stale_routes.remove(&NO_PREPEND);
         }
 
         let lifetime = record.spec.duration().unwrap_or_default() + stale;
-        self.record_stale_route(now, annotated.prepend.unwrap_or(NO_PREPEND), lifetime);
-        self.last_annotations = Some(annotated);
+        self.record_stale_route(now, annotations.prepend.unwrap_or(NO_PREPEND), lifetime);
+        self.last_annotations = Some(annotations);
         self.last_term = record.term();
     }
 
     /// The annotations for a claim.
-    pub(crate) fn claim(&self, now: Instant) -> FenceAnnotations {
-        let prepend = self.is_enabled().then(|| self.claim_prepend(now));
+    pub(crate) fn claim_annotations(&self, now: Instant) -> FenceAnnotations {
+        let prepend = if self.is_enabled() { Some(self.claim_prepend(now)) } else { None };
         self.annotations(now, prepend, self.stale_routes_expire_at(now))
     }
 
     /// The annotations for a renewal. They record the shortest path that a router may still have.
-    pub(crate) fn renewal(&self, now: Instant) -> FenceAnnotations {
-        let Some(own_term) = self.own_term else { return self.claim(now) };
+    pub(crate) fn renewal_annotations(&self, now: Instant) -> FenceAnnotations {
+        let Some(own_term) = self.own_term else { return self.claim_annotations(now) };
         let prepend = match (own_term.prepend, self.shortest_prepend(now)) {
             (Some(prepend), Some(shortest)) => Some(prepend.min(shortest)),
             (prepend, _) => prepend,
         };
-        self.annotations(now, prepend, own_term.clear_at)
+        self.annotations(now, prepend, own_term.stale_until)
     }
 
     /// Applies a confirmed write by this node in `term`.
@@ -160,7 +163,7 @@ impl Fence {
             notices = self.begin_term(now, term, record.fence_annotations().prepend);
         }
 
-        let lifetime = record.spec.duration().unwrap_or_default() + self.stale.unwrap_or_default();
+        let lifetime = record.spec.duration().unwrap_or_default() + self.stale_bound.unwrap_or_default();
         self.record_stale_route(now, self.prepend(), lifetime);
         self.last_annotations = Some(record.fence_annotations());
         notices
@@ -169,15 +172,15 @@ impl Fence {
     /// Starts a term whose claim has stored the prepend count `prepend`.
     fn begin_term(&mut self, now: Instant, term: u64, prepend: Option<u8>) -> Vec<Notice> {
         let mut notices = Vec::new();
-        let is_automatic = self.step.is_none() && self.detection == Detection::Undecided;
+        let is_automatic = self.step.is_none() && self.automatic == AutomaticFencing::Undecided;
         if is_automatic && let Some((theirs, ours)) = self.other_as() {
             notices.push(Notice::OtherAs { theirs, ours });
         }
 
         // No path can beat a stale route without prepending.
-        let clear_at = self.stale_routes_expire_at(now);
+        let stale_until = self.stale_routes_expire_at(now);
         let is_exhausted = prepend == Some(NO_PREPEND) && self.shortest_prepend(now) == Some(NO_PREPEND);
-        if is_exhausted && let Some(at) = clear_at {
+        if is_exhausted && let Some(at) = stale_until {
             notices.push(Notice::Exhausted { clear_in: at.saturating_since(now) });
         }
 
@@ -185,8 +188,8 @@ impl Fence {
         self.own_term = Some(OwnTerm {
             term,
             prepend,
-            clear_at: if is_shortened { clear_at } else { None },
-            unfenced_until: clear_at.unwrap_or(now),
+            stale_until: if is_shortened { stale_until } else { None },
+            unfenced_until: stale_until.unwrap_or(now),
         });
         notices
     }
@@ -194,7 +197,8 @@ impl Fence {
     /// When a term that began without fencing gets the full margin.
     fn enable_in_term_at(&self) -> Option<Instant> {
         let own_term = self.own_term?;
-        (self.detection == Detection::Required && own_term.prepend.is_none()).then_some(own_term.unfenced_until)
+        let is_pending = self.automatic == AutomaticFencing::Required && own_term.prepend.is_none();
+        if is_pending { Some(own_term.unfenced_until) } else { None }
     }
 
     /// Enables fencing in a term that began without it, once the earlier leaders' routes have expired.
@@ -216,19 +220,19 @@ impl Fence {
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Option<Notice> {
         let full_margin = self.full_margin();
         let own_term = self.own_term.as_mut()?;
-        let clear_at = own_term.clear_at?;
-        if now < clear_at {
+        let stale_until = own_term.stale_until?;
+        if now < stale_until {
             return None;
         }
 
         own_term.prepend = Some(full_margin);
-        own_term.clear_at = None;
+        own_term.stale_until = None;
         Some(Notice::Restored)
     }
 
     /// When [`Self::handle_timeout`] has something to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.own_term.and_then(|own_term| own_term.clear_at).or(self.enable_in_term_at())
+        self.own_term.and_then(|own_term| own_term.stale_until).or(self.enable_in_term_at())
     }
 
     /// The prepend count while this node leads.
@@ -236,21 +240,21 @@ impl Fence {
         self.own_term.and_then(|own_term| own_term.prepend).unwrap_or(NO_PREPEND)
     }
 
-    fn annotations(&self, now: Instant, prepend: Option<u8>, clear_at: Option<Instant>) -> FenceAnnotations {
+    fn annotations(&self, now: Instant, prepend: Option<u8>, stale_until: Option<Instant>) -> FenceAnnotations {
         let Some(asn) = self.asn else { return FenceAnnotations::default() };
         // A successor may never have seen the earlier leaders, so the bound covers their routes too.
-        let others = clear_at.map(|at| at.saturating_since(now)).unwrap_or_default();
-        let stale = self.stale.map(|stale| stale.max(others)).map(whole_seconds);
+        let earlier_routes = stale_until.map(|at| at.saturating_since(now)).unwrap_or_default();
+        let stale = self.stale_bound.map(|stale| stale.max(earlier_routes)).map(whole_seconds);
         FenceAnnotations { asn: Some(asn), prepend, stale }
     }
 
     /// Whether fencing is configured, in use, or needed.
     fn is_enabled(&self) -> bool {
         let is_in_use = self.last_annotations.is_some_and(|last| last.prepend.is_some());
-        match self.detection {
-            Detection::Undecided => self.step.is_some() || is_in_use || self.other_as().is_some(),
-            Detection::Required => true,
-            Detection::Disabled => false,
+        match self.automatic {
+            AutomaticFencing::Undecided => self.step.is_some() || is_in_use || self.other_as().is_some(),
+            AutomaticFencing::Required => true,
+            AutomaticFencing::Disabled => false,
         }
     }
 

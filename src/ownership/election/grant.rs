@@ -17,31 +17,38 @@ pub(crate) struct AnnounceRule {
     /// The node's identity in the lease.
     node: String,
     /// The prepend count of standby routes, if they are enabled.
-    standby: Option<u8>,
+    standby_prepend: Option<u8>,
     /// The lease's renew deadline.
     renew_deadline: Duration,
-    /// Since when the backend of the VIPs has been serving.
-    serves_since: Option<Instant>,
-    /// The latest expiry of the bootstrap rule.
-    bootstrap: Option<Instant>,
+    /// Since when the backend of the VIPs has passed its health check. `None` while it does not.
+    healthy_since: Option<Instant>,
+    /// When the [bootstrap rule](super::access) expires, as last computed.
+    bootstrap_until: Option<Instant>,
     /// Whether the bootstrap rule is enabled.
-    has_bootstrap: bool,
+    is_bootstrap_enabled: bool,
 }
 
 impl AnnounceRule {
-    /// Creates the rule for `node`. `standby` is the prepend count of standby routes, if they are enabled.
-    pub(crate) const fn new(node: String, standby: Option<u8>, renew_deadline: Duration) -> Self {
-        Self { node, standby, renew_deadline, serves_since: None, bootstrap: None, has_bootstrap: true }
+    /// Creates the rule for `node`. `standby_prepend` is `None` unless standby routes are enabled.
+    pub(crate) const fn new(node: String, standby_prepend: Option<u8>, renew_deadline: Duration) -> Self {
+        Self {
+            node,
+            standby_prepend,
+            renew_deadline,
+            healthy_since: None,
+            bootstrap_until: None,
+            is_bootstrap_enabled: true,
+        }
     }
 
     /// Disables the bootstrap rule, for VIPs that are not needed to create a cluster.
     pub(crate) fn without_bootstrap(self) -> Self {
-        Self { has_bootstrap: false, ..self }
+        Self { is_bootstrap_enabled: false, ..self }
     }
 
-    /// What this node may do.
+    /// Decides whether this node may advertise the VIPs, only bind them, or must withdraw them.
     pub(crate) fn grant(&mut self, now: Instant, leadership: &Leadership, health: NodeHealth, access: Access) -> Grant {
-        let bootstrap = self.update_bootstrap(now, health, access);
+        let bootstrap_until = self.update_bootstrap(now, health, access);
         match leadership {
             Leadership::Held { until, term, prepend, .. } => Grant::Advertise {
                 until: Until::At(*until),
@@ -61,7 +68,7 @@ impl AnnounceRule {
                     return Grant::Withdraw(Leftovers::Remove);
                 }
                 // No other holder is known, and this node may be about to resume or renew the lease.
-                match bootstrap {
+                match bootstrap_until {
                     Some(until) => Grant::Bind { until },
                     None => Grant::Withdraw(Leftovers::Keep),
                 }
@@ -74,29 +81,30 @@ impl AnnounceRule {
         if health != NodeHealth::Healthy {
             return None;
         }
-        let preference = Preference::worst(self.standby?);
+        let preference = Preference::worst(self.standby_prepend?);
         Some(Grant::Advertise { until: Until::At(until?), term: None, tenure: Tenure::Settled, preference })
     }
 
     /// Updates the [bootstrap rule](super::access), and returns its expiry if it applies.
     fn update_bootstrap(&mut self, now: Instant, health: NodeHealth, access: Access) -> Option<Instant> {
         // The rule only binds the VIPs, so it needs no BGP session.
-        let serves = matches!(health, NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected);
-        if serves {
-            self.serves_since.get_or_insert(now);
+        let is_backend_healthy =
+            matches!(health, NodeHealth::Healthy | NodeHealth::Starting | NodeHealth::Disconnected);
+        if is_backend_healthy {
+            self.healthy_since.get_or_insert(now);
         } else {
-            self.serves_since = None;
+            self.healthy_since = None;
         }
 
         // Once the lease is readable the last expiry is kept, which leaves time to acquire it.
         if access != Access::Granted {
-            self.bootstrap = self.serves_since.and_then(|since| access.bootstrap(since, self.renew_deadline));
+            self.bootstrap_until = self.healthy_since.and_then(|since| access.bootstrap(since, self.renew_deadline));
         }
 
-        if !self.has_bootstrap || !serves {
+        if !self.is_bootstrap_enabled || !is_backend_healthy {
             return None;
         }
-        self.bootstrap.filter(|until| now < *until)
+        self.bootstrap_until.filter(|until| now < *until)
     }
 }
 

@@ -44,9 +44,11 @@ pub(crate) struct Subscriptions {
 
 /// The daemon's handle on all elections. Without an election, this node's health decides what it advertises.
 pub(crate) struct ElectionsHandle {
+    /// The state of every election, for the status and for Service placement.
     pub(crate) elections: publish::Receiver<Elections>,
     /// The health that the other candidates report, for the status.
     pub(crate) other_nodes: publish::Receiver<Vec<OtherNode>>,
+    /// The connection between the elections for Services and Service placement.
     pub(crate) services: ServiceElections,
     /// Ends the control plane's elections. `None` if there are none.
     control_plane: Option<Releaser>,
@@ -65,7 +67,8 @@ pub(crate) struct ServiceElections {
 }
 
 impl ElectionsHandle {
-    /// Starts the elections. `leases` are those that Services currently require.
+    /// Starts the elections of the control plane and of Services, as far as they are configured. `leases` are those
+    /// that Services currently require. The resulting grants go to `facts`. Without a `store`, no election runs.
     pub(crate) fn start(
         tasks: &mut Tasks,
         config: &Config,
@@ -111,8 +114,8 @@ impl ElectionsHandle {
                 api_health: None,
                 node: NodeContext { instance: handle.services.instance.clone(), ..node },
                 // With placement, the main lease only elects the coordinator.
-                main_holdover: config.services_holdover && !config.places_services(),
-                other_holdover: config.services_holdover,
+                holdover_on_main_lease: config.services_holdover && !config.places_services(),
+                holdover_on_other_leases: config.services_holdover,
                 census: Some(CensusChannels { census, observes: handle.services.observes.subscribe() }),
             };
             handle.services.releaser = Some(group.start(tasks));
@@ -163,6 +166,7 @@ fn initial_elections(config: &Config) -> Elections {
     Elections { is_enabled: main.is_some() || is_per_service, main, ..Elections::default() }
 }
 
+/// The elections for the control-plane VIPs. `main` is the configured lease.
 fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditions, node: NodeContext) -> Group {
     // The set of leases is fixed, and every node is eligible for each.
     let leases = claims::leases(config).into_iter().map(|lease| (lease.lease(), None)).collect();
@@ -174,8 +178,8 @@ fn control_plane_group(main: LeaseConfig, config: &Config, conditions: &Conditio
         condition: conditions.for_control_plane.clone(),
         api_health: Some(conditions.health.clone()),
         node,
-        main_holdover: config.preserves_vip,
-        other_holdover: config.preserves_vip,
+        holdover_on_main_lease: config.preserves_vip,
+        holdover_on_other_leases: config.preserves_vip,
         census: None,
     }
 }

@@ -46,7 +46,7 @@ pub struct Renewal {
     duration: Option<Duration>,
 }
 
-/// A holder.
+/// A holder that this process has seen in the Lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedHolder {
     /// Its node.
@@ -97,7 +97,7 @@ impl History {
                 self.lost = None;
             }
             Event::HandingOver { .. } | Event::HandedOver { .. } => self.offered_to = None,
-            Event::Lost(loss) => self.lose(loss),
+            Event::Lost(loss) => self.record_loss(loss),
             Event::DuplicateIdentity { .. }
             | Event::DurationMismatch { .. }
             | Event::NewHolder { .. }
@@ -107,7 +107,7 @@ impl History {
         }
     }
 
-    fn lose(&mut self, loss: &Loss) {
+    fn record_loss(&mut self, loss: &Loss) {
         self.offered_to = None;
         self.taken_from = None;
         self.lost = Some(loss.to_string());

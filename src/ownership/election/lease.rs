@@ -52,6 +52,7 @@ pub(crate) struct LeaseElection {
     config: LeaseConfig,
     /// This node's name in the Lease.
     identity: String,
+    /// Makes all decisions.
     participant: Participant,
     store: SharedStore,
     /// The API servers behind the store.
@@ -60,6 +61,7 @@ pub(crate) struct LeaseElection {
     failover: FailoverInputs,
     /// This election's connection to the failure detector.
     detector: Client,
+    /// The shutdown commands from the [`Releaser`].
     command: publish::Receiver<ShutdownCommand>,
     /// Signals that a requested handover has finished.
     handed_over: publish::Sender<bool>,
@@ -67,6 +69,7 @@ pub(crate) struct LeaseElection {
     rejection: Option<String>,
     /// The last failed request, until the election recovers from it.
     failure: Option<FailedCall>,
+    /// Whether the holder is kube-vip, an older release or a current one.
     holder: HolderTracker,
 }
 
@@ -129,7 +132,7 @@ impl LeaseElection {
             // The detector must know of a self-fencing before the grant changes, because that decides whether
             // unbinding resets connections.
             self.update_detector(at.now);
-            publish(self.report(at.now));
+            publish(self.build_report(at.now));
 
             let release_by = match *self.command.get() {
                 ShutdownCommand::Release(deadline) => Some(deadline),
@@ -139,7 +142,7 @@ impl LeaseElection {
                 return Ok(());
             }
 
-            let deadline = self.participant.next_deadline(at.now).into_iter().chain(release_by).min();
+            let deadline = [self.participant.next_deadline(at.now), release_by].into_iter().flatten().min();
             let awaits_withdrawal = self.participant.elector().awaits_withdrawal();
             tokio::select! {
                 biased;
@@ -171,7 +174,7 @@ impl LeaseElection {
         self.detector.set_interest(interest);
     }
 
-    fn report(&mut self, now: Instant) -> Report {
+    fn build_report(&mut self, now: Instant) -> Report {
         let leadership = self.participant.elector().leadership(now);
         let holder = self.holder.update_kind(&leadership, &self.identity);
         let state = ElectionState {
@@ -223,16 +226,18 @@ impl LeaseElection {
         }
     }
 
+    /// Records how a request ended, for the log, the bootstrap rule and the status, and passes the response on.
     fn handle_response(&mut self, Response { sent, input, outcome }: Response) {
         let rejection = outcome.error.as_ref().filter(|error| matches!(error, CallError::Answer(_)));
         self.log_rejection(rejection.map(ToString::to_string));
         if let Some(is_denied) = outcome.is_read_denied() {
             self.participant.record_read(sent, is_denied);
         }
-        outcome.record(clock::now(), &mut self.failure);
+        outcome.update_failure(clock::now(), &mut self.failure);
         self.handle_input(input);
     }
 
+    /// Passes a response or a watch event to the participant.
     fn handle_input(&mut self, input: Input) {
         if let Input::Written { result: Ok(record), .. } = &input
             && record.spec.holder() == Some(&self.identity)

@@ -4,7 +4,9 @@ use ring::digest::{SHA256, digest};
 
 use crate::settings::is_dns_subdomain;
 
+/// The length limit of a label value and of a DNS label.
 const MAX_LABEL_LENGTH: usize = 63;
+/// How much of the SHA-256 digest is appended, as two hexadecimal digits per byte.
 const DIGEST_BYTES: usize = 8;
 
 /// The name of a candidate's Lease: `<lease>.<node>` if the API server accepts that.
@@ -21,7 +23,8 @@ pub(crate) fn label_value(lease: &str) -> String {
 /// A DNS label made of a readable prefix and a digest, which keeps `cp_1` and `cp+1` distinct.
 fn with_digest(name: &str) -> String {
     let readable = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' });
-    let prefix: String = readable.take(MAX_LABEL_LENGTH - 1 - 2 * DIGEST_BYTES).collect();
+    let suffix_length = "-".len() + 2 * DIGEST_BYTES;
+    let prefix: String = readable.take(MAX_LABEL_LENGTH - suffix_length).collect();
     let hash = digest(&SHA256, name.as_bytes());
     let suffix: String = hash.as_ref().iter().take(DIGEST_BYTES).map(|byte| format!("{byte:02x}")).collect();
     format!("{prefix}-{suffix}")

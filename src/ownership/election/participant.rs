@@ -22,6 +22,7 @@ pub(crate) const FENCED_REASON: &str = "no successor acknowledged a heartbeat in
 /// How an election fails over, apart from its timers.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
+    /// Converts the leadership into a grant.
     pub(crate) rule: AnnounceRule,
     pub(crate) announce_mode: AnnounceMode,
     /// Whether the leader keeps serving while the lease store is down.
@@ -84,7 +85,7 @@ impl Participant {
         }
     }
 
-    /// Call it before the first input.
+    /// Applies the failover policy. Call it before the first input.
     pub(crate) fn set_policy(&mut self, policy: Policy) {
         self.elector.set_announce_mode(policy.announce_mode, policy.wants_holdover);
         self.rule = policy.rule;
@@ -117,12 +118,13 @@ impl Participant {
     /// Turns the AS-path fence on if routers could not compare this node's MED with that of some candidate. Returns
     /// that candidate's node if the fence was off.
     pub(crate) fn require_fence<'a>(&mut self, own: &Peering, rivals: &'a Rivals) -> Option<&'a str> {
-        let (node, _) = rivals.iter().find(|(_, rival)| {
-            let Some(theirs) = &rival.peering else { return false };
-            own.needs_path_fence(theirs)
-        })?;
-        let was_off = self.elector.require_fence();
-        was_off.then_some(node.as_str())
+        for (node, rival) in rivals {
+            if rival.peering.as_ref().is_some_and(|theirs| own.needs_path_fence(theirs)) {
+                let was_off = self.elector.require_fence();
+                return if was_off { Some(node) } else { None };
+            }
+        }
+        None
     }
 
     /// Passes the node's state to the elector.
@@ -133,16 +135,16 @@ impl Participant {
 
         self.health = observation.condition.health;
         self.elector.set_worker(observation.is_worker);
-        self.elector.set_stale(observation.stale);
+        self.elector.set_stale_bound(observation.stale);
         self.elector.set_health(at, self.health);
         // If this node runs the only API server, yielding the lease cannot help.
         let are_unknown = observation.others.are_unknown && observation.has_other_servers;
         self.elector.set_candidates(at, OtherCandidates { healthy: healthy.clone(), are_unknown });
         if observation.is_withdrawn {
-            self.elector.withdrawn(at);
+            self.elector.record_withdrawal(at);
         }
         if let Some(term) = observation.announced {
-            self.elector.announced(at, term);
+            self.elector.record_announcement(at, term);
         }
 
         self.compare_sessions(at.now, &observation, &healthy);
@@ -165,10 +167,10 @@ impl Participant {
         self.recovery.update(now, own, reports);
 
         let instances = others.healthy.iter().map(|candidate| candidate.instance.as_str());
-        self.elector.set_grace(self.recovery.grace_until(instances));
+        self.elector.set_grace_until(self.recovery.grace_until(instances));
     }
 
-    /// Those of the healthy candidates that can serve, best first.
+    /// The candidates that report good health and have no fault, most preferred first.
     fn usable_candidates(&self, observation: &Observation<'_>) -> Vec<Candidate> {
         let Observation { rivals, others, .. } = observation;
         let mut healthy = others.healthy.clone();
@@ -187,7 +189,7 @@ impl Participant {
         let best = healthy.first().and_then(|candidate| observation.rivals.get(&candidate.node));
         let best_sessions = best.map_or(0, |rival| rival.sessions);
         let handover_at = comparison.update(now, observation.condition.established_sessions, best_sessions);
-        self.elector.set_outranked(handover_at);
+        self.elector.set_outranked_at(handover_at);
     }
 
     /// Updates which candidates claim before this node, and to which it fails back.
@@ -197,18 +199,17 @@ impl Participant {
         let mut ranked = Vec::new();
         for candidate in healthy {
             let Some(rival) = observation.rivals.get(&candidate.node) else { continue };
+            let acknowledges_heartbeats =
+                rival.contact.as_ref().is_some_and(|contact| promises.contains_key(&contact.key));
             ranked.push(HealthyCandidate {
                 candidate,
                 priority: rival.priority,
                 sessions: rival.sessions,
-                acknowledges_heartbeats: rival
-                    .contact
-                    .as_ref()
-                    .is_some_and(|contact| promises.contains_key(&contact.key)),
-                lease_written_at: rival.written,
+                acknowledges_heartbeats,
+                lease_written_at: rival.written_at,
             });
         }
-        self.elector.ranking().update(now, own_priority, observation.condition.established_sessions, &ranked);
+        self.elector.ranking_mut().update(now, own_priority, observation.condition.established_sessions, &ranked);
     }
 
     /// Processes a watch event or a response.
@@ -247,12 +248,13 @@ impl Participant {
     /// What this node may do with the lease's VIPs.
     pub(crate) fn grant(&mut self, now: Instant) -> Grant {
         let leadership = self.elector.leadership(now);
-        let leased = self.rule.grant(now, &leadership, self.health, self.access).at(self.tenure());
+        let tenure = self.tenure();
+        let lease_grant = self.rule.grant(now, &leadership, self.health, self.access).at(tenure);
         // An address that no node has served yet is not worth keeping, and may belong to another host.
         if self.history.is_first {
-            return leased;
+            return lease_grant;
         }
-        self.elector.holdover(now).unwrap_or(leased)
+        self.elector.holdover(now).unwrap_or(lease_grant)
     }
 
     /// The phase of this node's term as leader.

@@ -64,13 +64,15 @@ impl PresenceTracker {
         changes
     }
 
+    /// The state of the VIPs of `lease`, as of the last update.
     pub(crate) fn presence(&self, lease: &ObjectName) -> Presence {
         let term = self.facts.grants.get(&Nodes::Holder(lease.clone())).and_then(|grant| grant.term());
         let Some(tally) = self.tallies.leases.get(lease) else {
             // The lease has no VIP to wait for, in either direction.
             return Presence { is_absent: true, advertised_in: term };
         };
-        Presence { is_absent: tally.present == 0, advertised_in: term.filter(|term| tally.is_complete(*term)) }
+        let advertised_in = term.filter(|term| tally.is_advertised_in(*term));
+        Presence { is_absent: tally.present == 0, advertised_in }
     }
 
     /// Whether a VIP without a claim is bound or advertised. It may have belonged to any lease, so none is withdrawn.
@@ -98,7 +100,7 @@ struct Tally {
 
 impl Tally {
     /// Whether all addresses are advertised in `term`.
-    fn is_complete(&self, term: u64) -> bool {
+    fn is_advertised_in(&self, term: u64) -> bool {
         self.terms.keys().all(|advertised_in| *advertised_in == Some(term))
     }
 
@@ -127,7 +129,7 @@ impl Tallies {
             if let Some(lease) = claim.nodes.lease()
                 && !has_conflict(claim, announcer)
             {
-                self.edit(lease, |tally| tally.count_term(advertised_in(claim, announcer), weight));
+                self.update_tally(lease, |tally| tally.count_term(advertised_in(claim, announcer), weight));
             }
         }
     }
@@ -143,11 +145,12 @@ impl Tallies {
         if let Some(lease) = first.nodes.lease()
             && claims.all(|claim| claim.nodes == first.nodes)
         {
-            self.edit(lease, |tally| tally.present += weight);
+            self.update_tally(lease, |tally| tally.present += weight);
         }
     }
 
-    fn edit(&mut self, lease: &ObjectName, edit: impl FnOnce(&mut Tally)) {
+    /// Changes the tally of `lease`, and removes it if all its counts are then zero.
+    fn update_tally(&mut self, lease: &ObjectName, edit: impl FnOnce(&mut Tally)) {
         let tally = self.leases.entry(lease.clone()).or_default();
         edit(tally);
         if *tally == Tally::default() {

@@ -39,7 +39,8 @@ struct FailbackTarget {
     candidate: Candidate,
     /// Its fail-back delay.
     delay: Duration,
-    /// When its delay started.
+    /// When it began to outrank this node, or last started or stopped acknowledging heartbeats. The delay counts from
+    /// then.
     since: Instant,
     /// Whether it acknowledges this node's heartbeats.
     acknowledges_heartbeats: bool,
@@ -50,14 +51,15 @@ struct FailbackTarget {
 /// The candidates that outrank this node. Empty if all have the same priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ranking {
-    /// Their node names.
+    /// The names of the nodes that claim a free lease before this one.
     ahead: Vec<String>,
-    /// Most preferred first.
+    /// The candidates to which this node would fail back as leader, most preferred first.
     failback_targets: Vec<FailbackTarget>,
 }
 
 impl Ranking {
-    /// Takes this node's priority and number of sessions, and the healthy candidates, most preferred first.
+    /// Recomputes the ranking. `priority` and `sessions` are this node's, and `others` are the healthy candidates, most
+    /// preferred first.
     pub(crate) fn update(&mut self, now: Instant, priority: u8, sessions: usize, others: &[HealthyCandidate<'_>]) {
         // If all priorities are equal, the feature is not in use, and session counts alone delay no claim.
         let has_priorities = others.iter().any(|other| other.priority.value != priority);
@@ -83,15 +85,15 @@ impl Ranking {
     /// The new state of a fail-back target. Its delay restarts whenever it starts or stops acknowledging heartbeats.
     fn failback_target(&self, now: Instant, other: &HealthyCandidate<'_>, delay: Duration) -> FailbackTarget {
         let acknowledges_heartbeats = other.acknowledges_heartbeats;
-        let known = self.failback_targets.iter().find(|known| known.candidate == *other.candidate);
-        let since = match known {
-            Some(known) if known.acknowledges_heartbeats == acknowledges_heartbeats => known.since,
+        let previous = self.failback_targets.iter().find(|previous| previous.candidate == *other.candidate);
+        let since = match previous {
+            Some(previous) if previous.acknowledges_heartbeats == acknowledges_heartbeats => previous.since,
             Some(_) | None => now,
         };
 
         // A write from before its acknowledgements stopped does not show that it is alive.
         let needs_new_write =
-            known.is_some_and(|known| known.acknowledges_heartbeats || known.lease_written_at.is_none());
+            previous.is_some_and(|previous| previous.acknowledges_heartbeats || previous.lease_written_at.is_none());
         let lease_written_at = if acknowledges_heartbeats {
             None
         } else if needs_new_write {
@@ -102,19 +104,20 @@ impl Ranking {
         FailbackTarget { candidate: other.candidate.clone(), delay, since, acknowledges_heartbeats, lease_written_at }
     }
 
-    /// The number of candidates that should claim a lease before this node. Its last `holder` has failed.
-    pub(crate) fn ahead(&self, holder: Option<&str>) -> usize {
+    /// The number of candidates that should claim a free lease before this node. The last `holder` is not counted,
+    /// because it has failed or released the lease.
+    pub(crate) fn count_ahead(&self, holder: Option<&str>) -> usize {
         self.ahead.iter().filter(|node| Some(node.as_str()) != holder).count()
     }
 
-    /// The fail-back of a leader that acquired the lease at `taken_at`. A failed predecessor still looks healthy in its
-    /// candidate Lease, so a target needs a sign of life, and its delay starts no earlier than the takeover.
-    pub(crate) fn failback(&self, taken_at: Instant) -> Option<Failback> {
+    /// The fail-back of a leader that acquired the lease at `acquired_at`. A failed predecessor still looks healthy in
+    /// its candidate Lease, so a target needs a sign of life, and its delay starts no earlier than the takeover.
+    pub(crate) fn failback(&self, acquired_at: Instant) -> Option<Failback> {
         let best = self.failback_targets.iter().find(|target| {
-            let has_written = target.lease_written_at.is_some_and(|at| at > taken_at);
+            let has_written = target.lease_written_at.is_some_and(|at| at > acquired_at);
             target.acknowledges_heartbeats || has_written
         })?;
-        Some(Failback { to: best.candidate.clone(), at: best.since.max(taken_at) + best.delay })
+        Some(Failback { to: best.candidate.clone(), at: best.since.max(acquired_at) + best.delay })
     }
 }
 
@@ -151,7 +154,7 @@ mod tests {
         let rank = |others: &[HealthyCandidate<'_>]| {
             let mut ranking = Ranking::default();
             let to = failback_after(&mut ranking, 0, others).map(|(node, _)| node);
-            (ranking.ahead(None), ranking.ahead(Some("a")), to)
+            (ranking.count_ahead(None), ranking.count_ahead(Some("a")), to)
         };
         assert_eq!(rank(&[healthy_candidate(&a, 100, 3), healthy_candidate(&b, 100, 2)]), (0, 0, None));
         assert_eq!(rank(&[healthy_candidate(&a, 200, 2), healthy_candidate(&b, 150, 2)]), (2, 1, Some("a".to_owned())));

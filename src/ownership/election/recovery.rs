@@ -12,7 +12,7 @@ use crate::base::vip::NodeHealth;
 
 /// How long the leader may need after another node to reconnect to a router. It covers the longest backoff.
 const RECONNECT_TIME: Duration = backoff::LONGEST.saturating_add(Duration::from_secs(2));
-/// The same for passing the health check.
+/// How long the leader may need after another node to pass its health check again.
 const CHECK_TIME: Duration = Duration::from_secs(5);
 
 /// What a node reports about itself.
@@ -29,7 +29,7 @@ struct FaultHistory {
     /// Whether it ever had a BGP session. Otherwise having none is no fault.
     had_sessions: bool,
     /// When the process was first seen to be healthy.
-    healthy_at: Option<Instant>,
+    first_healthy_at: Option<Instant>,
     state: FaultState,
 }
 
@@ -55,7 +55,7 @@ impl FaultHistory {
         };
 
         if report.health == NodeHealth::Healthy {
-            self.healthy_at.get_or_insert(now);
+            self.first_healthy_at.get_or_insert(now);
         }
 
         let was_failing = matches!(self.state, FaultState::FailingSince(_));
@@ -70,10 +70,11 @@ impl FaultHistory {
 /// Tracks when this node and the other candidates fail and recover.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Recovery {
+    /// This process's faults.
     own: FaultHistory,
     /// How long this node may take to recover after the first other one has. It depends on the kind of fault.
-    grace: Duration,
-    /// By instance ID, because a restarted process may have another configuration.
+    recovery_time: Duration,
+    /// The other candidates' faults, by instance ID, because a restarted process may have another configuration.
     others: BTreeMap<String, FaultHistory>,
 }
 
@@ -86,12 +87,12 @@ impl Recovery {
         others: impl Iterator<Item = (&'a String, HealthReport)>,
     ) {
         self.own.update(now, own);
-        self.grace = if own.health == NodeHealth::Unhealthy { CHECK_TIME } else { RECONNECT_TIME };
+        self.recovery_time = if own.health == NodeHealth::Unhealthy { CHECK_TIME } else { RECONNECT_TIME };
 
         // Rebuilding the map forgets the processes that are no longer candidates.
-        let mut known = std::mem::take(&mut self.others);
+        let mut previous = std::mem::take(&mut self.others);
         for (instance, report) in others {
-            let mut history = known.remove(instance).unwrap_or_default();
+            let mut history = previous.remove(instance).unwrap_or_default();
             history.update(now, report);
             self.others.insert(instance.clone(), history);
         }
@@ -110,7 +111,7 @@ impl Recovery {
     fn have_all_failed(&self, failed_at: Instant) -> bool {
         let mut has_any_failed = false;
         for other in self.others.values() {
-            let was_healthy = other.healthy_at.is_some_and(|at| at < failed_at);
+            let was_healthy = other.first_healthy_at.is_some_and(|at| at < failed_at);
             if !was_healthy {
                 continue;
             }
@@ -129,10 +130,11 @@ impl Recovery {
         let mut recoveries = Vec::new();
         for instance in successors {
             match self.state_of(instance) {
-                // A process that has started meanwhile could not report the fault, so the others speak for it.
+                // A process that started during the fault never reported it. If all older candidates failed, it
+                // counts as having recovered when it became healthy.
                 FaultState::NeverFailed if self.have_all_failed(failed_at) => {
                     let history = self.others.get(instance)?;
-                    if let Some(at) = history.healthy_at {
+                    if let Some(at) = history.first_healthy_at {
                         recoveries.push(at);
                     }
                 }
@@ -144,7 +146,7 @@ impl Recovery {
             }
         }
         let first = recoveries.into_iter().min()?;
-        Some(first + self.grace)
+        Some(first + self.recovery_time)
     }
 }
 

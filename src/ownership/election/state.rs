@@ -43,7 +43,7 @@ impl ElectionState {
         if let Some(failure) = &self.failure {
             problems.push(failure.describe(now));
         }
-        (!problems.is_empty()).then(|| problems.join("; "))
+        if problems.is_empty() { None } else { Some(problems.join("; ")) }
     }
 }
 
@@ -61,13 +61,15 @@ impl Default for ElectionState {
     }
 }
 
-/// The main lease, which is the control plane's unless there is none, and all elections.
+/// The state of all elections that this node takes part in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Elections {
     /// Whether elections are enabled, even if no lease is currently required.
     pub(crate) is_enabled: bool,
-    /// `None` if no single lease is the main one.
+    /// The control plane's lease or, without one, the lease that decides about all Services. `None` if there is
+    /// neither.
     pub(crate) main: Option<ObjectName>,
+    /// Every running election, including the main one.
     pub(crate) all: Map<ObjectName, ElectionState>,
 }
 

@@ -88,8 +88,10 @@ pub(crate) trait LeaseStore: Debug + Send + Sync {
     }
 }
 
-/// Opens the configured store, and starts the local member if the store is the member election. `is_clean` is false if
-/// a previous process left a VIP on this node.
+/// Opens the configured store, and starts the local member if the store is the member election. Returns the store and
+/// that member. There is no store without access to Kubernetes, or if the members have no lease to elect.
+///
+/// `is_clean` is false if a previous process left a VIP on this node.
 pub(crate) fn open(
     tasks: &mut Tasks,
     config: &Config,

@@ -28,23 +28,25 @@ use crate::settings::LeaseConfig;
 /// Marks the placeholder for a leading kube-vip. A claim inherits the annotations of the record that it replaces.
 const LEADER_ANNOTATION: &str = "vipcast.io/kube-vip-leader";
 /// The holder of the final placeholder.
-const WITHDRAWING: &str = "kube-vip";
+const FINAL_HOLDER: &str = "kube-vip";
 
 /// The state of kube-vip's election.
 #[derive(Debug, PartialEq)]
-enum KubeVip {
+enum KubeVipState {
     /// It leads on this node.
     Leads(String),
     /// It does not lead. The guards may be written as long as these conditions hold.
     Absent(Vec<Compare>),
 }
 
-/// The guard keys of one Lease.
+/// Writes one Lease together with its guard keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Interlock {
+    /// The control-plane Lease.
     pub(crate) name: ObjectName,
     /// This process's etcd lease, which expires the guards.
     lease_id: i64,
+    /// The TTL of that etcd lease, which equals the lease duration.
     ttl_seconds: i64,
 }
 
@@ -54,7 +56,7 @@ impl Interlock {
         Self { name: config.lease(), lease_id: rand::random_range(1..i64::MAX), ttl_seconds }
     }
 
-    /// kube-vip 1.2 names the election `NAMESPACE-NAME`; older releases use `NAME`.
+    /// The directories of kube-vip's election. kube-vip 1.2 uses `NAMESPACE-NAME`, and older releases use `NAME`.
     pub(crate) fn directories(&self) -> [String; 2] {
         let (namespace, name) = self.name.parts();
         [format!("{namespace}-{name}"), name.to_owned()]
@@ -66,6 +68,7 @@ impl Interlock {
         self.directories().map(|directory| format!("{directory}/vipcast.{namespace}"))
     }
 
+    /// The key range of each directory.
     fn ranges(&self) -> [RangeRequest; 2] {
         self.directories().map(|directory| RangeRequest::under(&directory))
     }
@@ -73,9 +76,10 @@ impl Interlock {
     /// The node on which kube-vip leads, if any.
     pub(crate) async fn leader(&self, client: &Client) -> Result<Option<String>, CallError> {
         let read = TxnRequest { success: self.ranges().map(RequestOp::range).into(), ..TxnRequest::default() };
-        match self.inspect(&client.txn(read).await?) {
-            KubeVip::Leads(node) => Ok(Some(node)),
-            KubeVip::Absent(_) => Ok(None),
+        let response = client.txn(read).await?;
+        match self.evaluate_election(&response) {
+            KubeVipState::Leads(node) => Ok(Some(node)),
+            KubeVipState::Absent(_) => Ok(None),
         }
     }
 
@@ -84,8 +88,10 @@ impl Interlock {
         let mut txn = compare_and_swap(&lease)?;
         let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.clone()).unwrap_or_default();
         if holder.is_empty() {
+            // A release lets kube-vip lead at once.
             txn.success.extend(self.delete_guards());
-            return stored_lease(&client.txn(txn).await?, lease);
+            let response = client.txn(txn).await?;
+            return stored_lease(&response, lease);
         }
 
         // The elector counts its entitlement from before this call, so the guards outlive it.
@@ -99,14 +105,14 @@ impl Interlock {
             return stored_lease(&renewal, lease);
         }
 
-        match self.inspect(&renewal) {
-            KubeVip::Leads(node) => {
+        match self.evaluate_election(&renewal) {
+            KubeVipState::Leads(node) => {
                 let mut txn = compare_and_swap(&placeholder(&lease, Some(node)))?;
                 txn.success.extend(self.delete_guards());
                 client.txn(txn).await?;
                 Err(conflict(&lease))
             }
-            KubeVip::Absent(conditions) => self.claim(client, lease, &holder, conditions).await,
+            KubeVipState::Absent(conditions) => self.claim(client, lease, &holder, conditions).await,
         }
     }
 
@@ -118,14 +124,15 @@ impl Interlock {
         holder: &str,
         conditions: Vec<Compare>,
     ) -> Result<Lease, CallError> {
-        let was_leading = lease.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER_ANNOTATION));
+        let kube_vip_has_led =
+            lease.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEADER_ANNOTATION));
         let mut txn =
-            if was_leading { compare_and_swap(&placeholder(&lease, None))? } else { compare_and_swap(&lease)? };
+            if kube_vip_has_led { compare_and_swap(&placeholder(&lease, None))? } else { compare_and_swap(&lease)? };
         txn.compare.extend(conditions);
         txn.success.extend(self.guards().map(|guard| RequestOp::put(&guard, holder, Some(self.lease_id))));
 
         let response = client.txn(txn).await?;
-        if was_leading { Err(conflict(&lease)) } else { stored_lease(&response, lease) }
+        if kube_vip_has_led { Err(conflict(&lease)) } else { stored_lease(&response, lease) }
     }
 
     fn delete_guards(&self) -> [RequestOp; 2] {
@@ -133,10 +140,10 @@ impl Interlock {
     }
 
     /// Evaluates a read of [`Self::ranges`].
-    fn inspect(&self, read: &TxnResponse) -> KubeVip {
-        let listed = read.responses.iter().filter_map(|response| response.response_range.as_ref());
+    fn evaluate_election(&self, read: &TxnResponse) -> KubeVipState {
+        let directories = read.responses.iter().filter_map(|response| response.response_range.as_ref());
         let mut conditions = Vec::new();
-        for ((listed, range), guard) in listed.zip(self.ranges()).zip(self.guards()) {
+        for ((listed, range), guard) in directories.zip(self.ranges()).zip(self.guards()) {
             // A guard is older than all candidates, so they are still waiting.
             if let Some(existing) = listed.kvs.iter().find(|stored| stored.key == guard.as_bytes()) {
                 conditions.push(Compare::modified_at(&guard, existing.mod_revision));
@@ -145,18 +152,20 @@ impl Interlock {
 
             let candidates = listed.kvs.iter().filter(|stored| is_candidate(stored));
             if let Some(oldest) = candidates.min_by_key(|stored| stored.create_revision) {
-                return KubeVip::Leads(String::from_utf8_lossy(&oldest.value).to_lowercase());
+                return KubeVipState::Leads(String::from_utf8_lossy(&oldest.value).to_lowercase());
             }
+            // No kube-vip may join between this read and the write.
             conditions.push(Compare::created_before(range, read.header.revision.saturating_add(1)));
         }
-        KubeVip::Absent(conditions)
+        KubeVipState::Absent(conditions)
     }
 }
 
-/// Whether the key is named after its own etcd lease, in Go's signed hexadecimal format.
+/// Whether a kube-vip created the key. Such a key is named after its own etcd lease, in Go's signed hexadecimal format.
 fn is_candidate(stored: &KeyValue) -> bool {
     let sign = if stored.lease < 0 { "-" } else { "" };
-    stored.lease != 0 && stored.key.ends_with(format!("/{sign}{:x}", stored.lease.unsigned_abs()).as_bytes())
+    let suffix = format!("/{sign}{:x}", stored.lease.unsigned_abs());
+    stored.lease != 0 && stored.key.ends_with(suffix.as_bytes())
 }
 
 /// Turns `claim` into a record held by kube-vip. `leader` is `None` once kube-vip has left the election.
@@ -165,14 +174,14 @@ fn placeholder(claim: &Lease, leader: Option<String>) -> Lease {
     let annotations = lease.metadata.annotations.get_or_insert_default();
     annotations.retain(|key, _| key == TERM || !key.starts_with("vipcast.io/"));
     // Stops a vipcast that starts on kube-vip's node from resuming the lease as its own.
-    annotations.insert(RESUMED.to_owned(), WITHDRAWING.to_owned());
+    annotations.insert(RESUMED.to_owned(), FINAL_HOLDER.to_owned());
     if let Some(leader) = &leader {
         annotations.insert(LEADER_ANNOTATION.to_owned(), leader.clone());
     }
 
     let spec = lease.spec.get_or_insert_default();
     let holder = leader.filter(|leader| !leader.is_empty());
-    spec.holder_identity = Some(holder.unwrap_or_else(|| WITHDRAWING.to_owned()));
+    spec.holder_identity = Some(holder.unwrap_or_else(|| FINAL_HOLDER.to_owned()));
     spec.lease_transitions = None;
     lease
 }
@@ -185,7 +194,7 @@ mod tests {
     /// Key, value, etcd lease and revision.
     type Key = (&'static str, &'static str, i64, i64);
 
-    fn inspect(current: &[Key], legacy: &[Key]) -> KubeVip {
+    fn evaluate_election(current: &[Key], legacy: &[Key]) -> KubeVipState {
         let stored = |&(key, value, lease, revision): &Key| KeyValue {
             key: key.into(),
             value: value.into(),
@@ -198,18 +207,18 @@ mod tests {
         });
         let read =
             TxnResponse { header: ResponseHeader { revision: 20 }, succeeded: false, responses: responses.into() };
-        Interlock { name: ObjectName::new("ns", "vip"), lease_id: 1, ttl_seconds: 5 }.inspect(&read)
+        Interlock { name: ObjectName::new("ns", "vip"), lease_id: 1, ttl_seconds: 5 }.evaluate_election(&read)
     }
 
     #[test]
     fn the_oldest_candidate_in_either_directory_leads() {
         assert_eq!(
-            inspect(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]),
-            KubeVip::Leads("n2".to_owned())
+            evaluate_election(&[("ns-vip/1f", "n1", 31, 9), ("ns-vip/-2a", "N2", -42, 8)], &[]),
+            KubeVipState::Leads("n2".to_owned())
         );
         assert_eq!(
-            inspect(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]),
-            KubeVip::Leads("n1".to_owned())
+            evaluate_election(&[("ns-vip/vipcast.ns", "n3", 1, 4)], &[("vip/1f", "n1", 31, 9)]),
+            KubeVipState::Leads("n1".to_owned())
         );
     }
 
@@ -219,6 +228,6 @@ mod tests {
         let unrelated = [("vip/0", "", 0, 2), ("vip/vipcast.other", "n4", 5, 3)];
         let expected =
             vec![Compare::modified_at("ns-vip/vipcast.ns", 4), Compare::created_before(RangeRequest::under("vip"), 21)];
-        assert_eq!(inspect(&queued, &unrelated), KubeVip::Absent(expected));
+        assert_eq!(evaluate_election(&queued, &unrelated), KubeVipState::Absent(expected));
     }
 }

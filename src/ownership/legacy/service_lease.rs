@@ -12,12 +12,15 @@ use crate::ownership::election::OtherCandidates;
 /// The inputs that decide this node's eligibility and rank for a per-Service lease.
 pub(crate) struct ServiceLease {
     pub(crate) lease: ObjectName,
+    /// This node's name.
     pub(crate) node: String,
     /// The nodes that can serve its VIPs. `None` means all nodes.
     pub(crate) eligible: publish::Receiver<Option<BTreeSet<String>>>,
     /// Whether this node holds the lease.
     pub(crate) is_held: publish::Receiver<bool>,
+    /// This node's health, before it is adjusted for this lease.
     pub(crate) condition: publish::Receiver<Condition>,
+    /// All other candidates, whether or not they are eligible for this lease.
     pub(crate) others: publish::Receiver<OtherCandidates>,
 }
 

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use crate::base::vip::{Condition, NodeHealth, ObjectName};
 use crate::ownership::election::{Candidate, OtherCandidates};
 
+/// The reason that is reported for a node that is not eligible.
 const NO_ENDPOINT: &str = "the Services of this lease have no endpoint on this node";
 
-/// One of several leases, as this node sees it.
+/// What decides whether this node should hold one per-Service lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseSpread<'a> {
     /// The lease's name.

@@ -42,6 +42,7 @@ pub(super) struct Link {
     skew_log: Mutex<LogThrottle>,
 }
 
+/// Whether the member responds, and what has been logged about that.
 #[derive(Default)]
 struct Reachability {
     /// The error of the last request, if it failed.
@@ -73,7 +74,7 @@ impl Link {
         };
         if result.is_err() {
             // The other pooled connections are probably broken too.
-            self.idle().clear();
+            self.lock_idle().clear();
         }
         self.record_result(result.as_ref().err());
 
@@ -92,17 +93,20 @@ impl Link {
         }
     }
 
+    /// Sends `request` on a pooled or new connection. Only a connection that has delivered a response returns to the
+    /// pool.
     async fn exchange(&self, request: &MemberRequest) -> Result<MemberResponse> {
         let _slot = self.slots.acquire().await.map_err(Error::other)?;
-        let idle = self.idle().pop();
+        let idle = self.lock_idle().pop();
         let mut connection = match idle {
             Some(connection) => connection,
             None => self.connect().await?,
         };
         connection.send(encode(request)?).await?;
-        let frame = connection.next().await.ok_or(ErrorKind::UnexpectedEof)??;
+        let Some(frame) = connection.next().await else { return Err(ErrorKind::UnexpectedEof.into()) };
+        let frame = frame?;
 
-        self.idle().push(connection);
+        self.lock_idle().push(connection);
         Ok(serde_json::from_slice(&frame)?)
     }
 
@@ -117,7 +121,7 @@ impl Link {
         Error::new(error.kind(), cause)
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Connection>> {
+    fn lock_idle(&self) -> MutexGuard<'_, Vec<Connection>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -158,17 +162,18 @@ impl Link {
 
     /// Tries the member's addresses in turn, and returns the first connection or the last error.
     async fn connect(&self) -> Result<Connection> {
-        let own = self.directory.of(&self.own.host);
+        let own_addresses = self.directory.of(&self.own.host);
         let mut failure =
             Error::new(ErrorKind::NotFound, "failed to resolve the host name; check --remotePeers (vip_peers) and DNS");
+        // An unreachable address must leave time for the member's other ones.
+        let connect_timeout = REQUEST_TIMEOUT / 3;
         for address in self.directory.of(&self.member.host) {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             // Members identify each other by source address, which must never be a VIP.
-            if let Some(source) = own.iter().find(|own| own.is_ipv4() == address.is_ipv4()) {
+            if let Some(source) = own_addresses.iter().find(|own| own.is_ipv4() == address.is_ipv4()) {
                 bind_source(&socket, *source)?;
             }
-            // An unreachable address must leave time for the member's other ones.
-            match timeout(REQUEST_TIMEOUT / 3, socket.connect((address, self.member.port).into())).await {
+            match timeout(connect_timeout, socket.connect((address, self.member.port).into())).await {
                 Ok(Ok(stream)) => return self.handshake(stream).await,
                 Ok(Err(error)) => failure = error,
                 Err(_) => failure = ErrorKind::TimedOut.into(),

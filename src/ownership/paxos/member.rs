@@ -32,7 +32,7 @@ pub(super) const MAX_CLOCK_LEAD_MICROS: u64 = 24 * 3600 * 1_000_000;
 /// Bounds the memory that other members can make this one use.
 const MAX_REGISTERS: usize = 1000;
 const MAX_NAME_BYTES: usize = 512;
-/// The length of the derived key.
+/// The minimum length of the shared secret, which is the length of the key derived from it.
 const MIN_KEY_BYTES: usize = 32;
 
 /// Why the members' shared key cannot be used.
@@ -51,6 +51,7 @@ pub type Learned = BTreeMap<String, (Ballot, Versioned<Value>)>;
 #[derive(Clone)]
 pub(crate) struct Member(Arc<Inner>);
 
+/// The state that all handles on the member share.
 struct Inner {
     /// A random ID that distinguishes this member from its earlier runs.
     process: AtomicU64,
@@ -58,9 +59,11 @@ struct Inner {
     is_preferred_leader: bool,
     /// The clients for the other members.
     links: Vec<Arc<Link>>,
-    /// By register name.
+    /// This member's acceptor of each register, by register name.
     acceptors: Mutex<BTreeMap<String, Acceptor<Value>>>,
+    /// Whether this member votes.
     state: publish::Sender<VotingState>,
+    /// The values that are known to be chosen. Watches on the lease store follow them.
     learned: publish::Sender<Learned>,
     /// The highest round that this member has used or been preempted by.
     round: AtomicU64,
@@ -89,11 +92,14 @@ impl Member {
             None => None,
         };
         let directory = Directory::default();
-        let link = |other| Arc::new(Link::new(other, config.own.clone(), directory.clone(), tls.clone()));
+        let mut links = Vec::new();
+        for other in &config.others {
+            links.push(Arc::new(Link::new(other.clone(), config.own.clone(), directory.clone(), tls.clone())));
+        }
         let member = Self(Arc::new(Inner {
             process: AtomicU64::new(rand::random()),
             is_preferred_leader: config.leads,
-            links: config.others.iter().cloned().map(link).collect(),
+            links,
             acceptors: Mutex::default(),
             state: publish::Sender::new(if is_clean { VotingState::New } else { VotingState::Waiting }),
             learned: publish::Sender::default(),
@@ -103,6 +109,7 @@ impl Member {
         Ok((member.clone(), member.run(config, directory, tls, lease)))
     }
 
+    /// Keeps the members' host names resolved, answers their requests, and decides when to vote. It never returns.
     async fn run(self, config: MembersConfig, directory: Directory, tls: Option<MemberTls>, lease: Duration) {
         let MembersConfig { own, others, .. } = config;
         let hosts = others.iter().chain([&own]).map(|member| member.host.clone()).collect();
@@ -128,8 +135,14 @@ impl Member {
 
     /// Probes the other members and returns those that fail, with the error.
     pub(crate) async fn probe_members(&self) -> Vec<(MemberConfig, io::Error)> {
-        let probe = async |link: &Arc<Link>| link.probe().await.err().map(|error| (link.member.clone(), error));
-        join_all(self.0.links.iter().map(probe)).await.into_iter().flatten().collect()
+        let results = join_all(self.0.links.iter().map(|link| link.probe())).await;
+        let mut failures = Vec::new();
+        for (link, result) in self.0.links.iter().zip(results) {
+            if let Err(error) = result {
+                failures.push((link.member.clone(), error));
+            }
+        }
+        failures
     }
 
     /// Whether this member votes. After a restart it abstains for one lease duration.
@@ -217,7 +230,7 @@ impl Member {
     fn learn(&self, name: String, ballot: Ballot, value: Versioned<Value>) {
         self.mark_not_new();
         self.0.learned.update_if(|learned| {
-            let is_newer = learned.get(&name).is_none_or(|(known, _)| *known < ballot);
+            let is_newer = learned.get(&name).is_none_or(|(learned_ballot, _)| *learned_ballot < ballot);
             if is_newer {
                 learned.insert(name, (ballot, value));
             }

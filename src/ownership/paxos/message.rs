@@ -38,17 +38,22 @@ pub(super) enum MemberRequest {
 pub(super) enum MemberResponse {
     /// The member's state, and its [`wall_micros`].
     Greeting(Greeting, u64),
+    /// The names of the registers that the member has.
     Names(BTreeSet<String>),
+    /// The acceptor's reply to a Paxos request.
     Reply(Reply<Value>),
+    /// Acknowledges a chosen value.
     Learned,
     /// The member does not vote yet, or ignores this request.
     #[serde(rename = "Silent")]
     Abstain,
 }
 
+/// A TCP connection, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
+/// A connection that sends and receives whole messages.
 pub(super) type Connection = Framed<Box<dyn Stream>, LengthDelimitedCodec>;
 
 pub(super) fn framed(stream: impl Stream + 'static) -> Connection {

@@ -32,37 +32,40 @@ pub(super) struct MemberTls {
 }
 
 impl MemberTls {
+    /// Derives an Ed25519 key from `secret`. Members with the same secret get the same key, and accept no other.
     pub(super) fn new(secret: &[u8]) -> Result<Self, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
         let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), KEY_DERIVATION_LABEL);
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from([&PKCS8_PREFIX, seed.as_ref()].concat()));
-        let key = provider.key_provider.load_private_key(key)?;
+        let pkcs8 = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX, seed.as_ref()].concat());
+        let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(pkcs8))?;
+
+        // With raw public keys, rustls carries the key in place of a certificate.
         let public = key.public_key().ok_or_else(|| Error::General("failed to derive the public key".to_owned()))?;
         let public = public.as_ref().to_vec();
-        let own = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.clone())], key));
-        let verifier = Arc::new(SameKey { public, algorithms: provider.signature_verification_algorithms });
+        let identity = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.clone())], key));
+        let verifier = Arc::new(SameKeyVerifier { public, algorithms: provider.signature_verification_algorithms });
 
         let client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone())
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own.clone())));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity.clone())));
         let server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity)));
         Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
     }
 }
 
 /// Accepts only a peer with the same public key.
 #[derive(Debug)]
-struct SameKey {
+struct SameKeyVerifier {
     public: Vec<u8>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl SameKey {
+impl SameKeyVerifier {
     fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
         if presented.as_ref() != self.public {
             return Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure));
@@ -71,7 +74,7 @@ impl SameKey {
     }
 }
 
-impl ServerCertVerifier for SameKey {
+impl ServerCertVerifier for SameKeyVerifier {
     fn verify_server_cert(
         &self,
         presented: &CertificateDer<'_>,
@@ -111,7 +114,7 @@ impl ServerCertVerifier for SameKey {
     }
 }
 
-impl ClientCertVerifier for SameKey {
+impl ClientCertVerifier for SameKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -87,7 +87,7 @@ pub(super) async fn serve<H>(
     H: Fn(MemberRequest) -> MemberResponse + Clone + Send + 'static,
 {
     let mut admission = Admission::new(others, directory);
-    let invalid_log = Arc::new(Mutex::new(LogThrottle::default()));
+    let invalid_message_log = Arc::new(Mutex::new(LogThrottle::default()));
     // Dropping the set closes the connections.
     let mut connections = JoinSet::new();
     loop {
@@ -102,14 +102,14 @@ pub(super) async fn serve<H>(
         let address = from.ip().to_canonical();
         let Some(slot) = admission.admit(address) else { continue };
         let serving = serve_connection(stream, tls.clone(), handler.clone());
-        let invalid_log = invalid_log.clone();
+        let invalid_message_log = invalid_message_log.clone();
         connections.spawn(async move {
             let result = serving.await;
             drop(slot);
             if let Err(error) = result
                 && error.kind() == ErrorKind::InvalidData
             {
-                log_invalid_message(&invalid_log, address, &error.to_string());
+                log_invalid_message(&invalid_message_log, address, &error.to_string());
             }
         });
     }
@@ -139,7 +139,8 @@ async fn serve_connection(
     let mut connection = match tls {
         Some(tls) => {
             let handshake = timeout(REQUEST_TIMEOUT, tls.acceptor.accept(stream)).await;
-            framed(handshake.map_err(|_| ErrorKind::TimedOut)??)
+            let Ok(tls_stream) = handshake else { return Err(ErrorKind::TimedOut.into()) };
+            framed(tls_stream?)
         }
         None => framed(stream),
     };

@@ -47,7 +47,10 @@ pub fn founders(own: &Greeting, others: &[Greeting], members: usize) -> Option<V
     }
     let all = others.iter().chain([own]);
     let are_new = all.clone().all(|member| member.state == VotingState::New);
-    are_new.then(|| all.map(|member| member.process).collect())
+    if !are_new {
+        return None;
+    }
+    Some(all.map(|member| member.process).collect())
 }
 
 #[cfg(test)]

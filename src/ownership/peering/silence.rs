@@ -20,11 +20,15 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 fn silent_at(status: &PeerStatus) -> Option<Instant> {
     let hold_time = status.session()?.hold_time?;
     let last_message = status.traffic.counts().last_received_at?;
+    // Routers send a KEEPALIVE every third of the hold time.
     Some(last_message + hold_time * 2 / 3)
 }
 
 /// Publishes the number of silent sessions.
-pub(super) async fn count(mut peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>, silent: publish::Sender<usize>) {
+pub(super) async fn publish_count(
+    mut peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    silent: publish::Sender<usize>,
+) {
     loop {
         let deadlines: Vec<Instant> = peers.get_and_update().values().filter_map(silent_at).collect();
         let at = now();

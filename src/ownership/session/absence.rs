@@ -16,23 +16,24 @@ use crate::ownership::liveness::{Evidence, Group, Key, Path};
 
 /// How many heartbeat intervals a successor gets to acknowledge, if the store has worked throughout.
 const ACKNOWLEDGEMENT_INTERVALS: u32 = 3;
-/// How many retry periods it gets after an API outage or a restart. Its watch must first show a restarted owner's new
-/// key.
+/// How many retry periods a successor gets after an API outage or a restart. It can answer a restarted owner only once
+/// its watch has delivered the owner's new heartbeat key.
 const OUTAGE_PERIODS: u32 = 2;
 /// How many retry periods the coordinator gets to move the addresses. It waits two of them for reports.
-const PLAN_PERIODS: u32 = 6;
+const COORDINATOR_PERIODS: u32 = 6;
 
 /// What an owner keeps track of if a successor can replace it without the lease store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Replaceable {
-    /// The successors that this node has named last.
+pub(super) struct AbsenceTracker {
+    /// The heartbeat keys of the successors that this node has named last.
     successors: Vec<Key>,
     /// Whether a write of this process has been confirmed.
     has_written: bool,
+    /// The current absence. `None` while the owner may serve.
     absence: Option<Absence>,
 }
 
-impl Replaceable {
+impl AbsenceTracker {
     pub(super) fn record_group(&mut self, group: &Group) {
         self.successors = group.successors.iter().map(|successor| successor.key).collect();
     }
@@ -50,31 +51,31 @@ impl Replaceable {
 impl Session {
     /// Whether the owner serves nothing, because a successor may have taken its addresses.
     pub(crate) const fn is_absent(&self) -> bool {
-        matches!(self.replaceable, Some(Replaceable { absence: Some(_), .. }))
+        matches!(self.absence_tracker, Some(AbsenceTracker { absence: Some(_), .. }))
     }
 
     /// Stops serving until it is known that no successor serves this node's addresses.
     pub(crate) fn begin_absence(&mut self) {
-        let Some(state) = &mut self.replaceable else { return };
-        if state.absence.is_none() {
+        let Some(tracker) = &mut self.absence_tracker else { return };
+        if tracker.absence.is_none() {
             // Without successors, the absence lasts only as long as a member reports a takeover.
-            state.absence = Some(Absence::new(state.successors.clone(), self.config.retry_period));
+            tracker.absence = Some(Absence::new(tracker.successors.clone(), self.config.retry_period));
         }
     }
 
     /// Begins an absence if a successor in `group` may have replaced the previous process on this node. `is_revoked` is
     /// whether that process's hold on the Lease has been ended.
     pub(crate) fn inherit_absence(&mut self, now: Instant, group: &Group, is_revoked: bool) {
-        let Some(state) = &mut self.replaceable else { return };
+        let Some(tracker) = &mut self.absence_tracker else { return };
         // A successor revokes that hold as soon as the API returns, but the addresses stay unassigned while the
         // coordinator waits for the other nodes' reports.
         let may_be_replaced = self.store.is_failing(now) || is_revoked;
         if !may_be_replaced {
             return;
         }
-        state.record_group(group);
+        tracker.record_group(group);
         let retry_period = self.config.retry_period;
-        let absence = state.absence.get_or_insert_with(|| Absence::new(state.successors.clone(), retry_period));
+        let absence = tracker.absence.get_or_insert_with(|| Absence::new(tracker.successors.clone(), retry_period));
         absence.expects_late_answers = true;
     }
 
@@ -82,18 +83,18 @@ impl Session {
     /// `is_reported_replaced` is whether a live member's Lease says that it serves this node's addresses.
     pub(crate) fn update_absence(&mut self, now: Instant, is_reported_replaced: bool) {
         let is_fenced = self.is_fenced();
-        let has_stopped = is_fenced && self.extension_if_present(now).is_none();
+        let has_stopped = is_fenced && self.extension_ignoring_absence(now).is_none();
         if has_stopped {
             self.begin_absence();
         }
 
-        let Some(state) = &mut self.replaceable else { return };
+        let Some(tracker) = &mut self.absence_tracker else { return };
         // Successors learn a new process's key from its first write, and cannot answer before.
-        if !state.has_written {
+        if !tracker.has_written {
             return;
         }
 
-        let Some(absence) = &mut state.absence else { return };
+        let Some(absence) = &mut tracker.absence else { return };
         let observation = Observation {
             evidence: self.guard.evidence(),
             is_fenced,
@@ -102,7 +103,7 @@ impl Session {
         };
         let is_over = absence.update(now, &observation);
         if is_over && !has_stopped {
-            state.absence = None;
+            tracker.absence = None;
         }
     }
 }
@@ -133,12 +134,18 @@ struct Absence {
     /// When the owner stops waiting for successors that do not answer.
     answer_deadline: Option<Instant>,
     /// When the owner stops waiting for the coordinator, which may prefer it to the successor or be an older release.
-    plan_deadline: Option<Instant>,
+    coordinator_deadline: Option<Instant>,
 }
 
 impl Absence {
     const fn new(successors: Vec<Key>, retry_period: Duration) -> Self {
-        Self { successors, retry_period, expects_late_answers: false, answer_deadline: None, plan_deadline: None }
+        Self {
+            successors,
+            retry_period,
+            expects_late_answers: false,
+            answer_deadline: None,
+            coordinator_deadline: None,
+        }
     }
 
     /// Applies an observation, and returns whether the owner may serve again.
@@ -166,12 +173,12 @@ impl Absence {
         self.answer_deadline = None;
         // A slow request does not restart the wait, or a slow API could prolong it forever.
         if observation.is_fenced {
-            self.plan_deadline = None;
+            self.coordinator_deadline = None;
         }
         if !observation.can_use_store() {
             return false;
         }
-        let deadline = *self.plan_deadline.get_or_insert(now + self.retry_period * PLAN_PERIODS);
+        let deadline = *self.coordinator_deadline.get_or_insert(now + self.retry_period * COORDINATOR_PERIODS);
         now >= deadline
     }
 
@@ -195,7 +202,7 @@ impl Absence {
 
     /// When to call [`Self::update`] again.
     const fn deadlines(&self) -> [Option<Instant>; 2] {
-        [self.answer_deadline, self.plan_deadline]
+        [self.answer_deadline, self.coordinator_deadline]
     }
 }
 

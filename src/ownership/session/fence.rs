@@ -12,7 +12,7 @@ pub const MARGIN: u8 = 4;
 /// The step used if fencing is needed but not configured. A route through another leaf and a spine is 2 ASes longer
 /// than a direct one.
 pub const DEFAULT_STEP: u8 = 3;
-/// The longest step: standbys prepend five of them.
+/// The largest step that can be configured. A standby route prepends [`MARGIN`] steps and one more.
 pub const LONGEST_STEP: u8 = 10;
 
 /// The prepend count of standby routes: one step more than any leader's. It also applies while fencing is off, because

@@ -17,7 +17,8 @@ impl<'a> Identity<'a> {
     /// `None` for the IDs of earlier releases, which end after the nonce.
     fn parse(instance: &'a str) -> Option<Self> {
         let (node, process) = instance.rsplit_once('/')?;
-        let mut parts = process.splitn(3, '.').skip(1);
+        let mut parts = process.splitn(3, '.');
+        let _nonce = parts.next();
         let host = parts.next()?;
         let workload = parts.next();
         Some(Self { node, host, workload })
@@ -35,14 +36,14 @@ pub(crate) enum Relation {
 
 impl Relation {
     /// `None` for different node names, for the same workload on one host, and for IDs of earlier releases.
-    pub(crate) fn between(one: &str, other: &str) -> Option<Self> {
-        let one = Identity::parse(one)?;
-        let other = Identity::parse(other)?;
-        let is_same_workload = one.workload? == other.workload?;
+    pub(crate) fn between(first: &str, second: &str) -> Option<Self> {
+        let first = Identity::parse(first)?;
+        let second = Identity::parse(second)?;
+        let is_same_workload = first.workload? == second.workload?;
 
-        if one.node != other.node {
+        if first.node != second.node {
             None
-        } else if one.host != other.host {
+        } else if first.host != second.host {
             Some(Self::OtherHost)
         } else if is_same_workload {
             None
@@ -53,13 +54,13 @@ impl Relation {
 }
 
 /// Whether two instance IDs name one process or siblings.
-pub(crate) fn is_same_holder(one: &str, other: &str) -> bool {
-    one == other || Relation::between(one, other) == Some(Relation::Sibling)
+pub(crate) fn is_same_holder(first: &str, second: &str) -> bool {
+    first == second || Relation::between(first, second) == Some(Relation::Sibling)
 }
 
 /// Whether two instance IDs name processes of one node on one running host.
-pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
-    let Some(one) = Identity::parse(one) else { return false };
-    let Some(other) = Identity::parse(other) else { return false };
-    one.node == other.node && one.host == other.host
+pub(crate) fn is_same_host(first: &str, second: &str) -> bool {
+    let Some(first) = Identity::parse(first) else { return false };
+    let Some(second) = Identity::parse(second) else { return false };
+    first.node == second.node && first.host == second.host
 }

@@ -29,6 +29,7 @@ pub(super) struct StoredPriority {
 }
 
 impl StoredPriority {
+    /// The annotation's value. `None` for the default priority, which is not stored.
     pub(super) fn encode(instance: &str, priority: Priority) -> Option<String> {
         if priority == Priority::default() {
             return None;
@@ -38,14 +39,18 @@ impl StoredPriority {
         serde_json::to_string(&stored).ok()
     }
 
+    /// Parses the annotation, unless a process other than `instance` wrote it.
     pub(super) fn decode(instance: &str, text: &str) -> Option<Priority> {
-        let stored = serde_json::from_str::<Self>(text).ok().filter(|stored| stored.instance == instance)?;
+        let stored = serde_json::from_str::<Self>(text).ok()?;
+        if stored.instance != instance {
+            return None;
+        }
         let failback = stored.failback_seconds.map(|seconds| Duration::from_secs(seconds.into()));
         Some(Priority { value: stored.priority, failback })
     }
 }
 
-/// Encodes an annotation that is valid only for the process `instance`.
+/// Encodes `value` as the JSON pair `[instance, value]`. Returns `None` if there is no value.
 pub(super) fn encode_for(instance: &str, value: Option<&impl Serialize>) -> Option<String> {
     serde_json::to_string(&(instance, value?)).ok()
 }

@@ -54,11 +54,11 @@ impl Candidacy {
     /// Builds the candidate Lease for `condition`, keeping foreign metadata from `stored`.
     pub(super) fn build_lease(&self, stored: Option<&Lease>, condition: &Condition) -> Lease {
         let mut lease = stored.cloned().unwrap_or_default();
-        let kept = lease.metadata;
-        let mut labels = kept.labels.unwrap_or_default();
+        let metadata = lease.metadata;
+        let mut labels = metadata.labels.unwrap_or_default();
         labels.insert(LEASE.to_owned(), names::label_value(&self.config.name));
 
-        let mut annotations = kept.annotations.unwrap_or_default();
+        let mut annotations = metadata.annotations.unwrap_or_default();
         self.annotate(&mut annotations, condition);
 
         lease.metadata = ObjectMeta {
@@ -67,7 +67,7 @@ impl Candidacy {
             labels: Some(labels),
             annotations: Some(annotations),
             managed_fields: None,
-            ..kept
+            ..metadata
         };
         lease.spec = Some(LeaseSpec {
             // A holder here would look like a leader in `kubectl get leases`.

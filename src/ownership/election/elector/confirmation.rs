@@ -28,19 +28,19 @@ impl Elector {
         };
 
         // If the watch confirmed this write before the response, keep the state, which may have advanced since.
-        if let View::Ours(held) = &mut self.view
-            && held.record.is_write(&write.record)
+        if let View::Ours(holding) = &mut self.view
+            && holding.record.is_write(&write.record)
         {
-            held.record = record;
+            holding.record = record;
             self.update_failover(now);
             return;
         }
 
         self.record_own_term(now, term, &write.kind);
         self.confirm_in_fence(now, term, &record);
-        let held = self.holding_after(now, write, record, term, was_entitled);
-        let is_yielding = held.release_at.is_some();
-        self.view = View::Ours(held);
+        let holding = self.holding_after(now, write, record, term, was_entitled);
+        let is_yielding = holding.release_at.is_some();
+        self.view = View::Ours(holding);
         self.update_failover(now);
 
         // A write that is confirmed too late, or while this node is fenced, confers no leadership.
@@ -50,6 +50,7 @@ impl Elector {
         }
     }
 
+    /// Applies a stored release. It ends the election during shutdown, and otherwise this node has yielded.
     fn confirm_release(&mut self, now: Instant, record: Record) {
         self.view = View::Theirs { record, free_at: now, provenance: Provenance::Regular };
         if self.shutdown.has_withdrawn() {
@@ -82,14 +83,15 @@ impl Elector {
         }
     }
 
-    /// The leader state after a successful `write`. `was_entitled` is whether the entitlement lasted until then.
+    /// The leader's state after `write` was stored as `record`. `was_entitled` is whether the previous entitlement
+    /// lasted until now.
     fn holding_after(&self, now: Instant, write: &Write, record: Record, term: u64, was_entitled: bool) -> Holding {
-        let mut held = Holding {
+        let mut holding = Holding {
             record,
             term,
             renew_at: write.sent + self.config.retry_period,
-            taken_at: now,
-            unbroken_since: now,
+            acquired_at: now,
+            entitled_since: now,
             settled_at: overlap_end(now),
             is_last_resort: false,
             ack_pending: false,
@@ -100,33 +102,33 @@ impl Elector {
 
         match (&write.kind, &self.view) {
             (WriteKind::Claim { origin, is_last_resort, .. }, _) => {
-                held.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
+                holding.is_last_resort = *is_last_resort && self.health == NodeHealth::Unhealthy;
                 if matches!(origin, Origin::Offer { .. }) {
                     // The previous leader keeps serving until this one acknowledges that it advertises.
-                    held.ack_pending = true;
-                    held.settled_at = now + damping::MAX_SETTLE_TIME;
+                    holding.ack_pending = true;
+                    holding.settled_at = now + damping::MAX_SETTLE_TIME;
                 }
             }
-            (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(before)) => {
+            (WriteKind::Renewal { offer, acknowledges, .. }, View::Ours(previous)) => {
                 // A renewal continues the term.
-                held.taken_at = before.taken_at;
-                held.is_last_resort = before.is_last_resort;
-                held.announced = before.announced;
-                held.release_at = before.release_at;
-                held.offer.clone_from(offer);
+                holding.acquired_at = previous.acquired_at;
+                holding.is_last_resort = previous.is_last_resort;
+                holding.announced = previous.announced;
+                holding.release_at = previous.release_at;
+                holding.offer.clone_from(offer);
                 if was_entitled {
-                    held.unbroken_since = before.unbroken_since;
+                    holding.entitled_since = previous.entitled_since;
                 }
                 if *acknowledges {
                     // The predecessor withdraws one overlap after the acknowledgement.
-                    held.settled_at = held.settled_at.min(before.settled_at);
+                    holding.settled_at = holding.settled_at.min(previous.settled_at);
                 } else {
-                    held.settled_at = before.settled_at;
-                    held.ack_pending = before.ack_pending;
+                    holding.settled_at = previous.settled_at;
+                    holding.ack_pending = previous.ack_pending;
                 }
             }
             (WriteKind::Renewal { .. } | WriteKind::Release, _) => {}
         }
-        held
+        holding
     }
 }

@@ -24,6 +24,7 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(3);
 /// How long after a stall the leader's health check gets to recover.
 const STALL_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
+/// The recent changes of holder and stalls of the lease store, from which the earliest time for a handover follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Damping {
     /// The last known holder.
@@ -41,8 +42,8 @@ pub(super) struct Damping {
 impl Damping {
     /// Records the current holder, and the time if it has changed.
     pub(super) fn record_holder(&mut self, now: Instant, holder: &str) {
-        let before = self.holder.replace(holder.to_owned());
-        if before.is_some_and(|before| before != holder) {
+        let previous = self.holder.replace(holder.to_owned());
+        if previous.is_some_and(|previous| previous != holder) {
             self.moves.push_back(now);
             if self.moves.len() > FLAP_THRESHOLD {
                 self.moves.pop_front();
@@ -60,17 +61,18 @@ impl Damping {
         self.was_slow = is_slow;
     }
 
-    /// From when the leader may hand over.
-    pub(super) fn movable_at(&self, held: &Holding) -> Instant {
-        let is_recent = |first_move: &Instant| held.taken_at < *first_move + FLAP_WINDOW;
-        let is_flapping = self.moves.len() == FLAP_THRESHOLD && self.moves.front().is_some_and(is_recent);
-        if is_flapping { held.taken_at + DWELL } else { held.settled_at }
+    /// The earliest time at which the leader may hand over: after the dwell time if the lease is flapping, and
+    /// otherwise once routers have switched to it.
+    pub(super) fn earliest_handover_at(&self, holding: &Holding) -> Instant {
+        let are_moves_recent = self.moves.front().is_some_and(|first| holding.acquired_at < *first + FLAP_WINDOW);
+        let is_flapping = self.moves.len() == FLAP_THRESHOLD && are_moves_recent;
+        if is_flapping { holding.acquired_at + DWELL } else { holding.settled_at }
     }
 
-    /// Like [`Self::movable_at`], for a leader that is unhealthy or has no BGP session.
-    pub(super) fn unhealthy_handover_at(&self, held: &Holding) -> Instant {
+    /// Like [`Self::earliest_handover_at`], for a leader that is unhealthy or has no BGP session.
+    pub(super) fn unhealthy_handover_at(&self, holding: &Holding) -> Instant {
         let delays = self.recovered_at.into_iter().chain(self.grace_until);
-        delays.fold(self.movable_at(held), Instant::max)
+        delays.fold(self.earliest_handover_at(holding), Instant::max)
     }
 }
 

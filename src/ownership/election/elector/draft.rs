@@ -37,14 +37,15 @@ impl Origin {
 /// How long a lease resumed after a crash must be held before it can be resumed again.
 const MIN_RESUME_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The fields common to all records that this process writes.
+/// This process as the writer of the Lease. It drafts each claim, renewal and release from the previous record, so that
+/// other clients' annotations and metadata survive.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Author {
     /// The node's name.
     pub identity: String,
     /// The process's instance ID.
     pub instance: String,
-    /// `leaseDurationSeconds`.
+    /// The configured lease duration, as it is written to `leaseDurationSeconds`.
     pub duration_seconds: i32,
 }
 
@@ -54,10 +55,10 @@ impl Author {
         Self { identity: identity.to_lowercase(), instance, duration_seconds }
     }
 
-    /// Builds a claim that replaces `known` or creates the Lease. As in client-go, the transition count and acquire
+    /// Builds a claim that replaces `previous` or creates the Lease. As in client-go, the transition count and acquire
     /// time change only with the holder's name.
-    pub(super) fn claim(&self, known: Option<&Record>, term: u64, wall: MicroTime, origin: &Origin) -> Record {
-        let (transitions, acquired) = match known.map(|record| &record.spec) {
+    pub(super) fn draft_claim(&self, previous: Option<&Record>, term: u64, wall: MicroTime, origin: &Origin) -> Record {
+        let (transitions, acquired) = match previous.map(|record| &record.spec) {
             None => (0, wall),
             Some(old) if old.holder() == Some(&self.identity) => {
                 (old.transitions.unwrap_or(0), old.acquire_time.unwrap_or(wall))
@@ -65,17 +66,17 @@ impl Author {
             Some(old) => (old.transitions.unwrap_or(0).saturating_add(1), wall),
         };
         let spec = Spec { transitions: Some(transitions), acquire_time: Some(acquired), ..Spec::default() };
-        let mut record = self.holding(known, term, spec, wall);
+        let mut record = self.draft_as_holder(previous, term, spec, wall);
 
         if *origin == Origin::Joined {
             // The previous leader may still be waiting for the sibling's acknowledgement.
             record.annotations.remove(OFFER);
         } else {
-            forget_handover(&mut record);
+            remove_term_annotations(&mut record);
         }
 
-        // kube-vip serves the VIPs without clearing the mark.
-        if known.is_some_and(|known| known.spec.holder().is_some() && !known.is_of_vipcast()) {
+        // kube-vip has served the VIPs as holder, but does not know the annotation that says otherwise.
+        if previous.is_some_and(|previous| previous.spec.holder().is_some() && !previous.is_of_vipcast()) {
             record.annotations.remove(UNSERVED);
         }
 
@@ -87,43 +88,43 @@ impl Author {
         record
     }
 
-    /// Builds a renewal.
-    pub(super) fn renewal(&self, held: &Holding, kind: &WriteKind, at: Moment) -> Record {
+    /// Builds a renewal of the held record, with the acknowledgement or the offer that `kind` asks for.
+    pub(super) fn draft_renewal(&self, holding: &Holding, kind: &WriteKind, at: Moment) -> Record {
         let spec = Spec {
-            transitions: Some(held.record.spec.transitions.unwrap_or(0)),
-            acquire_time: held.record.spec.acquire_time,
+            transitions: Some(holding.record.spec.transitions.unwrap_or(0)),
+            acquire_time: holding.record.spec.acquire_time,
             ..Spec::default()
         };
-        let mut record = self.holding(Some(&held.record), held.term, spec, at.wall);
+        let mut record = self.draft_as_holder(Some(&holding.record), holding.term, spec, at.wall);
 
         record.annotations.remove(OFFER);
-        if held.announced {
+        if holding.announced {
             record.annotations.remove(UNSERVED);
         }
-        // While the mark is set, a restarted process waits for expiry, so a crash loop cannot retain the lease.
-        if at.now >= held.taken_at + MIN_RESUME_INTERVAL {
+        // While this annotation is set, a restarted process waits for expiry, so a crash loop cannot retain the lease.
+        if at.now >= holding.acquired_at + MIN_RESUME_INTERVAL {
             record.annotations.remove(RESUMED);
         }
 
         let WriteKind::Renewal { acknowledges, offer, .. } = kind else { return record };
         if *acknowledges {
-            annotate(&mut record, ACKNOWLEDGED, held.term.to_string());
+            annotate(&mut record, ACKNOWLEDGED, holding.term.to_string());
         }
         if let (Some(to), Some(renewed)) = (offer, record.spec.renew_time) {
-            annotate(&mut record, OFFER, format!("{} {} {}", held.term, renewed.0, to.instance));
+            annotate(&mut record, OFFER, format!("{} {} {}", holding.term, renewed.0, to.instance));
         }
         record
     }
 
-    /// A copy of `known` that names this process. `kept` has the fields that depend on the kind of write.
-    fn holding(&self, known: Option<&Record>, term: u64, kept: Spec, wall: MicroTime) -> Record {
-        let mut record = known.cloned().unwrap_or_default();
+    /// A copy of `previous` that names this process. `base` has the fields that depend on the kind of write.
+    fn draft_as_holder(&self, previous: Option<&Record>, term: u64, base: Spec, wall: MicroTime) -> Record {
+        let mut record = previous.cloned().unwrap_or_default();
         let last = record.spec.renew_time;
         record.spec = Spec {
             holder: Some(self.identity.clone()),
             duration_seconds: Some(self.duration_seconds),
             renew_time: Some(next_renew_time(last, wall)),
-            ..kept
+            ..base
         };
         record.annotations.insert(TERM.to_owned(), term.to_string());
         record.annotations.insert(INSTANCE.to_owned(), self.instance.clone());
@@ -132,20 +133,20 @@ impl Author {
 
     /// Builds a release as client-go does: an empty holder and a duration of one second. The term annotation remains as
     /// a lower bound for the next term.
-    pub(super) fn release(held: &Record, wall: MicroTime) -> Record {
-        let at = next_renew_time(held.spec.renew_time, wall);
+    pub(super) fn draft_release(current: &Record, wall: MicroTime) -> Record {
+        let at = next_renew_time(current.spec.renew_time, wall);
         let mut released = Record {
             spec: Spec {
                 holder: Some(String::new()),
                 duration_seconds: Some(1),
                 acquire_time: Some(at),
                 renew_time: Some(at),
-                transitions: held.spec.transitions,
+                transitions: current.spec.transitions,
                 ..Spec::default()
             },
-            ..held.clone()
+            ..current.clone()
         };
-        forget_handover(&mut released);
+        remove_term_annotations(&mut released);
         released
     }
 }
@@ -155,7 +156,7 @@ fn annotate(record: &mut Record, key: &str, text: String) {
 }
 
 /// Removes the annotations that apply only to the previous term.
-fn forget_handover(record: &mut Record) {
+fn remove_term_annotations(record: &mut Record) {
     for key in [OFFER, FROM, ACKNOWLEDGED, RESUMED] {
         record.annotations.remove(key);
     }

@@ -23,10 +23,10 @@ impl Elector {
     pub(crate) fn set_health(&mut self, at: Moment, health: NodeHealth) {
         self.expire(at.now);
         self.health = health;
-        if let View::Ours(held) = &mut self.view
+        if let View::Ours(holding) = &mut self.view
             && health != NodeHealth::Unhealthy
         {
-            held.is_last_resort = false;
+            holding.is_last_resort = false;
         }
         self.advance(at);
     }
@@ -54,7 +54,7 @@ impl Elector {
         }
 
         match &self.view {
-            View::Ours(held) => self.own_leadership(now, held),
+            View::Ours(holding) => self.own_leadership(now, holding),
             View::Theirs { record, .. } if !self.is_own_leftover(record) => {
                 let holder = self.holder_of(record);
                 Leadership::Follower { holder, standby_until: self.standby_until }
@@ -65,11 +65,11 @@ impl Elector {
     }
 
     /// Having written the record is not enough: the entitlement must last, and the release must not have begun.
-    fn own_leadership(&self, now: Instant, held: &Holding) -> Leadership {
-        let is_withdrawing = held.release_at.is_some() || self.shutdown.has_withdrawn();
+    fn own_leadership(&self, now: Instant, holding: &Holding) -> Leadership {
+        let is_withdrawing = holding.release_at.is_some() || self.shutdown.has_withdrawn();
         match self.session.until() {
             Some(until) if now < until && !is_withdrawing => {
-                Leadership::Held { until, term: held.term, prepend: self.fence.prepend(), successor: None }
+                Leadership::Held { until, term: holding.term, prepend: self.fence.prepend(), successor: None }
             }
             Some(_) | None => Leadership::UNKNOWN,
         }
@@ -83,18 +83,18 @@ impl Elector {
     /// How long this node leaves a free lease to candidates with a higher priority. It is less than the retry period
     /// for which standby routes outlast the lease.
     fn priority_delay(&self) -> Duration {
-        let ahead = match &self.view {
+        let candidates_ahead = match &self.view {
             // Successors claim in the order that the leader gave them.
             View::Theirs { .. } if self.is_claim_early() => 0,
             View::Theirs { record, provenance: Provenance::Regular | Provenance::RolledBack, .. } => {
-                self.ranking.ahead(record.spec.holder())
+                self.ranking.count_ahead(record.spec.holder())
             }
-            View::Absent { .. } => self.ranking.ahead(None),
+            View::Absent { .. } => self.ranking.count_ahead(None),
             View::Theirs { provenance: Provenance::Predecessor | Provenance::Sibling, .. }
             | View::Unknown
             | View::Ours(_) => 0,
         };
-        let steps = u32::try_from(ahead).unwrap_or(u32::MAX).min(PRIORITY_STEPS - 1);
+        let steps = u32::try_from(candidates_ahead).unwrap_or(u32::MAX).min(PRIORITY_STEPS - 1);
         self.config.retry_period / PRIORITY_STEPS * steps
     }
 

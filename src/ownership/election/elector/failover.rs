@@ -31,6 +31,7 @@ struct WatchedLeader {
     seen_at: Instant,
     /// The successors that the record names.
     group: Option<Group>,
+    /// What a claim against this record still has to wait for.
     gate: ClaimGate,
     /// Whether this node had a fault when it saw the record.
     was_failing: bool,
@@ -58,9 +59,10 @@ enum ClaimGate {
 pub(super) struct Failover {
     /// Whether a leader gets time to renew after an outage of the lease store.
     grants_head_start: bool,
-    watched: Option<WatchedLeader>,
+    /// The other process's record that this node follows. `None` before the first one, and after this node's claim.
+    leader: Option<WatchedLeader>,
     /// Whether the current term began with an early takeover.
-    is_early: bool,
+    was_early_takeover: bool,
 }
 
 impl Elector {
@@ -83,46 +85,46 @@ impl Elector {
     /// Lets the leader's record expire early if this process is its successor and all promises have ended.
     fn detect_failed_leader(&mut self, now: Instant) {
         let View::Theirs { free_at, provenance: Provenance::Regular, .. } = &mut self.view else { return };
-        let Some(watched) = &mut self.failover.watched else { return };
-        if watched.gate == ClaimGate::LeaderFailed || now >= *free_at {
+        let Some(leader) = &mut self.failover.leader else { return };
+        if leader.gate == ClaimGate::LeaderFailed || now >= *free_at {
             return;
         }
 
         let evidence = self.session.evidence();
-        let Some(group) = &watched.group else { return };
+        let Some(group) = &leader.group else { return };
         let Some(own) = &evidence.own else { return };
-        if !evidence.has_failed(group, watched.seen_at) {
+        if !evidence.has_failed(group, leader.seen_at) {
             return;
         }
 
         // The second successor waits a moment, so that the claims do not collide.
         let is_first = group.rank(own.key) == Some(0);
         *free_at = if is_first { now } else { now + evidence.interval };
-        watched.gate = ClaimGate::LeaderFailed;
+        leader.gate = ClaimGate::LeaderFailed;
     }
 
     /// What this election needs from the failure detector.
     pub(crate) fn interest(&self, now: Instant) -> Interest {
-        if self.is_ours() {
+        if self.is_holder() {
             return self.session.interest(now);
         }
 
         let mut interest = Interest { is_store_failing: self.session.store().is_failing(now), ..Interest::default() };
-        if let (View::Theirs { .. }, Some(watched)) = (&self.view, &self.failover.watched) {
-            interest.groups.extend(watched.group.clone());
+        if let (View::Theirs { .. }, Some(leader)) = (&self.view, &self.failover.leader) {
+            interest.groups.extend(leader.group.clone());
         }
         interest
     }
 
     /// Whether the current term began with an early takeover. It is reported once.
     pub(crate) fn take_early_takeover(&mut self) -> bool {
-        std::mem::take(&mut self.failover.is_early)
+        std::mem::take(&mut self.failover.was_early_takeover)
     }
 
     /// Records that this process's claim was stored, which ends the previous leader's term.
     pub(super) fn finish_takeover(&mut self) {
-        let watched = self.failover.watched.take();
-        self.failover.is_early = watched.is_some_and(|watched| watched.gate == ClaimGate::LeaderFailed);
+        let leader = self.failover.leader.take();
+        self.failover.was_early_takeover = leader.is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed);
     }
 
     /// Applies a changed record of another process.
@@ -138,7 +140,7 @@ impl Elector {
             ClaimGate::Open
         };
         let was_failing = matches!(self.health, NodeHealth::Disconnected | NodeHealth::Unhealthy);
-        self.failover.watched = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
+        self.failover.leader = Some(WatchedLeader { seen_at: now, group, gate, was_failing });
 
         self.session.forget_writes();
         self.session.store_answered(now);
@@ -147,14 +149,14 @@ impl Elector {
     /// Applies a successful read that was sent at `sent`.
     pub(super) fn record_read(&mut self, now: Instant, sent: Instant) {
         let was_failing = self.session.store().is_failing(now);
-        if !self.is_ours() {
+        if !self.is_holder() {
             self.session.store_answered(now);
         }
 
         let View::Theirs { free_at, .. } = &self.view else { return };
-        let Some(watched) = &mut self.failover.watched else { return };
+        let Some(leader) = &mut self.failover.leader else { return };
         let head_start = if was_failing { self.config.retry_period * HEAD_START_PERIODS } else { Duration::ZERO };
-        let claim_at = match watched.gate {
+        let claim_at = match leader.gate {
             ClaimGate::ReadAtExpiry if sent >= *free_at => now + head_start,
             ClaimGate::StoreRecovery => now + head_start,
             // A read that has waited out an outage succeeds too, and may do so before the leader's renewal.
@@ -165,23 +167,23 @@ impl Elector {
             | ClaimGate::NotBefore(_)
             | ClaimGate::LeaderFailed => return,
         };
-        watched.gate = ClaimGate::NotBefore(claim_at);
+        leader.gate = ClaimGate::NotBefore(claim_at);
     }
 
     /// Applies a request that the lease store did not answer, or rejected for another reason than a conflict.
     pub(super) fn record_store_failure(&mut self) {
-        if let Some(watched) = &mut self.failover.watched
+        if let Some(leader) = &mut self.failover.leader
             && self.failover.grants_head_start
-            && matches!(watched.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
+            && matches!(leader.gate, ClaimGate::ReadAt(_) | ClaimGate::NotBefore(_))
         {
-            watched.gate = ClaimGate::StoreRecovery;
+            leader.gate = ClaimGate::StoreRecovery;
         }
     }
 
     /// When to test the lease store, whether or not this node may claim the lease.
     pub(super) fn store_check_at(&self) -> Option<Instant> {
         let View::Theirs { .. } = self.view else { return None };
-        match self.failover.watched.as_ref()?.gate {
+        match self.failover.leader.as_ref()?.gate {
             ClaimGate::ReadAt(at) => Some(at),
             ClaimGate::StoreRecovery => Some(self.not_before),
             ClaimGate::Open | ClaimGate::ReadAtExpiry | ClaimGate::NotBefore(_) | ClaimGate::LeaderFailed => None,
@@ -191,19 +193,19 @@ impl Elector {
     /// Whether this node had a fault when the current record appeared. An offer in it was made on outdated information,
     /// and the leader has probably recovered together with this node.
     pub(super) fn was_failing_when_seen(&self) -> bool {
-        self.failover.watched.as_ref().is_some_and(|watched| watched.was_failing)
+        self.failover.leader.as_ref().is_some_and(|leader| leader.was_failing)
     }
 
     /// Whether heartbeats have shown that the leader has failed.
     pub(super) fn is_claim_early(&self) -> bool {
-        self.failover.watched.as_ref().is_some_and(|watched| watched.gate == ClaimGate::LeaderFailed)
+        self.failover.leader.as_ref().is_some_and(|leader| leader.gate == ClaimGate::LeaderFailed)
     }
 
-    /// The next request towards a claim, and its time. `at` is when the record's expiry would allow the claim.
-    pub(super) fn claim_step(&self, at: Instant) -> (Instant, Request) {
+    /// The next request towards a claim, and when to send it. `at` is when the record's expiry would allow the claim.
+    pub(super) fn next_claim_request(&self, at: Instant) -> (Instant, Request) {
         let View::Theirs { .. } = self.view else { return (at, Request::Claim) };
-        let Some(watched) = &self.failover.watched else { return (at, Request::Claim) };
-        match watched.gate {
+        let Some(leader) = &self.failover.leader else { return (at, Request::Claim) };
+        match leader.gate {
             ClaimGate::ReadAtExpiry => (at, Request::Read),
             ClaimGate::NotBefore(time) => (at.max(time), Request::Claim),
             ClaimGate::Open | ClaimGate::ReadAt(_) | ClaimGate::StoreRecovery | ClaimGate::LeaderFailed => {

@@ -7,7 +7,7 @@ use crate::ownership::liveness::Group;
 
 const FAILOVER: &str = "vipcast.io/failover";
 
-/// What a leader publishes about its failover.
+/// What a leader tells its followers about how it may be replaced. It is stored as JSON in each record.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct FailoverNotice {
@@ -23,7 +23,8 @@ pub(super) struct FailoverNotice {
 }
 
 impl FailoverNotice {
-    /// The default if the annotation is absent, or was written for another record.
+    /// Parses the notice in `record`. Returns an empty notice if the annotation is absent, invalid, or was written for
+    /// another record.
     pub(super) fn of(record: &Record) -> Self {
         let Some(text) = record.annotations.get(FAILOVER) else { return Self::default() };
         let Ok(notice) = serde_json::from_str::<Self>(text) else { return Self::default() };
@@ -34,11 +35,15 @@ impl FailoverNotice {
 
     /// Stores a notice that is valid for `record` only. Removes the annotation if there is nothing to announce.
     pub(super) fn write(record: &mut Record, group: Option<Group>, holdover: bool) {
-        let is_needed = holdover || group.is_some();
+        if !holdover && group.is_none() {
+            record.annotations.remove(FAILOVER);
+            return;
+        }
+
         let renewed = record.spec.renew_time.map_or(0, |time| time.0);
         match serde_json::to_string(&Self { renewed, group, holdover }) {
-            Ok(text) if is_needed => record.annotations.insert(FAILOVER.to_owned(), text),
-            Ok(_) | Err(_) => record.annotations.remove(FAILOVER),
+            Ok(text) => record.annotations.insert(FAILOVER.to_owned(), text),
+            Err(_) => record.annotations.remove(FAILOVER),
         };
     }
 }

@@ -15,8 +15,8 @@ impl Elector {
     }
 
     /// Sets how long routers may keep this node's routes after it fails. The next write records the value.
-    pub(crate) const fn set_stale(&mut self, stale: Duration) {
-        self.fence.set_stale(stale);
+    pub(crate) const fn set_stale_bound(&mut self, stale_bound: Duration) {
+        self.fence.set_stale_bound(stale_bound);
     }
 
     /// Turns the fence on, unless the operator has configured it. Returns whether that is a change.
@@ -27,13 +27,13 @@ impl Elector {
 
     /// Adds fencing annotations that are valid both before and after the write.
     pub(super) fn annotate_fence(&self, now: Instant, record: &mut Record, kind: &WriteKind) {
-        let annotated = match kind {
-            WriteKind::Claim { .. } => self.fence.claim(now),
-            WriteKind::Renewal { .. } => self.fence.renewal(now),
+        let annotations = match kind {
+            WriteKind::Claim { .. } => self.fence.claim_annotations(now),
+            WriteKind::Renewal { .. } => self.fence.renewal_annotations(now),
             // A release keeps them for the next holder.
             WriteKind::Release => return,
         };
-        annotated.write(&mut record.annotations);
+        annotations.write(&mut record.annotations);
     }
 
     /// Updates the fence after a confirmed write.
@@ -43,9 +43,9 @@ impl Elector {
         }
     }
 
-    /// Processes the fence's deadline.
+    /// Applies the passage of time to the fence, which lengthens this node's path once all stale routes have expired.
     pub(super) fn update_fence(&mut self, now: Instant) {
-        if self.is_ours() {
+        if self.is_holder() {
             self.fence.enable_in_term(now);
         }
         if let Some(notice @ Notice::Restored) = self.fence.handle_timeout(now)
@@ -57,6 +57,6 @@ impl Elector {
 
     /// The fence's next deadline, while this node holds the lease.
     pub(super) fn fence_deadline(&self) -> Option<Instant> {
-        if self.is_ours() { self.fence.next_deadline() } else { None }
+        if self.is_holder() { self.fence.next_deadline() } else { None }
     }
 }

@@ -20,12 +20,12 @@ impl Elector {
         let expires_at = now + self.lifetime_of(&record);
         let free_at = match (holder, provenance) {
             // A released lease is free at once. One that was recreated or restored may still have a leader.
-            (None, _) => self.previous_expiry(&record, is_rolled_back).unwrap_or(now).max(now),
+            (None, _) => self.previous_expiry(&record, is_rolled_back).map_or(now, |expiry| expiry.max(now)),
             (Some(_), Provenance::Predecessor) => now,
             (Some(_), Provenance::Sibling) => self.writable_at(now, &record),
             (Some(_), Provenance::Regular | Provenance::RolledBack) => expires_at,
         };
-        self.shared_until = (provenance == Provenance::Sibling).then_some(expires_at);
+        self.sibling_serves_until = if provenance == Provenance::Sibling { Some(expires_at) } else { None };
 
         // Standby routes must last until a claim sent at expiry has completed. A release or deletion keeps the
         // deadline.
@@ -36,8 +36,8 @@ impl Elector {
             self.standby_until = Some(expires_at + self.config.retry_period);
         }
 
-        // The first record may be a previous process's, and this node wrote a rolled-back one before the restore. Any
-        // other with this node's name comes from a duplicate.
+        // A record with this node's name reveals a duplicate process, with exceptions: the first record may be a
+        // previous process's, a rolled-back one may be this process's own, and siblings are legitimate.
         if !names_this_node {
             self.last_duplicate = None;
             self.report_holder(&record);
@@ -50,6 +50,7 @@ impl Elector {
         self.view = View::Theirs { record, free_at, provenance };
     }
 
+    /// Determines who wrote a record that this process does not hold.
     fn classify(&self, record: &Record, is_rolled_back: bool) -> Provenance {
         if is_rolled_back {
             return Provenance::RolledBack;
@@ -69,7 +70,9 @@ impl Elector {
     fn previous_expiry(&self, record: &Record, is_rolled_back: bool) -> Option<Instant> {
         match &self.view {
             View::Absent { free_at, .. } => Some(*free_at),
-            View::Theirs { record: known, free_at, .. } if is_rolled_back || known.uid != record.uid => Some(*free_at),
+            View::Theirs { record: previous, free_at, .. } if is_rolled_back || previous.uid != record.uid => {
+                Some(*free_at)
+            }
             View::Unknown | View::Theirs { .. } | View::Ours(_) => None,
         }
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::damping::STALL_THRESHOLD;
-use super::types::{Event, Holding, Loss, Moment, Write, WriteKind};
+use super::types::{Event, Holding, Loss, Moment, WriteKind};
 use super::{Elector, Provenance, Shutdown, View};
 use crate::base::time::Instant;
 use crate::base::vip::NodeHealth;
@@ -37,10 +37,12 @@ pub(super) struct Offers {
     give_up_at: Option<Instant>,
 }
 
-/// The remainder of a term after a successor accepted the offer.
+/// The end of a handover: the successor holds the lease, and this node keeps announcing until the successor does.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Overlap {
+    /// This node's term, in which it still announces.
     pub(super) term: u64,
+    /// When this node stops announcing. The successor's acknowledgement brings that forward.
     pub(super) until: Instant,
     /// The successor.
     pub(super) to: Candidate,
@@ -56,7 +58,7 @@ impl Overlap {
 }
 
 impl Elector {
-    /// Updates the other candidates. Unknown candidates matter only if other nodes run API servers.
+    /// Updates the other candidates, and forgets the offers to those that are no longer healthy.
     pub(crate) fn set_candidates(&mut self, at: Moment, others: OtherCandidates) {
         self.expire(at.now);
         if self.others != others {
@@ -69,34 +71,34 @@ impl Elector {
 
     /// Sets from when a healthy leader hands over to the most preferred candidate.
     #[cfg(feature = "daemon")]
-    pub(crate) const fn set_outranked(&mut self, at: Option<Instant>) {
+    pub(crate) const fn set_outranked_at(&mut self, at: Option<Instant>) {
         self.outranked_at = at;
     }
 
     /// Sets until when a leader with a fault keeps the lease, because the other candidates had the fault too.
     #[cfg(feature = "daemon")]
-    pub(crate) const fn set_grace(&mut self, until: Option<Instant>) {
+    pub(crate) const fn set_grace_until(&mut self, until: Option<Instant>) {
         self.damping.grace_until = until;
     }
 
     /// The comparison of priorities, for the caller to update before the next input.
     #[cfg(any(feature = "daemon", test))]
-    pub(crate) const fn ranking(&mut self) -> &mut Ranking {
+    pub(crate) const fn ranking_mut(&mut self) -> &mut Ranking {
         &mut self.ranking
     }
 
     /// The pending fail-back of a healthy leader. A handover to a candidate with more sessions takes precedence.
     pub(crate) fn failback(&self) -> Option<Failback> {
-        let View::Ours(held) = &self.view else { return None };
+        let View::Ours(holding) = &self.view else { return None };
         if !self.is_leader || !self.is_healthy_and_running() || self.outranked_at.is_some() {
             return None;
         }
 
-        let Failback { to, at } = self.ranking.failback(held.taken_at)?;
+        let Failback { to, at } = self.ranking.failback(holding.acquired_at)?;
         if !self.others.healthy.contains(&to) {
             return None;
         }
-        Some(Failback { to, at: at.max(self.damping.movable_at(held)) })
+        Some(Failback { to, at: at.max(self.damping.earliest_handover_at(holding)) })
     }
 
     fn is_healthy_and_running(&self) -> bool {
@@ -108,34 +110,36 @@ impl Elector {
         // A healthy leader hands over only to the one candidate that is known to be better.
         let count = if self.is_healthy_and_running() { 1 } else { usize::MAX };
         let failback_to = self.failback().map(|failback| failback.to);
-        let is_wanted = move |candidate: &&Candidate| failback_to.as_ref().is_none_or(|to| to == *candidate);
-        self.others.healthy.iter().filter(is_wanted).take(count)
+        // A fail-back goes to its target alone.
+        let healthy = self.others.healthy.iter();
+        healthy.filter(move |candidate| failback_to.as_ref().is_none_or(|to| to == *candidate)).take(count)
     }
 
     /// The most preferred healthy candidate that has not received an offer.
-    fn next_successor(&self) -> Option<&Candidate> {
+    fn next_untried_successor(&self) -> Option<&Candidate> {
         self.successors().find(|successor| !self.offers.tried.contains(&successor.instance))
     }
 
     /// Whether a handover offer is outstanding or has just been accepted.
     pub(crate) fn is_ending(&self) -> bool {
-        let is_offer = |write: &Write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. });
+        let has_unconfirmed_offer =
+            self.unconfirmed.iter().any(|write| matches!(write.kind, WriteKind::Renewal { offer: Some(_), .. }));
         let has_stored_offer = match &self.view {
             // The offer in the record may be a sibling's.
-            View::Ours(held) => held.offer.is_some() || held.record.offered_to().is_some(),
+            View::Ours(holding) => holding.offer.is_some() || holding.record.offered_to().is_some(),
             View::Unknown | View::Absent { .. } | View::Theirs { .. } => false,
         };
-        self.overlap.is_some() || has_stored_offer || self.unconfirmed.iter().any(is_offer)
+        self.overlap.is_some() || has_stored_offer || has_unconfirmed_offer
     }
 
     /// Records that the VIPs are bound and advertised to every established peer in `term`, so that the previous leader
     /// can withdraw.
-    pub(crate) fn announced(&mut self, at: Moment, term: u64) {
+    pub(crate) fn record_announcement(&mut self, at: Moment, term: u64) {
         self.expire(at.now);
-        if let View::Ours(held) = &mut self.view
-            && held.term == term
+        if let View::Ours(holding) = &mut self.view
+            && holding.term == term
         {
-            held.announced = true;
+            holding.announced = true;
         }
         self.advance(at);
     }
@@ -152,7 +156,7 @@ impl Elector {
         self.advance(at);
     }
 
-    /// When [`Self::finish_handover`] gives up.
+    /// When a node that shuts down stops trying to store an offer. `None` while an offer is stored.
     pub(super) fn give_up_at(&self) -> Option<Instant> {
         match &self.view {
             View::Ours(Holding { offer: None, .. }) if self.shutdown == Shutdown::HandingOver => self.offers.give_up_at,
@@ -161,14 +165,14 @@ impl Elector {
     }
 
     /// When to renew. A pending acknowledgement or offer brings the renewal forward.
-    pub(super) fn renew_at(&self, held: &Holding) -> Instant {
-        let mut renew_at = held.renew_at;
-        if held.ack_pending && held.announced {
+    pub(super) fn renew_at(&self, holding: &Holding) -> Instant {
+        let mut renew_at = holding.renew_at;
+        if holding.ack_pending && holding.announced {
             renew_at = renew_at.min(self.not_before);
         }
-        if held.offer.is_none()
+        if holding.offer.is_none()
             && !self.session.is_fenced()
-            && let Some(offer_at) = self.offer_at(held)
+            && let Some(offer_at) = self.offer_at(holding)
         {
             renew_at = renew_at.min(offer_at);
         }
@@ -176,34 +180,34 @@ impl Elector {
     }
 
     /// When to make the next offer, if a handover is needed and a candidate exists.
-    fn offer_at(&self, held: &Holding) -> Option<Instant> {
-        let from = match (self.shutdown, self.health) {
+    fn offer_at(&self, holding: &Holding) -> Option<Instant> {
+        let earliest = match (self.shutdown, self.health) {
             // Shutdown and drain skip the delays that damp flapping.
-            (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => held.taken_at,
+            (Shutdown::HandingOver, _) | (Shutdown::Running, NodeHealth::Drained) => holding.acquired_at,
             (Shutdown::Running, NodeHealth::Unhealthy | NodeHealth::Disconnected) => {
-                self.damping.unhealthy_handover_at(held)
+                self.damping.unhealthy_handover_at(holding)
             }
             (Shutdown::Running, NodeHealth::Healthy) => match self.outranked_at {
-                Some(at) => at.max(self.damping.movable_at(held)),
+                Some(at) => at.max(self.damping.earliest_handover_at(holding)),
                 None => self.failback()?.at,
             },
             (Shutdown::Running, NodeHealth::Unknown | NodeHealth::Starting)
             | (Shutdown::HandedOver | Shutdown::Releasing | Shutdown::Done, _) => return None,
         };
-        if self.next_successor().is_some() {
-            return Some(from);
+        if self.next_untried_successor().is_some() {
+            return Some(earliest);
         }
 
         // All candidates have had an offer. Only a node that keeps running tries them again.
         if self.others.healthy.is_empty() || self.shutdown != Shutdown::Running {
             return None;
         }
-        Some(self.offers.retry_at?.max(from))
+        Some(self.offers.retry_at?.max(earliest))
     }
 
     /// The candidate to offer the lease to in a renewal sent at `now`.
     pub(super) fn next_offer(&self, now: Instant) -> Option<Candidate> {
-        let View::Ours(held) = &self.view else { return None };
+        let View::Ours(holding) = &self.view else { return None };
 
         // A stalled store fails the health check on every node, and the candidates cannot report it.
         let has_fault = self.shutdown == Shutdown::Running
@@ -211,18 +215,18 @@ impl Elector {
         if !self.is_leader || (has_fault && self.session.store().waited(now) >= STALL_THRESHOLD) {
             return None;
         }
-        if now < self.offer_at(held)? {
+        if now < self.offer_at(holding)? {
             return None;
         }
 
         // Start over once all candidates have been tried.
-        self.next_successor().or_else(|| self.successors().next()).cloned()
+        self.next_untried_successor().or_else(|| self.successors().next()).cloned()
     }
 
     /// Records that an offer was stored.
     pub(super) fn record_offer(&mut self, now: Instant, to: &Candidate) {
         // If every candidate had been tried, this offer starts a new round.
-        if self.next_successor().is_none() {
+        if self.next_untried_successor().is_none() {
             self.offers.tried.clear();
         }
         self.offers.tried.insert(to.instance.clone());
@@ -300,12 +304,13 @@ impl Elector {
         if self.overlap.is_some() {
             return true;
         }
-        let View::Ours(held) = &self.view else { return false };
+        let View::Ours(holding) = &self.view else { return false };
         let has_timed_out = self.give_up_at().is_some_and(|at| now >= at);
-        let has_prospect = held.offer.is_some() || self.next_successor().is_some();
+        let has_prospect = holding.offer.is_some() || self.next_untried_successor().is_some();
         self.is_leader && !has_timed_out && has_prospect
     }
 
+    /// Reports the end of the handover to a shutdown that waits for it. `to` is the successor, if there is one.
     fn conclude_handover(&mut self, to: Option<String>) {
         if self.shutdown == Shutdown::HandingOver {
             self.shutdown = Shutdown::HandedOver;

@@ -15,25 +15,28 @@ use crate::base::vip::{Grant, Tenure};
 use crate::ownership::election::record::Record;
 use crate::ownership::liveness::Protection;
 
+/// Why a leader names no successors while a sibling serves under the same lease.
+const SHARED_REASON: &str = "another process on this node shares the lease";
+
 impl Elector {
     /// The grant of a leader that serves beyond its entitlement.
     pub(crate) fn holdover(&self, now: Instant) -> Option<Grant> {
-        let View::Ours(held) = &self.view else { return None };
-        if self.shutdown != Shutdown::Running || held.release_at.is_some() {
+        let View::Ours(holding) = &self.view else { return None };
+        if self.shutdown != Shutdown::Running || holding.release_at.is_some() {
             return None;
         }
 
         let tenure = if self.is_ending() { Tenure::Ending } else { Tenure::Settled };
-        self.session.holdover_grant(now, tenure, held.term, self.fence.prepend())
+        self.session.holdover_grant(now, tenure, holding.term, self.fence.prepend())
     }
 
     /// How the lease is protected, for the status. `None` unless the last known record is this process's.
     pub(crate) fn protection(&self, now: Instant) -> Option<Protection> {
-        if !self.is_ours() {
+        if !self.is_holder() {
             return None;
         }
         let is_holding_over = !self.is_leader && self.holdover(now).is_some();
-        let obstacle = self.is_shared(now).then(|| "another process on this node shares the lease".to_owned());
+        let obstacle = if self.is_shared(now) { Some(SHARED_REASON.to_owned()) } else { None };
         Some(self.session.protection(is_holding_over, obstacle))
     }
 
@@ -44,7 +47,7 @@ impl Elector {
 
     /// Ends the entitlement of a leader that is fenced, and extends the ownership of one in holdover.
     pub(super) fn update_failover(&mut self, now: Instant) {
-        if !self.is_ours() {
+        if !self.is_holder() {
             self.session.relinquish();
             return;
         }

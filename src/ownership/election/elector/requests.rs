@@ -31,10 +31,10 @@ impl Elector {
             // An unconfirmed claim may have succeeded, and must then be released.
             (Shutdown::Releasing, _) => Some((at_once, Request::Read)),
 
-            (Shutdown::Running | Shutdown::HandingOver | Shutdown::HandedOver, View::Ours(held)) => {
-                match held.release_at {
+            (Shutdown::Running | Shutdown::HandingOver | Shutdown::HandedOver, View::Ours(holding)) => {
+                match holding.release_at {
                     Some(at) => Some((at, Request::Release)),
-                    None => Some((self.session.write_at(self.renew_at(held)), Request::Renew)),
+                    None => Some((self.session.write_at(self.renew_at(holding)), Request::Renew)),
                 }
             }
             // A node that shuts down does not campaign.
@@ -42,17 +42,19 @@ impl Elector {
 
             (Shutdown::Running, View::Unknown) => Some((at_once, Request::Read)),
             (Shutdown::Running, View::Theirs { .. }) if self.is_offered() => Some((at_once, Request::Accept)),
-            (Shutdown::Running, View::Absent { free_at, .. } | View::Theirs { free_at, .. }) => self.campaign(*free_at),
+            (Shutdown::Running, View::Absent { free_at, .. } | View::Theirs { free_at, .. }) => {
+                self.next_follower_request(*free_at)
+            }
         }
     }
 
     /// A follower's next request for a lease that expires at `free_at`.
-    fn campaign(&self, free_at: Instant) -> Option<(Instant, Request)> {
+    fn next_follower_request(&self, free_at: Instant) -> Option<(Instant, Request)> {
         if let Some(at) = self.store_check_at() {
             return Some((at, Request::Read));
         }
         let claim_at = self.claim_at(free_at)?;
-        let (at, request) = self.claim_step(claim_at);
+        let (at, request) = self.next_claim_request(claim_at);
         Some((at + self.worker_delay(), request))
     }
 
@@ -74,7 +76,7 @@ impl Elector {
         self.yield_if_due(at.now);
 
         let is_releasing = self.shutdown == Shutdown::Releasing;
-        let Some((due, request)) = self.next_request() else {
+        let Some((scheduled_at, request)) = self.next_request() else {
             if is_releasing {
                 self.finish_release(false);
             }
@@ -88,17 +90,19 @@ impl Elector {
             } else {
                 self.leave_to_sibling(at.now);
             }
-        } else if at.now >= due.max(self.not_before) {
+        } else if at.now >= scheduled_at.max(self.not_before) {
             self.send(at, request);
         }
     }
 
+    /// Queues `request` for the driver. A write is remembered until its outcome is known.
     fn send(&mut self, at: Moment, request: Request) {
         self.last_attempt = self.last_attempt.saturating_add(1);
         let attempt = Attempt(self.last_attempt);
         self.in_flight = Some(InFlight { attempt, sent: at.now, known_version: self.known_version() });
 
         let Some((mut record, kind)) = self.draft(at, request) else {
+            // There is nothing to write, so the request is a read.
             self.needs_read = false;
             self.session.sending_read(at.now);
             self.actions.push_back(Action::Get { attempt });
@@ -123,25 +127,28 @@ impl Elector {
         let term = self.next_term(at);
         let wall = self.unique_timestamp(at.wall);
         match (request, &self.view) {
-            (Request::Release, View::Ours(held)) => Some((Author::release(&held.record, wall), WriteKind::Release)),
-            (Request::Renew, View::Ours(held)) => {
-                let acknowledges = held.ack_pending && held.announced;
-                let kind = WriteKind::Renewal { term: held.term, acknowledges, offer: self.next_offer(at.now) };
-                let record = self.author.renewal(held, &kind, Moment { wall, ..at });
+            (Request::Release, View::Ours(holding)) => {
+                Some((Author::draft_release(&holding.record, wall), WriteKind::Release))
+            }
+            (Request::Renew, View::Ours(holding)) => {
+                let acknowledges = holding.ack_pending && holding.announced;
+                let kind = WriteKind::Renewal { term: holding.term, acknowledges, offer: self.next_offer(at.now) };
+                let record = self.author.draft_renewal(holding, &kind, Moment { wall, ..at });
                 Some((record, kind))
             }
             (Request::Claim, _) => Some(self.draft_claim(term, wall)),
             (Request::Accept, View::Theirs { record, .. }) => {
                 let origin = Origin::of_offer(record);
-                let record = self.author.claim(Some(record), term, wall, &origin);
+                let record = self.author.draft_claim(Some(record), term, wall, &origin);
                 Some((record, WriteKind::Claim { term, origin, is_last_resort: false }))
             }
             (Request::Read | Request::Release | Request::Renew | Request::Accept, _) => None,
         }
     }
 
+    /// Drafts a claim of a lease that was not offered to this process.
     fn draft_claim(&self, next_term: u64, wall: MicroTime) -> (Record, WriteKind) {
-        let (known, origin, term) = match &self.view {
+        let (previous, origin, term) = match &self.view {
             View::Theirs { record, provenance, .. } => match provenance {
                 Provenance::Regular | Provenance::RolledBack => (Some(record), Origin::Vacant, next_term),
                 Provenance::Predecessor => (Some(record), Origin::Resumed, next_term),
@@ -151,7 +158,7 @@ impl Elector {
             View::Unknown | View::Absent { .. } | View::Ours(_) => (None, Origin::Vacant, next_term),
         };
 
-        let record = self.author.claim(known, term, wall, &origin);
+        let record = self.author.draft_claim(previous, term, wall, &origin);
         let is_last_resort = self.health == NodeHealth::Unhealthy;
         (record, WriteKind::Claim { term, origin, is_last_resort })
     }
@@ -167,6 +174,7 @@ impl Elector {
     /// A term higher than any seen so far. The wall clock provides a lower bound that survives deletion of the Lease,
     /// and is ignored if it leaves no room for later terms.
     fn next_term(&self, at: Moment) -> u64 {
+        // The number of terms that must remain available above the clock's value.
         const TERM_HEADROOM: u64 = 1 << 24;
         let next = self.highest_term.saturating_add(1);
         let seconds = at.wall.seconds();

@@ -10,6 +10,7 @@ use crate::ownership::election::record::{Record, Version};
 use crate::ownership::session::Relation;
 
 impl Elector {
+    /// Applies the response to a read. `Ok(None)` means that the Lease does not exist.
     pub(super) fn handle_read(&mut self, now: Instant, attempt: Attempt, result: Result<Option<Record>, ReadFailed>) {
         let Some(request) = self.complete_request(attempt) else { return };
         let Ok(record) = result else {
@@ -25,34 +26,38 @@ impl Elector {
         let is_outdated = version.as_ref().is_some_and(|version| self.is_outdated(version));
         if is_outdated && self.known_version() != request.known_version {
             self.needs_read = true;
-            self.retry_now(now, request.sent);
+            self.retry_immediately(now, request.sent);
             return;
         }
 
         self.apply_stored_state(now, version, record, Freshness::Consistent);
     }
 
+    /// Applies the response to a write. A write whose outcome the response leaves open stays unconfirmed.
     pub(super) fn handle_write(&mut self, now: Instant, attempt: Attempt, result: Result<Record, WriteError>) {
         let Some(InFlight { sent, .. }) = self.complete_request(attempt) else { return };
         match result {
-            Ok(record) => match self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned() {
-                Some(write) if !self.is_outdated(&record.version) => self.confirm_write(now, &write, record),
-                // The write succeeded, but a newer version is already known. Read the current one.
-                Some(_) | None => self.needs_read = true,
-            },
+            Ok(record) => {
+                let write = self.unconfirmed.iter().find(|write| write.attempt == attempt).cloned();
+                match write {
+                    Some(write) if !self.is_outdated(&record.version) => self.confirm_write(now, &write, record),
+                    // The write succeeded, but a newer version is already known. Read the current one.
+                    Some(_) | None => self.needs_read = true,
+                }
+            }
             Err(WriteError::Conflict | WriteError::AlreadyExists) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
                 self.needs_read = true;
-                self.retry_now(now, sent);
+                self.retry_immediately(now, sent);
             }
             // Only a read can show whether the write was applied.
             Err(WriteError::HedgedConflict) => {
                 self.needs_read = true;
-                self.retry_now(now, sent);
+                self.retry_immediately(now, sent);
             }
             Err(WriteError::NotFound) => {
                 self.unconfirmed.retain(|write| write.attempt != attempt);
-                self.retry_now(now, sent);
+                self.retry_immediately(now, sent);
                 self.apply_stored_state(now, None, None, Freshness::Consistent);
             }
             // The write may still be applied, so it stays unconfirmed.
@@ -68,12 +73,13 @@ impl Elector {
         self.in_flight.take_if(|request| request.attempt == attempt)
     }
 
+    /// Delays the next request after the one that was sent at `sent` has failed.
     fn retry_later(&mut self, now: Instant, sent: Instant) {
         self.not_before = now.max(self.session.retry_at(sent));
     }
 
     /// Retries immediately after a rejection, until the allowance is used up.
-    fn retry_now(&mut self, now: Instant, sent: Instant) {
+    fn retry_immediately(&mut self, now: Instant, sent: Instant) {
         match self.retries_left.checked_sub(1) {
             Some(left) => self.retries_left = left,
             None => self.retry_later(now, sent),
@@ -84,7 +90,7 @@ impl Elector {
     fn is_outdated(&self, version: &Version) -> bool {
         match &self.view {
             View::Unknown => false,
-            View::Absent { version: known, .. } => version == known || version.is_before(known) == Some(true),
+            View::Absent { version: deleted, .. } => version == deleted || version.is_before(deleted) == Some(true),
             View::Theirs { record, .. } | View::Ours(Holding { record, .. }) => {
                 version.is_before(&record.version) == Some(true)
             }
@@ -124,7 +130,8 @@ impl Elector {
 
         if let Some(record) = &record {
             self.highest_term = self.highest_term.max(record.term().unwrap_or(0));
-            if let Some(write) = self.unconfirmed.iter().find(|write| record.is_write(&write.record)).cloned() {
+            let own_write = self.unconfirmed.iter().find(|write| record.is_write(&write.record)).cloned();
+            if let Some(write) = own_write {
                 self.confirm_write(now, &write, record.clone());
                 return;
             }
@@ -147,14 +154,14 @@ impl Elector {
 
         match &mut self.view {
             // As in client-go, only a change of the spec counts. Anybody may edit the metadata.
-            View::Ours(Holding { record: known, .. }) | View::Theirs { record: known, .. }
-                if !is_rolled_back && record.spec == known.spec =>
+            View::Ours(Holding { record: previous, .. }) | View::Theirs { record: previous, .. }
+                if !is_rolled_back && record.spec == previous.spec =>
             {
-                *known = record;
+                *previous = record;
             }
-            View::Ours(held) => {
-                let term = held.term;
-                self.lose_to(now, record, term, is_rolled_back);
+            View::Ours(holding) => {
+                let term = holding.term;
+                self.handle_replacement(now, record, term, is_rolled_back);
             }
             View::Unknown | View::Absent { .. } | View::Theirs { .. } => self.observe(now, record, is_rolled_back),
         }
@@ -180,7 +187,7 @@ impl Elector {
     }
 
     /// Handles a record that has replaced the one that this process held in `term`.
-    fn lose_to(&mut self, now: Instant, record: Record, term: u64, is_rolled_back: bool) {
+    fn handle_replacement(&mut self, now: Instant, record: Record, term: u64, is_rolled_back: bool) {
         let names_this_node = record.spec.holder() == Some(&self.author.identity);
         if is_rolled_back && names_this_node {
             self.step_down(Loss::RolledBack);
@@ -204,7 +211,7 @@ impl Elector {
     /// Drops the unconfirmed writes that a newer, different record has made impossible. During release, any consistent
     /// read drops them.
     fn forget_impossible_writes(&mut self, version: Option<&Version>, record: Option<&Record>, freshness: Freshness) {
-        let has_changed = self.known_record().map(|known| &known.spec) != record.map(|record| &record.spec);
+        let has_changed = self.known_record().map(|previous| &previous.spec) != record.map(|record| &record.spec);
         let is_newer = version.is_some_and(|version| self.known_version().is_before(version) == Some(true));
         let is_final_read = self.shutdown.has_withdrawn() && freshness == Freshness::Consistent;
         if (is_newer && has_changed) || is_final_read {

@@ -27,19 +27,20 @@ impl Elector {
         }
         let writable_at = self.writable_at(now, record);
         let expires_at = now + self.lifetime_of(record);
-        let View::Ours(held) = &mut self.view else { return false };
+        let View::Ours(holding) = &mut self.view else { return false };
 
         // Otherwise another node may have held the lease in between.
-        let is_continuous = record.uid == held.record.uid && record.spec.transitions == held.record.spec.transitions;
+        let is_continuous =
+            record.uid == holding.record.uid && record.spec.transitions == holding.record.spec.transitions;
         if !is_continuous {
             return false;
         }
 
-        held.record = record.clone();
+        holding.record = record.clone();
         // A sibling that restarts begins a new term.
-        held.term = held.term.max(record.term().unwrap_or_default());
-        held.renew_at = held.renew_at.max(writable_at);
-        self.shared_until = Some(expires_at);
+        holding.term = holding.term.max(record.term().unwrap_or_default());
+        holding.renew_at = holding.renew_at.max(writable_at);
+        self.sibling_serves_until = Some(expires_at);
         true
     }
 
@@ -50,7 +51,7 @@ impl Elector {
 
     /// Whether a sibling may still be serving under the lease, which must then not be released.
     pub(super) fn is_shared(&self, now: Instant) -> bool {
-        self.shared_until.is_some_and(|until| now < until)
+        self.sibling_serves_until.is_some_and(|until| now < until)
     }
 
     /// Yields a shared lease without releasing it. It expires unless a sibling renews it, and this process joins again

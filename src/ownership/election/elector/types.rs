@@ -219,7 +219,7 @@ pub(super) enum Freshness {
     MaybeStale,
 }
 
-/// A write that was sent.
+/// A write that was sent. It is kept until a response or a stored record shows its outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Write {
     pub attempt: Attempt,
@@ -258,16 +258,18 @@ impl WriteKind {
     }
 }
 
-/// The state of a held lease.
+/// The elector's state while the stored record names this process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Holding {
+    /// The record as it was last stored.
     pub record: Record,
     pub term: u64,
+    /// When the next regular renewal is due.
     pub renew_at: Instant,
     /// When this process acquired the lease.
-    pub taken_at: Instant,
+    pub acquired_at: Instant,
     /// Since when the entitlement has not lapsed, which shows that the lease store has been available.
-    pub unbroken_since: Instant,
+    pub entitled_since: Instant,
     /// When routers have had time to select this term's routes, so that the lease may move again.
     pub settled_at: Instant,
     /// Whether this node acquired the lease as a last resort and is still unhealthy.

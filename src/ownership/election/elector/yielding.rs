@@ -13,7 +13,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Elector {
     /// Records that all VIPs are withdrawn and unbound.
-    pub(crate) fn withdrawn(&mut self, at: Moment) {
+    pub(crate) fn record_withdrawal(&mut self, at: Moment) {
         self.expire(at.now);
         if let View::Ours(Holding { release_at: Some(release_at), .. }) = &mut self.view {
             *release_at = at.now.min(*release_at);
@@ -21,7 +21,7 @@ impl Elector {
         self.advance(at);
     }
 
-    /// Whether the release waits for [`Self::withdrawn`].
+    /// Whether the release waits for [`Self::record_withdrawal`].
     #[cfg(feature = "daemon")]
     pub(crate) const fn awaits_withdrawal(&self) -> bool {
         matches!(self.view, View::Ours(Holding { release_at: Some(_), .. }))
@@ -30,16 +30,16 @@ impl Elector {
     /// When [`Self::yield_if_due`] ends the leadership. An outage of the lease store silences the other candidates too,
     /// so they get the dwell time to reappear.
     pub(super) fn yield_at(&self) -> Option<Instant> {
-        let View::Ours(held) = &self.view else { return None };
+        let View::Ours(holding) = &self.view else { return None };
         if !self.is_leader || self.shutdown != Shutdown::Running || self.health != NodeHealth::Unhealthy {
             return None;
         }
         // A known candidate gets an offer instead. A last resort stays, because no other node wanted the lease.
         let knows_no_candidate = self.others.are_unknown && self.others.healthy.is_empty();
-        if !knows_no_candidate || held.offer.is_some() || held.is_last_resort {
+        if !knows_no_candidate || holding.offer.is_some() || holding.is_last_resort {
             return None;
         }
-        Some(held.unbroken_since + DWELL)
+        Some(holding.entitled_since + DWELL)
     }
 
     /// Steps down if this node must yield. The lease is released after the VIPs are withdrawn.
@@ -48,8 +48,8 @@ impl Elector {
             return;
         }
         self.step_down(Loss::Yielding);
-        if let View::Ours(held) = &mut self.view {
-            held.release_at = Some(now + WITHDRAWAL_TIMEOUT);
+        if let View::Ours(holding) = &mut self.view {
+            holding.release_at = Some(now + WITHDRAWAL_TIMEOUT);
         }
     }
 

@@ -13,7 +13,7 @@ fn at(seconds: u64) -> Instant {
 
 fn fence(asn: u32, step: Option<u8>) -> Fence {
     let mut fence = Fence::new(asn, step);
-    fence.set_stale(BOUND);
+    fence.set_stale_bound(BOUND);
     fence
 }
 
@@ -47,7 +47,7 @@ impl Nodes {
 
     /// A node claims the lease, and all others observe it. Returns its prepend count and its notices.
     fn take(&mut self, seconds: u64, node: usize, term: u64) -> (u8, Vec<Notice>) {
-        let annotated = self.0[node].claim(at(seconds));
+        let annotated = self.0[node].claim_annotations(at(seconds));
         let notices = self.write(seconds, node, term, annotated);
         (self.0[node].prepend(), notices)
     }
@@ -57,7 +57,7 @@ impl Nodes {
         let mut stored = FenceAnnotations::default();
         for second in seconds {
             self.0[node].handle_timeout(at(second));
-            stored = self.0[node].renewal(at(second));
+            stored = self.0[node].renewal_annotations(at(second));
             self.write(second, node, term, stored);
         }
         stored
@@ -93,9 +93,9 @@ fn four_quick_takeovers_shorten_the_path_and_the_fifth_cannot() {
 #[test]
 fn claim_records_its_path_before_it_is_announced() {
     let mut nodes = Nodes::new([Some(3); 2]);
-    assert_eq!(nodes.0[0].claim(at(0)), annotations(Some(12), 18));
+    assert_eq!(nodes.0[0].claim_annotations(at(0)), annotations(Some(12), 18));
     nodes.take(0, 0, 1);
-    assert_eq!(nodes.0[1].claim(at(5)), annotations(Some(9), 18));
+    assert_eq!(nodes.0[1].claim_annotations(at(5)), annotations(Some(9), 18));
     // Nothing is announced before the claim is confirmed.
     assert_eq!(nodes.0[1].prepend(), 0);
 }
@@ -105,8 +105,8 @@ fn margin_is_full_after_the_stale_bound_of_a_failed_holder() {
     let mut nodes = Nodes::new([Some(3); 2]);
     nodes.take(0, 0, 1);
     // Its lease ends at 5, and routers may have its route until 23.
-    assert_eq!(nodes.0[1].claim(at(22)).prepend, Some(9));
-    assert_eq!(nodes.0[1].claim(at(23)).prepend, Some(12));
+    assert_eq!(nodes.0[1].claim_annotations(at(22)).prepend, Some(9));
+    assert_eq!(nodes.0[1].claim_annotations(at(23)).prepend, Some(12));
 }
 
 #[test]
@@ -145,15 +145,15 @@ fn exhausted_margin_is_restored_after_the_stale_bound() {
 #[test]
 fn longest_stale_bound_of_earlier_holders_is_passed_on() {
     let mut nodes = Nodes::new([Some(3); 3]);
-    nodes.0[0].set_stale(Duration::from_secs(180));
+    nodes.0[0].set_stale_bound(Duration::from_secs(180));
     nodes.take(0, 0, 1);
     nodes.take(10, 1, 2);
-    assert_eq!(nodes.0[1].renewal(at(20)), annotations(Some(9), 165));
+    assert_eq!(nodes.0[1].renewal_annotations(at(20)), annotations(Some(9), 165));
     // A process that starts now learns of the first holder only from the second one's annotation.
     let mut late = fence(AS, Some(3));
-    late.observe(at(20), &record("n1", 20, nodes.0[1].renewal(at(20))));
-    assert_eq!(late.claim(at(180)), annotations(Some(6), 18));
-    assert_eq!(late.claim(at(190)).prepend, Some(12));
+    late.observe(at(20), &record("n1", 20, nodes.0[1].renewal_annotations(at(20))));
+    assert_eq!(late.claim_annotations(at(180)), annotations(Some(6), 18));
+    assert_eq!(late.claim_annotations(at(190)).prepend, Some(12));
 }
 
 #[test]
@@ -165,14 +165,14 @@ fn kube_vip_holder_counts_as_the_shortest_path() {
     kube_vip.annotations.insert(INSTANCE.to_owned(), "n0/1".to_owned());
     nodes.0[1].observe(at(10), &kube_vip);
     assert_eq!(nodes.take(15, 1, 2), (0, exhausted(60)));
-    assert_eq!(nodes.0[1].renewal(at(15)), annotations(Some(0), 60));
+    assert_eq!(nodes.0[1].renewal_annotations(at(15)), annotations(Some(0), 60));
 }
 
 #[test]
 fn unfenced_holder_counts_as_the_shortest_path() {
     let mut nodes = Nodes::new([None, Some(3)]);
     assert_eq!(nodes.take(0, 0, 1), (0, vec![]));
-    assert_eq!(nodes.0[0].renewal(at(0)), annotations(None, 18));
+    assert_eq!(nodes.0[0].renewal_annotations(at(0)), annotations(None, 18));
     assert_eq!(nodes.take(5, 1, 2), (0, exhausted(18)));
 }
 
@@ -183,7 +183,7 @@ fn predecessor_in_another_as_enables_the_fence_for_good() {
     let other = Notice::OtherAs { theirs: 65001, ours: AS };
     assert_eq!(nodes.take(5, 1, 2), (0, [vec![other], exhausted(18)].concat()));
     nodes.renew(6..=50, 1, 2);
-    assert_eq!((nodes.0[1].prepend(), nodes.0[1].renewal(at(50))), (12, annotations(Some(12), 18)));
+    assert_eq!((nodes.0[1].prepend(), nodes.0[1].renewal_annotations(at(50))), (12, annotations(Some(12), 18)));
     // The third is in the second one's AS, and the fourth's fence has to hold as well.
     nodes.renew(51..=75, 1, 2);
     assert_eq!(nodes.take(80, 2, 3), (9, vec![]));
@@ -214,9 +214,12 @@ fn released_lease_may_still_leave_a_stale_route() {
 #[test]
 fn unconfigured_fence_writes_no_annotations() {
     let mut fence = Fence::default();
-    assert_eq!(fence.claim(at(0)), FenceAnnotations::default());
+    assert_eq!(fence.claim_annotations(at(0)), FenceAnnotations::default());
     assert_eq!(fence.confirm(at(0), 1, &record("n1", 0, FenceAnnotations::default())), []);
-    assert_eq!((fence.prepend(), fence.renewal(at(1)), fence.next_deadline()), (0, FenceAnnotations::default(), None));
+    assert_eq!(
+        (fence.prepend(), fence.renewal_annotations(at(1)), fence.next_deadline()),
+        (0, FenceAnnotations::default(), None)
+    );
 }
 
 /// Writes the renewal of `node` with its term, as the elector does.
@@ -224,7 +227,8 @@ fn unconfigured_fence_writes_no_annotations() {
 fn renew_in_term(nodes: &mut Nodes, second: u64, node: usize, term: u64) {
     let now = at(second);
     nodes.0[node].enable_in_term(now);
-    let mut record = record(&format!("n{node}"), i64::try_from(second).unwrap(), nodes.0[node].renewal(now));
+    let mut record =
+        record(&format!("n{node}"), i64::try_from(second).unwrap(), nodes.0[node].renewal_annotations(now));
     record.annotations.insert(crate::ownership::election::record::TERM.to_owned(), term.to_string());
     for (index, fence) in nodes.0.iter_mut().enumerate() {
         if index == node {

@@ -37,9 +37,9 @@ pub(super) struct Group {
     pub(super) api_health: Option<publish::Receiver<Health>>,
     pub(super) node: NodeContext,
     /// Whether the main lease's leader keeps serving while the lease store is down.
-    pub(super) main_holdover: bool,
-    /// The same for the other leases.
-    pub(super) other_holdover: bool,
+    pub(super) holdover_on_main_lease: bool,
+    /// Whether the leaders of the other leases keep serving while the lease store is down.
+    pub(super) holdover_on_other_leases: bool,
     /// The connection to Service placement. Only the group for Services has it.
     pub(super) census: Option<CensusChannels>,
 }
@@ -70,8 +70,9 @@ impl Group {
         let rivals = candidacy.rivals();
 
         // All groups see the same nodes, so only one publishes them. Without a main lease there is only one group.
-        let is_main = node.outputs.elections.get().main.as_ref().is_none_or(|main| *main == self.main.lease());
-        let all = if is_main { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
+        let main_lease = node.outputs.elections.get().main.clone();
+        let is_main_group = main_lease.is_none_or(|lease| lease == self.main.lease());
+        let all = if is_main_group { node.outputs.other_nodes.clone() } else { publish::Sender::default() };
         tasks.spawn("candidate leases", candidacy.run(published_rx, CandidateOutputs { others, all }));
 
         tasks.spawn("elections", supervisor::supervise(self, others_rx, rivals, command, handed_over));
@@ -95,12 +96,16 @@ impl Group {
 
     /// How the election for one lease fails over.
     pub(super) fn policy(&self, name: &ObjectName) -> Policy {
-        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby, self.main.renew_deadline);
+        let rule = AnnounceRule::new(self.node.name.clone(), self.node.standby_prepend, self.main.renew_deadline);
         let is_control_plane = self.purpose == Purpose::ControlPlane;
         Policy {
             rule: if is_control_plane { rule } else { rule.without_bootstrap() },
             announce_mode: self.node.announce_mode,
-            wants_holdover: if *name == self.main.lease() { self.main_holdover } else { self.other_holdover },
+            wants_holdover: if *name == self.main.lease() {
+                self.holdover_on_main_lease
+            } else {
+                self.holdover_on_other_leases
+            },
             compares_sessions: is_control_plane,
             priority: self.priority.map(|priority| priority.value),
         }
@@ -116,18 +121,19 @@ async fn publish_condition(
     published: publish::Sender<Condition>,
 ) {
     loop {
-        let mut own = Condition::clone(&condition.get_and_update());
-        own.established_sessions = own.established_sessions.saturating_sub(*silent_sessions.get_and_update());
+        let mut actual = Condition::clone(&condition.get_and_update());
+        let silent = *silent_sessions.get_and_update();
+        actual.established_sessions = actual.established_sessions.saturating_sub(silent);
 
-        let own = match *command.get_and_update() {
-            ShutdownCommand::Run => own,
+        let reported = match *command.get_and_update() {
+            ShutdownCommand::Run => actual,
             ShutdownCommand::HandOver | ShutdownCommand::Release(_) => Condition {
                 health: NodeHealth::Drained,
                 reason: "vipcast is shutting down".to_owned(),
                 ..Condition::default()
             },
         };
-        published.set(own);
+        published.set(reported);
 
         tokio::select! {
             Ok(()) = condition.changed() => {}

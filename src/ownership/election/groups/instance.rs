@@ -17,7 +17,7 @@ const FINGERPRINT_BYTES: usize = 6;
 /// The ID for control-plane leases. The workload is the set of VIPs at startup.
 pub(super) fn for_control_plane(config: &Config) -> String {
     let vips: BTreeSet<String> = config.vips.iter().map(ToString::to_string).collect();
-    build(&config.node_name, None, &Vec::from_iter(vips).join(","))
+    build_id(&config.node_name, None, &Vec::from_iter(vips).join(","))
 }
 
 /// The ID for Service leases. The workload is the namespace and load balancer class that select the Services.
@@ -26,20 +26,21 @@ pub(super) fn for_services(config: &Config) -> String {
         Some(services) => format!("{}/{}", services.namespace.as_deref().unwrap_or_default(), services.class.name),
         None => String::new(),
     };
-    let marker = config.places_services().then_some(PLACING);
-    build(&config.node_name, marker, &selector)
+    let marker = if config.places_services() { Some(PLACING) } else { None };
+    build_id(&config.node_name, marker, &selector)
 }
 
-fn build(node: &str, marker: Option<char>, workload: &str) -> String {
+/// Builds an ID whose nonce starts with `marker`. It ends after the nonce if the host cannot be identified.
+fn build_id(node: &str, marker: Option<char>, workload: &str) -> String {
     let nonce = format!("{}{:016x}", String::from_iter(marker), rand::random::<u64>());
-    match host() {
+    match read_host_identity() {
         Some(host) => instance(node, &format!("{nonce}.{}.{}", fingerprint(&host), fingerprint(workload))),
         None => instance(node, &nonce),
     }
 }
 
 /// Identifies the running kernel and network namespace, which all host-network pods of a node share.
-fn host() -> Option<String> {
+fn read_host_identity() -> Option<String> {
     let boot_id = files::read_to_string(Path::new("/proc/sys/kernel/random/boot_id"), MAX_BOOT_ID_SIZE).ok()?;
     let namespace = std::fs::read_link("/proc/self/ns/net").ok()?;
     Some(format!("{boot_id}{}", namespace.display()))

@@ -41,13 +41,15 @@ pub(super) struct NodeContext {
     /// The number of established sessions whose router has missed two KEEPALIVEs.
     pub(super) silent_sessions: publish::Receiver<usize>,
     /// The AS prepend count of standby routes, if they are enabled.
-    pub(super) standby: Option<u8>,
+    pub(super) standby_prepend: Option<u8>,
     /// How long routers may keep this node's routes after it fails.
-    pub(super) stale: publish::Receiver<Duration>,
+    pub(super) stale_bound: publish::Receiver<Duration>,
+    /// Which VIPs are bound and advertised.
     pub(super) announcer: publish::Receiver<AnnouncerState>,
     pub(super) outputs: Outputs,
     /// The URL of this node's status page.
     pub(super) page: Option<String>,
+    /// The handle on the failure detector.
     pub(super) liveness: Liveness,
     pub(super) announce_mode: AnnounceMode,
 }
@@ -61,8 +63,10 @@ impl NodeContext {
         outputs: Outputs,
         inputs: Subscriptions,
     ) -> Self {
-        let (bound, stale) = publish::channel(stale_routes::stale_bound(Some(config.bgp.hold_time)));
-        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), bound));
+        // The configured hold time applies until a session has negotiated one.
+        let initial_bound = stale_routes::stale_bound(Some(config.bgp.hold_time));
+        let (stale_bound_tx, stale_bound) = publish::channel(initial_bound);
+        tasks.spawn("stale route timer", stale_routes::follow_stale_bound(inputs.peers.clone(), stale_bound_tx));
 
         let bgp = &config.bgp;
         let is_fence_off = bgp.as_path_fence.is_none() && !config.detects_path_fence;
@@ -74,8 +78,8 @@ impl NodeContext {
             fence,
             peering: watch_peering(config, inputs.peers.clone()),
             silent_sessions: watch_silent_sessions(inputs.peers),
-            standby: bgp.standby.then(|| standby_prepend(bgp.as_path_fence)),
-            stale,
+            standby_prepend: if bgp.standby { Some(standby_prepend(bgp.as_path_fence)) } else { None },
+            stale_bound,
             announcer: inputs.announcer,
             outputs,
             page: status_page_url(config),

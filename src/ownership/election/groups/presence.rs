@@ -9,7 +9,7 @@ use crate::ownership::election::Withdrawal;
 use crate::ownership::election::presence::{Presence, PresenceTracker};
 
 /// Follows the announcer for all elections of a group, and wakes only those that a change affects.
-pub(super) struct Presences {
+pub(super) struct PresenceNotifier {
     facts: publish::Receiver<Facts>,
     announcer: publish::Receiver<AnnouncerState>,
     tracker: PresenceTracker,
@@ -36,7 +36,7 @@ impl Subscriber {
     }
 }
 
-impl Presences {
+impl PresenceNotifier {
     pub(super) fn new(facts: publish::Receiver<Facts>, announcer: publish::Receiver<AnnouncerState>) -> Self {
         Self {
             facts,
@@ -47,7 +47,8 @@ impl Presences {
         }
     }
 
-    /// Returns whether the lease's VIPs are withdrawn, and the term in which they are announced.
+    /// Registers the election for `lease`. Returns the channels that report the withdrawal of its VIPs, and the term in
+    /// which they are all advertised.
     pub(super) fn subscribe(&mut self, lease: &ObjectName) -> (Withdrawal, publish::Receiver<Option<u64>>) {
         let subscriber = Subscriber { is_absent: publish::Sender::default(), announced: publish::Sender::default() };
         subscriber.publish(self.tracker.presence(lease));

@@ -13,7 +13,9 @@ use crate::ownership::election::{Leadership, Report};
 pub(super) struct Publisher {
     lease: ObjectName,
     outputs: Outputs,
+    /// The last published grant.
     grant: Option<Grant>,
+    /// The last published state.
     state: Option<ElectionState>,
 }
 
@@ -23,9 +25,9 @@ impl Publisher {
     }
 
     pub(super) fn publish(&mut self, Report { grant, state, .. }: Report) {
-        let before = self.grant.replace(grant);
-        if before != Some(grant) {
-            log_bootstrap(before.unwrap_or(Grant::UNKNOWN), grant);
+        let previous_grant = self.grant.replace(grant);
+        if previous_grant != Some(grant) {
+            log_bootstrap(previous_grant.unwrap_or(Grant::UNKNOWN), grant);
             publish_grant(&self.outputs.facts, Nodes::Holder(self.lease.clone()), grant);
         }
 
@@ -33,8 +35,8 @@ impl Publisher {
             return;
         }
         // Every change is stored, so that the status is current, but a mere renewal wakes no subscriber.
-        let before = self.state.replace(state.clone());
-        let is_significant = before.map(without_timestamps) != Some(without_timestamps(state.clone()));
+        let previous_state = self.state.replace(state.clone());
+        let is_significant = previous_state.map(without_timestamps) != Some(without_timestamps(state.clone()));
         self.outputs.elections.update_if(|elections| {
             elections.all.insert(self.lease.clone(), state);
             is_significant
@@ -42,7 +44,7 @@ impl Publisher {
     }
 }
 
-/// Strips the fields that change with every request, so that they do not wake subscribers.
+/// Replaces the fields that change with every request by constants. The result is only for comparing two states.
 fn without_timestamps(state: ElectionState) -> ElectionState {
     let leadership = match state.leadership {
         Leadership::Held { until: _, term, prepend, successor } => {

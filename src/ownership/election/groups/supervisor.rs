@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::group::{Group, Leases, Purpose};
-use super::presence::Presences;
+use super::presence::PresenceNotifier;
 use super::publisher::Publisher;
 use crate::base::clock::{now, timeout_at};
 use crate::base::publish;
@@ -39,16 +39,16 @@ pub(super) fn supervise(
     handed_over: publish::Sender<bool>,
 ) -> impl Future<Output = Result<(), Error>> + Send {
     // The first failure ends the task, so the channel needs no more room.
-    let (failed, failures) = mpsc::channel(1);
+    let (failure_tx, failures) = mpsc::channel(1);
     let supervisor = Supervisor {
-        presences: Presences::new(group.node.outputs.facts.subscribe(), group.node.announcer.clone()),
+        presence: PresenceNotifier::new(group.node.outputs.facts.subscribe(), group.node.announcer.clone()),
         group,
         others,
         rivals,
-        failed,
-        required: Leases::new(),
+        failure_tx,
+        applied_leases: Leases::new(),
         running: BTreeMap::new(),
-        being_released: BTreeSet::new(),
+        releasing: BTreeSet::new(),
         releases: FuturesUnordered::new(),
     };
     supervisor.run(command, handed_over, failures)
@@ -60,15 +60,16 @@ struct Supervisor {
     others: publish::Receiver<OtherCandidates>,
     rivals: publish::Receiver<Rivals>,
     /// Reports to each election whether its VIPs are bound and advertised.
-    presences: Presences,
+    presence: PresenceNotifier,
     /// Where an election reports that it cannot run.
-    failed: mpsc::Sender<io::Error>,
-    /// The leases as last applied.
-    required: Leases,
+    failure_tx: mpsc::Sender<io::Error>,
+    /// The required leases as of the last `apply_leases`, which acts only on the difference.
+    applied_leases: Leases,
+    /// The elections in progress, by lease.
     running: BTreeMap<ObjectName, RunningElection>,
-    /// A lease that is required again gets a new election only after the old one has released it.
-    being_released: BTreeSet<ObjectName>,
-    /// The releases of the leases in `being_released`. Each yields its lease's name.
+    /// The leases whose election is ending. One that is required again gets a new election only after that.
+    releasing: BTreeSet<ObjectName>,
+    /// The releases of the leases in `releasing`. Each yields its lease's name.
     releases: FuturesUnordered<BoxFuture<'static, ObjectName>>,
 }
 
@@ -84,7 +85,7 @@ impl Supervisor {
         let mut handover = FuturesUnordered::new();
         let mut is_handing_over = false;
         loop {
-            self.presences.update();
+            self.presence.update();
             let current = *command.get_and_update();
             match current {
                 ShutdownCommand::Run => self.apply_leases(),
@@ -101,7 +102,7 @@ impl Supervisor {
             }
 
             tokio::select! {
-                () = self.presences.changed() => {}
+                () = self.presence.changed() => {}
                 Ok(()) = command.changed() => {}
                 Ok(()) = self.group.leases.changed(), if !is_handing_over => {}
                 Some(()) = handover.next() => handed_over.send(true),
@@ -114,12 +115,12 @@ impl Supervisor {
     /// Starts, updates or ends the elections of the leases that have changed.
     fn apply_leases(&mut self) {
         let leases = self.group.leases.get_and_update();
-        let before = std::mem::replace(&mut self.required, Leases::clone(&leases));
+        let before = std::mem::replace(&mut self.applied_leases, Leases::clone(&leases));
         for change in leases.changes_since(&before) {
             let name = change.key;
             match change.new {
                 // `remove_ended` makes it count as new once the release has finished.
-                Some(_) if self.being_released.contains(name) => {}
+                Some(_) if self.releasing.contains(name) => {}
                 Some(eligible) => self.require_election(name, eligible.clone()),
                 None => self.end_election(name),
             }
@@ -143,13 +144,13 @@ impl Supervisor {
     ) -> RunningElection {
         let group = &self.group;
         let node = &group.node;
-        let (withdrawal, announced) = self.presences.subscribe(name);
+        let (withdrawal, announced) = self.presence.subscribe(name);
         let mut inputs = ElectionInputs {
             condition: group.condition.clone(),
             others: self.others.clone(),
             withdrawal: withdrawal.clone(),
             announced,
-            stale: node.stale.clone(),
+            stale: node.stale_bound.clone(),
             fence: node.fence.clone(),
         };
 
@@ -180,23 +181,23 @@ impl Supervisor {
             LeaseElection::in_store(config, &node.name, node.instance.clone(), node.store.clone(), inputs);
         let election = election.with_failover(group.policy(name), failover);
         let publisher = Publisher::new(name.clone(), node.outputs.clone());
-        tasks.spawn(run_election(election, publisher, is_held, self.failed.clone()));
+        tasks.spawn(run_election(election, publisher, is_held, self.failure_tx.clone()));
         RunningElection { releaser, withdrawal, eligible, tasks }
     }
 
     /// Starts to release a lease that is no longer required.
     fn end_election(&mut self, name: &ObjectName) {
         let Some((name, election)) = self.running.remove_entry(name) else { return };
-        self.being_released.insert(name.clone());
+        self.releasing.insert(name.clone());
         self.releases.push(election.end().map(|()| name).boxed());
     }
 
     /// Removes the published state of an ended election.
     fn remove_ended(&mut self, name: &ObjectName) {
-        self.being_released.remove(name);
-        self.presences.unsubscribe(name);
+        self.releasing.remove(name);
+        self.presence.unsubscribe(name);
         // If the lease is required again, it then counts as new.
-        self.required.put(name.clone(), None);
+        self.applied_leases.put(name.clone(), None);
 
         let outputs = &self.group.node.outputs;
         outputs.facts.update_if(|facts| facts.grants.put(Nodes::Holder(name.clone()), None));
@@ -204,13 +205,14 @@ impl Supervisor {
     }
 }
 
-/// One election.
+/// The supervisor's handle on the election for one lease.
 struct RunningElection {
     releaser: Releaser,
+    /// Shows when the lease's VIPs are gone, so that it can be released.
     withdrawal: Withdrawal,
     /// The nodes that can serve its VIPs.
     eligible: publish::Sender<Option<BTreeSet<String>>>,
-    /// All its tasks end with it.
+    /// The election's tasks, which are aborted when this is dropped.
     tasks: JoinSet<()>,
 }
 
@@ -233,14 +235,14 @@ async fn run_election(
     election: LeaseElection,
     mut publisher: Publisher,
     is_held: publish::Sender<bool>,
-    failed: mpsc::Sender<io::Error>,
+    failure_tx: mpsc::Sender<io::Error>,
 ) {
     let publish = |report: Report| {
         is_held.set(matches!(report.state.leadership, Leadership::Held { .. }));
         publisher.publish(report);
     };
     if let Err(error) = election.run(publish).await {
-        let _ = failed.send(error).await;
+        let _ = failure_tx.send(error).await;
     }
 }
 

@@ -11,7 +11,7 @@ use crate::ownership::election::record::{MicroTime, Record, Spec, Version};
 use crate::settings::LeaseConfig;
 
 /// Converts a Lease. Other metadata is carried as JSON, except the managed fields, which the server maintains.
-pub(super) fn record(mut lease: Lease) -> Record {
+pub(super) fn to_record(mut lease: Lease) -> Record {
     let version = Version(lease.metadata.resource_version.take().unwrap_or_default());
     let annotations = lease.metadata.annotations.take().unwrap_or_default();
     lease.metadata.managed_fields = None;
@@ -36,16 +36,16 @@ pub(super) fn record(mut lease: Lease) -> Record {
 }
 
 /// Builds the Lease for `record`. Without a version it is a new object.
-pub(super) fn lease(record: &Record, config: &LeaseConfig) -> Lease {
-    let kept: ObjectMeta = serde_json::from_str(&record.metadata).unwrap_or_default();
+pub(super) fn to_lease(record: &Record, config: &LeaseConfig) -> Lease {
+    let other_metadata: ObjectMeta = serde_json::from_str(&record.metadata).unwrap_or_default();
     let spec = record.spec.clone();
     Lease {
         metadata: ObjectMeta {
             name: Some(config.name.clone()),
             namespace: Some(config.namespace.clone()),
-            resource_version: Some(record.version.0.clone()).filter(|version| !version.is_empty()),
+            resource_version: if record.version.0.is_empty() { None } else { Some(record.version.0.clone()) },
             annotations: Some(record.annotations.clone()),
-            ..kept
+            ..other_metadata
         },
         spec: Some(LeaseSpec {
             holder_identity: spec.holder,
@@ -69,7 +69,7 @@ fn to_api_time(MicroTime(micros): MicroTime) -> Option<meta::MicroTime> {
 }
 
 /// Classifies the error of a create or update request for the elector.
-pub(super) fn write_error(error: CallError, is_creation: bool) -> WriteError {
+pub(super) fn to_write_error(error: CallError, is_creation: bool) -> WriteError {
     match error {
         CallError::Answer(Rejection::Conflict) => WriteError::Conflict,
         CallError::Answer(Rejection::AlreadyExists) => WriteError::AlreadyExists,

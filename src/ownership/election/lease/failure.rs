@@ -58,7 +58,7 @@ impl Outcome {
     }
 
     /// Updates `last`. A successful read does not clear a failed write: an admission webhook blocks only writes.
-    pub(super) fn record(self, at: Instant, last: &mut Option<FailedCall>) {
+    pub(super) fn update_failure(self, at: Instant, last: &mut Option<FailedCall>) {
         let Self { operation, error } = self;
         let has_write_failed = last.as_ref().is_some_and(|last| last.operation != Operation::Get);
         match error {
@@ -87,7 +87,7 @@ mod tests {
             (Operation::Create, None, None),
         ] {
             let error = error.map(|text| CallError::Failed(text.to_owned()));
-            Outcome { operation, error }.record(at, &mut last);
+            Outcome { operation, error }.update_failure(at, &mut last);
             assert_eq!(last.as_ref().map(|last| last.describe(at + Duration::from_secs(2))).as_deref(), expected);
         }
     }

@@ -12,7 +12,7 @@ pub(super) struct HolderTracker {
     /// The holder in the last record that had one. That record may be a stale watch event.
     last_seen: Option<SeenHolder>,
     /// The kind of the last holder that the elector has accepted.
-    accepted: Holder,
+    accepted_kind: Holder,
     /// The last other holder, if it is not a vipcast and has not released the lease. Its routes carry no term.
     foreign_predecessor: Option<String>,
 }
@@ -47,9 +47,9 @@ impl HolderTracker {
         if let Some(seen) = &self.last_seen
             && holder == Some(seen.node.as_str())
         {
-            self.accepted = seen.kind;
+            self.accepted_kind = seen.kind;
         }
-        self.accepted
+        self.accepted_kind
     }
 
     /// The previous holder's name if it was not a vipcast. It is returned once.

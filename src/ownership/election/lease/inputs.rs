@@ -17,6 +17,7 @@ pub(crate) struct ElectionInputs {
     pub(crate) condition: publish::Receiver<Condition>,
     /// The other candidates.
     pub(crate) others: publish::Receiver<OtherCandidates>,
+    /// Whether the lease's VIPs are gone from this node.
     pub(crate) withdrawal: Withdrawal,
     /// The term for which the VIPs are bound and advertised to every established peer.
     pub(crate) announced: publish::Receiver<Option<u64>>,
@@ -29,6 +30,7 @@ pub(crate) struct ElectionInputs {
 /// The inputs that failover needs in addition. The default has no heartbeats and knows no rivals.
 #[derive(Clone, Debug)]
 pub(crate) struct FailoverInputs {
+    /// The handle on the failure detector.
     pub(crate) liveness: Liveness,
     /// The other candidates' heartbeat addresses, sessions and priorities.
     pub(crate) rivals: publish::Receiver<Rivals>,

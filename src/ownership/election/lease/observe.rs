@@ -16,14 +16,14 @@ use crate::settings::LeaseConfig;
 pub(super) fn watch(config: &LeaseConfig, store: Box<dyn LeaseStore>) -> BoxStream<'static, Input> {
     let scope = WatchScope { namespace: config.namespace.clone(), select: Selector::Named(config.name.clone()) };
     // A live holder renews within the lease duration, so a longer silence suggests a stalled watch.
-    let ours = config.duration;
-    let (idle_timeout, idle_timeout_rx) = publish::channel(ours);
+    let own_duration = config.duration;
+    let (idle_timeout, idle_timeout_rx) = publish::channel(own_duration);
     let inputs = store.watch(scope, config.renew_deadline, idle_timeout_rx).map(to_input);
 
     // The holder may be configured with a longer duration than this node.
     let inputs = inputs.inspect(move |input| {
-        let theirs = input.record().and_then(|record| record.spec.duration()).unwrap_or_default();
-        idle_timeout.set(ours.max(theirs));
+        let holder_duration = input.record().and_then(|record| record.spec.duration()).unwrap_or_default();
+        idle_timeout.set(own_duration.max(holder_duration));
     });
     inputs.boxed()
 }
@@ -31,15 +31,15 @@ pub(super) fn watch(config: &LeaseConfig, store: Box<dyn LeaseStore>) -> BoxStre
 fn to_input(event: WatchUpdate<Lease>) -> Input {
     match event {
         WatchUpdate::All { version, items } => match items.into_iter().next() {
-            Some(lease) => present(lease),
+            Some(lease) => to_watched_record(lease),
             None => Input::Watched { version: Version(version), record: None },
         },
-        WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => present(lease),
-        WatchUpdate::Gone(lease) => Input::Watched { version: convert::record(lease).version, record: None },
+        WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => to_watched_record(lease),
+        WatchUpdate::Gone(lease) => Input::Watched { version: convert::to_record(lease).version, record: None },
     }
 }
 
-fn present(lease: Lease) -> Input {
-    let record = convert::record(lease);
+fn to_watched_record(lease: Lease) -> Input {
+    let record = convert::to_record(lease);
     Input::Watched { version: record.version.clone(), record: Some(record) }
 }

@@ -15,27 +15,30 @@ use crate::settings::LeaseConfig;
 pub(super) struct Requests {
     config: LeaseConfig,
     /// The store, unless the request in flight owns it.
-    idle: Option<Box<dyn LeaseStore>>,
+    idle_store: Option<Box<dyn LeaseStore>>,
     /// Yields the store again, together with the response.
     in_flight: Option<BoxFuture<'static, (Box<dyn LeaseStore>, Response)>>,
 }
 
 /// The result of a request.
 pub(super) struct Response {
+    /// When the request was started.
     pub(super) sent: Instant,
+    /// The response as the elector needs it.
     pub(super) input: Input,
+    /// The operation and its error, for the log and the status.
     pub(super) outcome: Outcome,
 }
 
 impl Requests {
     pub(super) fn new(config: LeaseConfig, store: Box<dyn LeaseStore>) -> Self {
-        Self { config, idle: Some(store), in_flight: None }
+        Self { config, idle_store: Some(store), in_flight: None }
     }
 
     /// Starts a write of `record`, or a read if there is none.
     pub(super) fn start(&mut self, attempt: Attempt, record: Option<Record>) {
         // The elector never has two attempts in flight.
-        let Some(mut store) = self.idle.take() else { return };
+        let Some(mut store) = self.idle_store.take() else { return };
         let config = self.config.clone();
         let sent = clock::now();
         self.in_flight = Some(Box::pin(async move {
@@ -51,16 +54,19 @@ impl Requests {
     pub(super) async fn response(&mut self) -> Response {
         let Some(request) = self.in_flight.as_mut() else { return std::future::pending().await };
         let (store, response) = request.await;
-        self.idle = Some(store);
+        self.idle_store = Some(store);
         self.in_flight = None;
         response
     }
 }
 
 async fn read(store: &mut dyn LeaseStore, config: &LeaseConfig, attempt: Attempt) -> (Input, Outcome) {
-    let result = store.get(config.lease(), config.renew_deadline).await;
-    let outcome = Outcome { operation: Operation::Get, error: result.as_ref().err().cloned() };
-    let result = result.map(|lease| lease.map(convert::record)).map_err(|_| ReadFailed);
+    let response = store.get(config.lease(), config.renew_deadline).await;
+    let outcome = Outcome { operation: Operation::Get, error: response.as_ref().err().cloned() };
+    let result = match response {
+        Ok(lease) => Ok(lease.map(convert::to_record)),
+        Err(_) => Err(ReadFailed),
+    };
     (Input::Read { attempt, result }, outcome)
 }
 
@@ -76,9 +82,9 @@ async fn write(
         record.annotations.insert(UNSERVED.to_owned(), "true".to_owned());
     }
 
-    let stored = store.put(convert::lease(&record, config), config.renew_deadline).await;
+    let stored = store.put(convert::to_lease(&record, config), config.renew_deadline).await;
     let error = stored.as_ref().err().cloned();
-    let result = stored.map(convert::record).map_err(|error| convert::write_error(error, is_creation));
+    let result = stored.map(convert::to_record).map_err(|error| convert::to_write_error(error, is_creation));
 
     // A lost compare-and-swap is part of the election, and no error for the status.
     let has_failed = matches!(result, Err(WriteError::Failed(_)));

@@ -14,7 +14,7 @@ pub(crate) enum ShutdownCommand {
     Release(Instant),
 }
 
-/// Ends an election, or several.
+/// The handle with which the daemon ends an election, or a group of elections.
 #[derive(Clone, Debug)]
 pub(crate) struct Releaser {
     pub(crate) command: publish::Sender<ShutdownCommand>,

@@ -31,8 +31,10 @@ use proto::{
 /// The directory of all Leases.
 const ROOT: &str = "/vipcast/leases";
 
+/// A [`LeaseStore`] on an etcd cluster.
 #[derive(Debug)]
 pub(crate) struct EtcdStore {
+    /// Chooses the etcd member for each request.
     failover: Failover<Endpoint>,
     /// Keeps the control-plane lease and kube-vip's etcd election from having two leaders.
     interlock: Option<Interlock>,
@@ -78,7 +80,8 @@ impl EtcdStore {
         client.txn(TxnRequest { failure, ..TxnRequest::default() }).await?;
         let Some(interlock) = &self.interlock else { return Ok(Probe { lease: None, kube_vip_leader: None }) };
         let kube_vip_leader = interlock.leader(&client).await?;
-        Ok(Probe { lease: read(client, key_of(&interlock.name)).await?, kube_vip_leader })
+        let lease = read(client, key_of(&interlock.name)).await?;
+        Ok(Probe { lease, kube_vip_leader })
     }
 }
 
@@ -128,10 +131,11 @@ async fn read(client: Client, key: String) -> Result<Option<Lease>, CallError> {
 }
 
 async fn write(client: Client, lease: Lease, interlock: Option<Interlock>) -> Result<Lease, CallError> {
-    match interlock {
-        Some(interlock) => interlock.write(&client, lease).await,
-        None => stored_lease(&client.txn(compare_and_swap(&lease)?).await?, lease),
+    if let Some(interlock) = interlock {
+        return interlock.write(&client, lease).await;
     }
+    let response = client.txn(compare_and_swap(&lease)?).await?;
+    stored_lease(&response, lease)
 }
 
 /// The transaction that stores `lease` if its key is still at the lease's `resourceVersion`.
@@ -169,7 +173,8 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
         Selector::Labels(_) | Selector::All => RangeRequest::under(&format!("{ROOT}/{namespace}")),
     };
     let listed = client.range(range.clone()).await?;
-    let leases = listed.kvs.iter().flat_map(decode);
+    // A key that is not a valid Lease is skipped here. Reading it reports the error.
+    let leases = listed.kvs.iter().filter_map(|stored| decode(stored).ok());
     let items = leases.filter(|lease| is_selected(&select, lease)).collect();
     let list = WatchUpdate::All { version: listed.header.revision.to_string(), items };
 
@@ -180,7 +185,8 @@ async fn list_and_watch(client: Client, WatchScope { namespace, select }: WatchS
         Ok(response) => watch_updates(response, &select),
         Err(status) => vec![Err(call_error(status))],
     });
-    Ok(stream::iter([Ok(list)]).chain(changes.flat_map(stream::iter)).boxed())
+    let updates = changes.flat_map(stream::iter);
+    Ok(stream::iter([Ok(list)]).chain(updates).boxed())
 }
 
 /// The selected changes in `response`, or the reason why etcd has ended the watch.

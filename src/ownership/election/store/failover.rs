@@ -27,7 +27,7 @@ const MAX_RELIST_DELAY: Duration = Duration::from_secs(1);
 /// One list followed by its watch events.
 pub(super) type Events = BoxStream<'static, Result<WatchUpdate<Lease>, CallError>>;
 
-/// One session's position in the endpoint list.
+/// Sends one session's requests to a list of endpoints of type `E`, and remembers which one works.
 #[derive(Debug)]
 pub(super) struct Failover<E> {
     /// Identifies the session in the log.
@@ -36,24 +36,36 @@ pub(super) struct Failover<E> {
     /// The index of the endpoint that gets the next request first.
     current: usize,
     /// Whether a slow request is sent again before it has failed.
-    hedges: bool,
-    /// Rate-limits the log line of each failing endpoint.
-    failing: BTreeMap<usize, LogThrottle>,
+    is_hedging_enabled: bool,
+    /// The log throttle of each endpoint that has failed and not recovered, by index.
+    failure_logs: BTreeMap<usize, LogThrottle>,
 }
 
 impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     pub(super) fn new(endpoints: Vec<E>) -> Self {
-        Self { purpose: "lease", endpoints: endpoints.into(), current: 0, hedges: true, failing: BTreeMap::new() }
+        Self {
+            purpose: "lease",
+            endpoints: endpoints.into(),
+            current: 0,
+            is_hedging_enabled: true,
+            failure_logs: BTreeMap::new(),
+        }
     }
 
     /// For a single endpoint that must get each request only once.
     pub(super) fn without_hedging(endpoint: E) -> Self {
-        Self { hedges: false, ..Self::new(vec![endpoint]) }
+        Self { is_hedging_enabled: false, ..Self::new(vec![endpoint]) }
     }
 
     /// A copy with its own position, which starts at the first endpoint.
     pub(super) fn session(&self, purpose: &'static str) -> Self {
-        Self { purpose, endpoints: self.endpoints.clone(), current: 0, hedges: self.hedges, failing: BTreeMap::new() }
+        Self {
+            purpose,
+            endpoints: self.endpoints.clone(),
+            current: 0,
+            is_hedging_enabled: self.is_hedging_enabled,
+            failure_logs: BTreeMap::new(),
+        }
     }
 
     pub(super) fn endpoints(&self) -> &[E] {
@@ -103,6 +115,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
     where
         F: Future<Output = Result<Events, CallError>> + Send + 'static,
     {
+        // The stream's state is this session and the open watch, of which there is none at first.
         stream::unfold((self, None), move |(mut failover, events)| {
             let open = open.clone();
             let idle = *idle.get();
@@ -169,7 +182,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
         self.current = self.index_after(index);
         let Some(endpoint) = self.endpoints.get(index) else { return };
         let Some(next) = self.endpoints.get(self.current) else { return };
-        let throttle = self.failing.entry(index).or_default();
+        let throttle = self.failure_logs.entry(index).or_default();
         if throttle.should_log(clock::now(), reason) {
             let purpose = self.purpose;
             tracing::warn!(purpose, %endpoint, %next, reason, event = "api_call_failed", "lease store request failed");
@@ -178,7 +191,7 @@ impl<E: Clone + Display + Send + Sync + 'static> Failover<E> {
 
     fn mark_working(&mut self, index: usize) {
         self.current = index;
-        let was_failing = self.failing.remove(&index).is_some();
+        let was_failing = self.failure_logs.remove(&index).is_some();
         if was_failing && let Some(endpoint) = self.endpoints.get(index) {
             tracing::info!(purpose = self.purpose, %endpoint, event = "api_recovered", "lease store recovered");
         }
@@ -223,7 +236,7 @@ impl<'a, E: Clone + Display + Send + Sync + 'static> InOrder<'a, E> {
 
 impl<E: Clone + Display + Send + Sync + 'static> Policy<Target<E>> for InOrder<'_, E> {
     fn poll_next_server(&mut self, cx: &mut Context<'_>) -> Poll<Target<E>> {
-        if !self.failover.hedges {
+        if !self.failover.is_hedging_enabled {
             return Poll::Pending;
         }
         ready!(self.timer.poll_unpin(cx));

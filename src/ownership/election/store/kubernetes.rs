@@ -13,33 +13,35 @@ use crate::base::publish;
 use crate::base::vip::ObjectName;
 use crate::integrations::kube::{CallError, Endpoints, Rejection, Route, WatchScope, WatchUpdate, Watcher};
 
+/// A [`LeaseStore`] on the Kubernetes API.
 #[derive(Debug)]
 pub(crate) struct KubernetesStore {
+    /// All API servers, from which each new session gets its route.
     endpoints: Endpoints,
+    /// Chooses the API server for this session's requests.
     route: Route,
     /// The Lease that this session last read or wrote, and its `resourceVersion`.
-    last: Option<(ObjectName, u64)>,
+    last_seen: Option<(ObjectName, u64)>,
 }
 
 impl KubernetesStore {
     pub(crate) fn new(endpoints: Endpoints) -> Self {
-        Self { route: endpoints.route("lease").for_leases(), endpoints, last: None }
+        Self { route: endpoints.route("lease").for_leases(), endpoints, last_seen: None }
     }
 
     /// Detects an etcd restore, which leaves watches silent. Reads and writes are linearizable, so nothing else lowers
     /// the version of a Lease.
-    fn check_version(&mut self, lease: &Lease) {
-        let Some(version) = lease.metadata.resource_version.as_ref().and_then(|text| text.parse::<u64>().ok()) else {
-            return;
-        };
+    fn detect_restore(&mut self, lease: &Lease) {
+        let Some(version) = &lease.metadata.resource_version else { return };
+        let Ok(version) = version.parse::<u64>() else { return };
         let name = name_of(lease);
-        if let Some((last_name, last_version)) = &self.last
+        if let Some((last_name, last_version)) = &self.last_seen
             && *last_name == name
             && version < *last_version
         {
             self.route.report_restore();
         }
-        self.last = Some((name, version));
+        self.last_seen = Some((name, version));
     }
 }
 
@@ -47,7 +49,7 @@ impl LeaseStore for KubernetesStore {
     fn session(&self, purpose: &'static str) -> Box<dyn LeaseStore> {
         let route = self.endpoints.route(purpose).for_leases();
         let route = if purpose == RENEWALS { route.for_lease_renewal() } else { route };
-        Box::new(Self { endpoints: self.endpoints.clone(), route, last: None })
+        Box::new(Self { endpoints: self.endpoints.clone(), route, last_seen: None })
     }
 
     fn get(&mut self, name: ObjectName, timeout: Duration) -> Call<'_, Option<Lease>> {
@@ -56,7 +58,7 @@ impl LeaseStore for KubernetesStore {
                 Err(CallError::Answer(Rejection::NotFound(_))) => Ok(None),
                 Err(error) => Err(error),
                 Ok(lease) => {
-                    self.check_version(&lease);
+                    self.detect_restore(&lease);
                     Ok(Some(lease))
                 }
             }
@@ -66,7 +68,7 @@ impl LeaseStore for KubernetesStore {
     fn put(&mut self, lease: Lease, timeout: Duration) -> Call<'_, Lease> {
         Box::pin(async move {
             let stored = self.route.call(timeout, |client| write(client, lease.clone(), PostParams::default())).await?;
-            self.check_version(&stored);
+            self.detect_restore(&stored);
             Ok(stored)
         })
     }

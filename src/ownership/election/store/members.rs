@@ -42,10 +42,12 @@ fn read_key(path: &Path) -> Result<Vec<u8>, OpenError> {
     files::read(path, MAX_KEY_FILE_BYTES).map_err(|cause| OpenError::UnreadableKey { path: path.to_owned(), cause })
 }
 
+/// A [`LeaseStore`] in which each Lease is one Paxos register, named `namespace/name`.
 #[derive(Debug)]
 pub(crate) struct MemberStore {
     member: Member,
-    /// Does not hedge. A proposal already goes to every member and retries, and a copy would preempt it.
+    /// Provides the timeouts, log lines and watch restarts. It does not hedge, because a proposal already goes to every
+    /// member and retries, and a copy would preempt it.
     failover: Failover<&'static str>,
 }
 
@@ -96,7 +98,8 @@ async fn write(member: Member, mut lease: Lease, timeout: Duration) -> Result<Le
     }
 
     let replace = Operation::Replace(expected, Versioned { number: version, value: to_json(&lease)? });
-    match member.propose(&name_of(&lease).to_string(), replace, timeout).await {
+    let key = name_of(&lease).to_string();
+    match member.propose(&key, replace, timeout).await {
         Ok(Some(stored)) => decode(stored),
         Ok(None) | Err(ProposalError::Mismatch) => Err(conflict(&lease)),
         Err(error @ (ProposalError::NoMajority { .. } | ProposalError::Contended)) => Err(call_error(error)),

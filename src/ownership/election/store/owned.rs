@@ -40,7 +40,7 @@ impl OwnedStore {
 
         let owner = self.owners.get().get(&name_of(lease)).cloned()?;
         let is_present = lease.metadata.owner_references.iter().flatten().any(|reference| reference.uid == owner.uid);
-        (!is_present).then_some(owner)
+        if is_present { None } else { Some(owner) }
     }
 }
 

@@ -62,11 +62,11 @@ impl Retries {
 }
 
 impl Member {
-    /// Lists the register names from a quorum within `limit`.
+    /// Lists the register names from a quorum within `time_limit`.
     ///
     /// # Errors
     /// If there is no quorum.
-    pub(crate) async fn names(&self, limit: Duration) -> Result<BTreeSet<String>, ProposalError> {
+    pub(crate) async fn names(&self, time_limit: Duration) -> Result<BTreeSet<String>, ProposalError> {
         let mut retries = self.retries();
         let attempts = async {
             loop {
@@ -76,7 +76,7 @@ impl Member {
                 }
             }
         };
-        let result = timeout(limit, attempts).await;
+        let result = timeout(time_limit, attempts).await;
         result.map_err(|_| retries.last_error)
     }
 
@@ -85,8 +85,8 @@ impl Member {
         let mut names = BTreeSet::new();
         let mut voting = 0;
         while let Some(response) = responses.recv().await {
-            if let MemberResponse::Names(known) = response {
-                names.extend(known);
+            if let MemberResponse::Names(listed) = response {
+                names.extend(listed);
                 voting += 1;
             }
             if voting >= self.quorum() {
@@ -96,7 +96,7 @@ impl Member {
         Err(self.no_quorum(voting))
     }
 
-    /// Runs an operation on the named register within `limit`, and returns the resulting value.
+    /// Runs an operation on the named register within `time_limit`, and returns the resulting value.
     ///
     /// # Errors
     /// On a version mismatch, contention or a missing quorum. Without a quorum the write may still have been applied.
@@ -104,14 +104,14 @@ impl Member {
         &self,
         name: &str,
         operation: Operation<Value>,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<Option<Versioned<Value>>, ProposalError> {
         // The member that creates a Lease is its first leader, so the preferred one goes first.
         if let Operation::Replace(None, _) = &operation {
             self.wait_for_head_start().await;
         }
 
-        let deadline = now() + limit;
+        let deadline = now() + time_limit;
         let mut retries = self.retries();
         let attempts = async {
             loop {
@@ -123,7 +123,7 @@ impl Member {
                 }
             }
         };
-        let result = timeout(limit, attempts).await;
+        let result = timeout(time_limit, attempts).await;
         result.unwrap_or(Err(retries.last_error))
     }
 
@@ -154,7 +154,7 @@ impl Member {
     /// Whether `ballot` is the latest that this member has accepted, and its value is not known to be chosen.
     fn is_unfinished(&self, name: &str, ballot: Ballot) -> bool {
         let accepted = self.acceptors().get(name).and_then(Acceptor::accepted_ballot);
-        let is_learned = self.0.learned.get().get(name).is_some_and(|(known, _)| *known >= ballot);
+        let is_learned = self.0.learned.get().get(name).is_some_and(|(learned, _)| *learned >= ballot);
         accepted == Some(ballot) && !is_learned
     }
 

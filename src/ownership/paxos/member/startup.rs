@@ -32,19 +32,19 @@ impl Member {
 
     /// Starts voting once no lease can depend on this member's lost state.
     async fn start_voting(&self, lease_duration: Duration) {
-        let leases_expire = now() + lease_duration;
-        let mut previous = None;
+        let leases_expire_at = now() + lease_duration;
+        let mut previous_founders = None;
         loop {
             let own = self.greeting();
             let others = self.greet_others(&own).await;
-            let mut current = founders(&own, &others, self.members());
-            if let Some(founders) = &mut current {
+            let mut current_founders = founders(&own, &others, self.members());
+            if let Some(founders) = &mut current_founders {
                 founders.sort_unstable();
             }
 
             // Require the same result twice, because a member may restart during one round.
-            if let Some(founders) = &current
-                && current == previous
+            if let Some(founders) = &current_founders
+                && current_founders == previous_founders
             {
                 tracing::info!(
                     count = self.members(),
@@ -57,7 +57,7 @@ impl Member {
                 self.0.state.send(VotingState::Open(founders.clone()));
                 return;
             }
-            if now() >= leases_expire {
+            if now() >= leases_expire_at {
                 tracing::info!(
                     seconds = lease_duration.as_secs(),
                     event = "member_voting",
@@ -67,7 +67,7 @@ impl Member {
                 return;
             }
 
-            previous = current;
+            previous_founders = current_founders;
             sleep(GREETING_INTERVAL).await;
         }
     }

@@ -10,7 +10,7 @@ const BOUND: u64 = 18;
 fn fenced() -> Elector {
     let mut e = elector();
     e.set_fence(Fence::new(65000, Some(3)));
-    e.set_stale(Duration::from_secs(BOUND));
+    e.set_stale_bound(Duration::from_secs(BOUND));
     e
 }
 

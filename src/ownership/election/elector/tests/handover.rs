@@ -255,15 +255,15 @@ fn an_offer_is_taken_at_once_and_acknowledged_when_the_routes_are_out() {
     assert_eq!(handle(&mut e, 3100, write_response(2, with_version(claim.clone(), 12))), [became, took]);
     assert_eq!(e.leadership(ms(3100)), held(13_000, EPOCH + 3));
     // An announcement in an earlier term does not count.
-    e.announced(at(3150), EPOCH + 2);
+    e.record_announcement(at(3150), EPOCH + 2);
     assert_eq!(actions(&mut e), []);
-    e.announced(at(3200), EPOCH + 3);
+    e.record_announcement(at(3200), EPOCH + 3);
     let mut renewal = with_annotations(with_version(claim, 12), &[(ACKNOWLEDGED, (EPOCH + 3).to_string())]);
     renewal.spec.renew_time = Some(wall(4200));
     assert_eq!(actions(&mut e), [update(3, renewal.clone())]);
     assert_eq!(handle(&mut e, 3300, write_response(3, with_version(renewal, 13))), []);
     // After the acknowledgement, renewals return to their regular schedule.
-    e.announced(at(3400), EPOCH + 3);
+    e.record_announcement(at(3400), EPOCH + 3);
     assert_eq!(actions(&mut e), []);
     assert_eq!(e.next_deadline(), Some(ms(5200)));
 }
@@ -279,7 +279,7 @@ fn an_unhealthy_new_leader_hands_over_once_its_predecessor_has_stopped() {
         handle(&mut e, 3100, write_response(2, claim.clone()));
         let now = acknowledged_at.unwrap_or(3100);
         if acknowledged_at.is_some() {
-            e.announced(at(now), EPOCH + 3);
+            e.record_announcement(at(now), EPOCH + 3);
             let [Action::Update { record, .. }] = &actions(&mut e)[..] else { panic!("no acknowledgement") };
             handle(&mut e, now, write_response(3, with_version(record.clone(), 13)));
         }
@@ -299,7 +299,7 @@ fn late_response_does_not_cancel_the_acknowledgement() {
     assert_eq!(handle(&mut e, 3000, watch_event(offer_of_b(11, 2900, "a1"))), [update(2, claim.clone())]);
     let claim = with_version(claim, 12);
     assert_eq!(handle(&mut e, 3100, watch_event(claim.clone())).len(), 2);
-    e.announced(at(3110), EPOCH + 3);
+    e.record_announcement(at(3110), EPOCH + 3);
     assert_eq!(actions(&mut e), []);
     let mut renewal = with_annotations(claim.clone(), &[(ACKNOWLEDGED, (EPOCH + 3).to_string())]);
     renewal.spec.renew_time = Some(wall(4200));
@@ -471,7 +471,7 @@ fn rank(e: &mut Elector, when: u64, all: &[(&Candidate, u8)], failback: &[&str])
             lease_written_at: None,
         }
     });
-    e.ranking().update(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
+    e.ranking_mut().update(ms(when), 100, 0, &contenders.collect::<Vec<_>>());
     e.set_candidates(at(when), healthy_candidates(&all.iter().map(|(one, _)| (*one).clone()).collect::<Vec<_>>()));
 }
 

@@ -59,7 +59,7 @@ fn an_unhealthy_process_leaves_the_lease_to_its_sibling_and_joins_again() {
     assert_eq!(timeout(&mut e, 10_000), [update(3, written_by(OWN, 11, 10_000))]);
     handle(&mut e, 10_000, write_response(3, written_by(OWN, 12, 10_000)));
     assert_eq!(timeout(&mut e, 11_200), [report(Event::Lost(Loss::Yielding))]);
-    e.withdrawn(at(11_300));
+    e.record_withdrawal(at(11_300));
     assert_eq!((actions(&mut e), e.next_deadline()), (vec![], Some(ms(41_200))));
     assert_eq!(handle(&mut e, 13_000, watch_event(written_by(SIBLING, 13, 13_000))), []);
     assert_eq!(e.leadership(ms(13_000)), no_leader());

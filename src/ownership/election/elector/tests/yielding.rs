@@ -37,7 +37,7 @@ fn unhealthy_leader_withdraws_releases_and_campaigns_after_recovery() {
     let mut e = unhealthy_leader();
     assert_eq!(timeout(&mut e, 11_200), [yields()]);
     assert_eq!((e.leadership(ms(11_200)), e.next_deadline()), (no_leader(), Some(ms(12_200))));
-    e.withdrawn(at(11_300));
+    e.record_withdrawal(at(11_300));
     let free = emptied(15, 12_300);
     assert_eq!(actions(&mut e), [update(8, free.clone())]);
     assert_eq!(handle(&mut e, 11_350, write_response(8, with_version(free.clone(), 16))), [report(Event::Yielded)]);
@@ -71,7 +71,7 @@ fn yielding_leader_follows_a_new_holder() {
     let theirs = record(16, "go", 15, 11_250);
     let new = report(Event::NewHolder { holder: Some("go".to_owned()) });
     assert_eq!(handle(&mut e, 11_300, watch_event(theirs)), [new]);
-    e.withdrawn(at(11_400));
+    e.record_withdrawal(at(11_400));
     assert_eq!((actions(&mut e), e.leadership(ms(11_400))), (vec![], follower("go", 26_300)));
 }
 
@@ -110,7 +110,7 @@ fn shutdown_while_yielding_releases_the_lease_once() {
     timeout(&mut e, 11_200);
     e.hand_over(at(11_250));
     assert_eq!(actions(&mut e), [report(Event::HandedOver { to: None })]);
-    e.withdrawn(at(11_300));
+    e.record_withdrawal(at(11_300));
     let free = emptied(15, 12_300);
     assert_eq!(actions(&mut e), [update(8, free.clone())]);
     e.release(at(11_310));

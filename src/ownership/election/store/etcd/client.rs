@@ -1,4 +1,7 @@
 //! etcd's gRPC methods on one connection, and the translation of their errors into advice for the operator.
+//!
+//! Some causes are recognized by their text, because they arrive as a generic gRPC status or as a wrapped TLS error.
+//! [`CallError`] is shared by all stores and has no variants for them, so this module also matches its own texts.
 
 use std::error::Error;
 
@@ -41,6 +44,7 @@ pub(super) fn is_http2_error(error: &CallError) -> bool {
 /// An open connection.
 #[derive(Clone)]
 pub(crate) struct Client {
+    /// The endpoint's URL, which gRPC needs for the `:scheme` and `:authority` headers.
     origin: Uri,
     sender: SendRequest<Body>,
 }
@@ -62,7 +66,7 @@ impl Client {
         self.unary("/etcdserverpb.KV/Txn", request).await.map_err(call_error)
     }
 
-    /// etcd keeps a watch open after the client has closed its side of the stream.
+    /// Opens a watch. etcd keeps it open after the client has closed its side of the stream.
     pub(super) async fn watch(
         &self,
         create_request: WatchCreateRequest,
@@ -84,6 +88,7 @@ impl Client {
         }
     }
 
+    /// Calls a method, and returns its first response.
     async fn unary<R>(&self, method: &'static str, request: impl Message + 'static) -> Result<R, Status>
     where
         R: Message + Default + 'static,
@@ -95,6 +100,7 @@ impl Client {
         response.ok_or_else(|| Status::internal("empty response"))
     }
 
+    /// Calls a method with one request, and returns the stream of responses.
     async fn stream<R>(&self, method: &'static str, request: impl Message + 'static) -> Result<Streaming<R>, Status>
     where
         R: Message + Default + 'static,

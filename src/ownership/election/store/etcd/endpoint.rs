@@ -30,8 +30,9 @@ use crate::settings::EtcdConfig;
 pub(super) struct Endpoint {
     url: Uri,
     config: Arc<EtcdConfig>,
-    /// Loaded at start-up, and used while the files are unreadable.
+    /// The TLS configuration that was loaded at startup. It is used while the certificate files are unreadable.
     initial_tls: TlsConnector,
+    /// The VIPs, which are never used as an address of etcd.
     vips: Vips,
     /// The open connection, if any.
     connection: publish::Sender<Option<Client>>,
@@ -50,7 +51,7 @@ impl fmt::Debug for Endpoint {
 }
 
 impl Endpoint {
-    /// Validates the URLs and certificate files without connecting.
+    /// Creates the configured endpoints. It validates the URLs and certificate files, but does not connect.
     pub(super) fn all(etcd: &EtcdConfig, vips: &Vips) -> Result<Vec<Self>, OpenError> {
         let tls = load_tls(etcd)?;
         let config = Arc::new(etcd.clone());
@@ -79,9 +80,9 @@ impl Endpoint {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let open = Option::clone(&self.connection.get()).filter(|client| !client.is_closed());
-        let is_new_plaintext = open.is_none() && !self.is_tls();
-        let client = match open {
+        let reusable = Option::clone(&self.connection.get()).filter(|client| !client.is_closed());
+        let is_new_plaintext = reusable.is_none() && !self.is_tls();
+        let client = match reusable {
             Some(client) => client,
             None => self.reconnect(timeout).await?,
         };
@@ -98,8 +99,11 @@ impl Endpoint {
 
         // Without TLS, etcd's HTTP port closes HTTP/2 connections without a response.
         let was_rejected = is_new_plaintext && is_http2_error(&error);
-        if was_rejected && tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false) {
-            return Err(CallError::Failed(HTTP_ONLY.to_owned()));
+        if was_rejected {
+            let serves_http1 = tokio::time::timeout(timeout, self.serves_http1()).await.unwrap_or(false);
+            if serves_http1 {
+                return Err(CallError::Failed(HTTP_ONLY.to_owned()));
+            }
         }
         Err(error)
     }

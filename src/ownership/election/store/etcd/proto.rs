@@ -5,14 +5,16 @@
 
 use prost::Message;
 
-/// `Compare.CompareResult`.
+// Values of etcd's enum `Compare.CompareResult`.
 const EQUAL: i32 = 0;
 const LESS: i32 = 2;
-/// `Compare.CompareTarget`.
+
+// Values of `Compare.CompareTarget`.
 const CREATE: i32 = 1;
 const MOD: i32 = 2;
 const LEASE: i32 = 4;
-/// `Event.EventType`.
+
+/// The value of `Event.EventType` for a deleted key.
 pub(crate) const DELETE: i32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
