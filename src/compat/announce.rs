@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::announce`. [`Announcer`] wraps the daemon's `announcer::Announcer`, and converts
 //! its channels and its backend.
+//!
+//! The released names cannot change. A *medium* is an advertisement backend, an *order* is its instruction for one VIP,
+//! and `Told` is the status that it reports.
 
 mod backends;
 mod deprecated;

@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::bgp`. It re-exports `protocols::bgp` under the released names, and forwards each
 //! renamed method to its successor.
+//!
+//! The released names cannot change. Each `as` below pairs the daemon's name with the released one, and each method's
+//! body names its successor.
 
 pub mod adj_out;
 #[cfg(feature = "daemon")]
@@ -142,14 +145,14 @@ impl lookup::Lookup {
 
 impl next_hops::OwnAddresses {
     /// Collects addresses from the session's interface only, because the peer may be unable to reach others, such as a
-    /// container bridge. `interface` is the bound interface, if any; `may_be` selects eligible next hops.
+    /// container bridge. `interface` is the bound interface, if any; `is_eligible` selects eligible next hops.
     pub fn beside(
         (local, peer): (IpAddr, IpAddr),
         interface: Option<&str>,
         host: &HostAddresses,
-        may_be: impl Fn(IpAddr) -> bool,
+        is_eligible: impl Fn(IpAddr) -> bool,
     ) -> Self {
-        Self::collect(local, peer, interface, host, may_be)
+        Self::collect(local, peer, interface, host, is_eligible)
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) trait Shareable: Send + Sync + 'static {}
 
 impl<T: Send + Sync + 'static> Shareable for T {}
 
-/// Follows a caller's channel.
+/// Returns a channel for the daemon that carries each value of a caller's channel, converted by `convert`.
 pub(super) fn import<T: Shareable, I: Shareable>(
     mut source: watch::Receiver<T>,
     convert: fn(&T) -> I,
@@ -33,7 +33,7 @@ pub(super) fn import<T: Shareable, I: Shareable>(
     receiver
 }
 
-/// Lets a caller follow one of the daemon's channels.
+/// Returns a channel for a caller that carries each value of one of the daemon's channels, converted by `convert`.
 pub(super) fn export<T: Shareable, I: Shareable>(
     mut source: publish::Receiver<I>,
     convert: fn(&I) -> T,
@@ -65,7 +65,7 @@ async fn forward<T, I>(mut source: publish::Receiver<I>, sink: &watch::Sender<T>
     }
 }
 
-/// Released constructors work outside a runtime, so the task gets a thread of its own there.
+/// Runs a forwarding task. Released constructors also work outside a runtime, and the task then gets its own thread.
 fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(task);

@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::health`, and forwards to `ownership::health`. [`Hearing`] converts to the daemon's
 //! `Connectivity`, [`Served`] to `Coverage`, and [`Ability`] to `ServingStatus`.
+//!
+//! The released names cannot change. In them, a node is *heard* if it is connected to a router, a link is *dark*
+//! without carrier, and to *ask* is to run a health check.
 
 mod deprecated;
 
@@ -93,6 +96,7 @@ impl Ask for crate::compat::kube::Asker {
     }
 }
 
+/// Presents a caller's [`Ask`] as the daemon's `HealthCheck`.
 #[cfg(feature = "daemon")]
 struct Adapter<A>(A);
 
@@ -121,9 +125,9 @@ pub async fn probe(
 }
 
 impl Gate {
-    /// Records the result of a check that ran from `began` to `now`. `dice` is a random number for jitter.
-    pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, dice: u64) {
-        self.record(began, now, outcome, dice);
+    /// Records the result of a check that ran from `began` to `now`. `random` is a random number for jitter.
+    pub fn take(&mut self, began: Instant, now: Instant, outcome: Outcome, random: u64) {
+        self.record(began, now, outcome, random);
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::paxos`. It re-exports `ownership::paxos` under the released names, and converts
 //! [`Reply`] and [`Step`], whose variants were renamed.
+//!
+//! The released names cannot change. A *wish* is an operation on the register, and a *numbered* value is one with its
+//! version.
 
 #[cfg(feature = "daemon")]
 mod member;

@@ -15,9 +15,11 @@ use crate::settings::{ConfigErrors, RuntimeInputs};
 /// Rebuilds the configuration from the original flags and environment, re-reading the files that they name.
 pub struct Remake {
     make: Box<Make>,
+    /// The configuration file whose changes trigger a reload.
     file: Option<PathBuf>,
 }
 
+/// The caller's function that builds the configuration.
 type Make = dyn Fn(&RuntimeInputs) -> Result<Checked, ConfigErrors> + Send + Sync;
 
 impl fmt::Debug for Remake {

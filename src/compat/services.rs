@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::services`. It re-exports `controller` under the released names, and forwards each
 //! renamed method.
+//!
+//! The released names cannot change. `Wanted` is the request of one Service, `Asked` is the desired state of all, and
+//! to *see* an object is to apply it.
 
 mod state;
 #[cfg(feature = "daemon")]
@@ -81,7 +84,7 @@ impl Pool {
     /// # Errors
     /// If the pool is missing, invalid or exhausted.
     pub fn grant(&self, namespace: &str, wanted: &Wanted, taken: &ipam::pool::Taken) -> Result<Allocation, String> {
-        let held: &[IpAddr] = &[];
-        self.allocate(namespace, wanted, held, taken, |_| false).map_err(|error| error.to_string())
+        let current_addresses: &[IpAddr] = &[];
+        self.allocate(namespace, wanted, current_addresses, taken, |_| false).map_err(|error| error.to_string())
     }
 }

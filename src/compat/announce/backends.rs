@@ -2,6 +2,9 @@
 //!
 //! Preserves their released names in `vipcast::announce`. Each type wraps the backend or task in its field, and
 //! converts `watch` channels to the daemon's.
+//!
+//! The released names cannot change. A *medium* is a backend, `tell` applies its instructions, and `told` returns its
+//! status.
 
 use std::io;
 use std::time::Duration;
@@ -98,7 +101,8 @@ impl<C: Cloud> Mover<C> {
     }
 }
 
-/// Implements `Medium` for a backend, or for a newtype through its field.
+/// Implements the released `Medium` by calling the daemon's `Backend`. The optional second argument is the field of a
+/// newtype that holds the backend.
 macro_rules! impl_medium {
     ($backend:ty $(, $field:tt)?) => {
         impl Medium for $backend {

@@ -2,6 +2,9 @@
 //!
 //! Preserves them in `vipcast::announce`. Each is computed by the released `orders` and `Bgp`, and so by the daemon's
 //! announcer.
+//!
+//! The released names cannot change. A *wish* is the desired state of a VIP, an *order* is a backend's instruction for
+//! it, and `Stand` is the desired assignment of an Elastic IP.
 
 #![allow(deprecated, reason = "the items of this module refer to each other")]
 
@@ -73,8 +76,8 @@ impl From<Standing> for Keep {
 #[doc(hidden)]
 #[deprecated(note = "the speaker takes `vip::Attributes`")]
 #[must_use]
-pub fn attributes(given: &Attributes) -> Attributes {
-    given.clone()
+pub fn attributes(configured: &Attributes) -> Attributes {
+    configured.clone()
 }
 
 /// The routes to advertise. A VIP that needs binding is included only after this process has bound it.
@@ -94,7 +97,7 @@ pub fn routes(desired: &VipSet, view: &View) -> RouteSet {
 #[must_use]
 pub fn due(facts: &Facts, bound: &BTreeSet<Vip>, stand: Stand, held: &BTreeSet<Vip>) -> BTreeSet<Vip> {
     let claimed: BTreeSet<Vip> = facts.claims.iter().map(|claim| claim.vip).collect();
-    let wanted = match stand {
+    let desired = match stand {
         Stand::Have { until, .. } => {
             let announce = Wish::Announce(Announcement::new(Until::At(until)));
             claimed.iter().map(|vip| (*vip, announce.clone())).collect()
@@ -104,15 +107,15 @@ pub fn due(facts: &Facts, bound: &BTreeSet<Vip>, stand: Stand, held: &BTreeSet<V
     };
 
     let view = View { bound: bound.clone(), ..View::default() };
-    let directives = orders_for(&wanted, &view);
+    let directives = orders_for(&desired, &view);
     let all = claimed.union(held).copied();
     all.filter(|vip| directives.get(vip) != Some(&Order::HandsOff)).collect()
 }
 
-/// The directives for `wanted`, if nothing else is claimed.
-fn orders_for(wanted: &VipSet, view: &View) -> Orders {
-    let claims = wanted.keys().map(|vip| Claim::new(*vip, Nodes::All)).collect();
-    orders(&Facts { claims, ..Facts::default() }, wanted, view)
+/// The directives for `desired`, if nothing else is claimed.
+fn orders_for(desired: &VipSet, view: &View) -> Orders {
+    let claims = desired.keys().map(|vip| Claim::new(*vip, Nodes::All)).collect();
+    orders(&Facts { claims, ..Facts::default() }, desired, view)
 }
 
 #[cfg(test)]

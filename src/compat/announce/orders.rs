@@ -45,11 +45,12 @@ impl Released for Order {
     }
 }
 
-/// Every order has a deadline of its own.
+/// Converts orders for a backend. Each order carries its own deadline, so the result has no shared ones.
 pub(super) fn to_directives(orders: &Orders) -> Directives {
     Directives { vips: orders.to_internal(), ..Directives::default() }
 }
 
+/// Converts directives to orders. A deadline that several VIPs share is copied into each of their orders.
 pub(super) fn from_directives(directives: &Directives) -> Orders {
     let mut orders = Orders::new();
     for (vip, mut directive) in directives.vips.clone() {

@@ -2,6 +2,9 @@
 //!
 //! Preserves the released `vipcast::bgp::adj_out`. Each method forwards to `protocols::bgp::adj_out`, and converts its
 //! route sets and maps.
+//!
+//! The released names cannot change. In them, an update is *told* once it has been handed to the connection, and `Told`
+//! is such an update.
 
 use std::collections::{BTreeMap, BTreeSet};
 

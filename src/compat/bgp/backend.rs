@@ -19,10 +19,14 @@ use crate::protocols::bgp;
 // Each call copies between the channels itself. With a forwarding task, the status could miss an advertisement.
 #[derive(Debug)]
 pub struct Bgp {
+    /// The released channel on which the speaker receives the routes.
     routes: watch::Sender<RouteSet>,
+    /// The released channel on which the speaker reports its peers.
     peers: watch::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     inner: BgpBackend,
+    /// The output of `inner`, which is copied to `routes`.
     inner_routes: publish::Receiver<bgp::RouteSet>,
+    /// The input of `inner`, which is copied from `peers`.
     inner_peers: publish::Sender<BTreeMap<PeerKey, bgp::PeerStatus>>,
 }
 
@@ -44,8 +48,10 @@ impl Backend for Bgp {
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
-        let peers =
-            self.peers.borrow_and_update().iter().map(|(key, peer)| (key.clone(), peer.to_internal())).collect();
+        let mut peers = BTreeMap::new();
+        for (key, peer) in self.peers.borrow_and_update().iter() {
+            peers.insert(key.clone(), peer.to_internal());
+        }
         self.inner_peers.send(peers);
         self.inner.status()
     }
@@ -55,6 +61,7 @@ impl Backend for Bgp {
     }
 }
 
+/// Converts routes to the released type, in which each carries its own deadline instead of a shared one.
 fn export_routes(set: &bgp::RouteSet) -> RouteSet {
     let fixed = set.routes.iter().map(|(prefix, route)| (*prefix, route.as_ref().clone().fixed(&set.deadlines)));
     fixed.map(|(prefix, route)| (prefix, Announcement::from_internal(&route))).collect()

@@ -39,10 +39,10 @@ pub async fn reach(peer: &PeerSettings, config: &SpeakerConfig, limit: Duration)
     Ok(match bgp::reach(peer, config, limit).await? {
         bgp::Reach::Answers { from, asn } => Reach::Answers { from, asn },
         bgp::Reach::Closes => Reach::Closes,
-        bgp::Reach::Rejects(why) => Reach::Rejects(why),
+        bgp::Reach::Rejects(reason) => Reach::Rejects(reason),
         bgp::Reach::Refused => Reach::Refused,
         bgp::Reach::TimedOut => Reach::Silent,
         bgp::Reach::OutOfReach => Reach::OutOfReach,
-        bgp::Reach::Failed(why) => Reach::Failed(why),
+        bgp::Reach::Failed(reason) => Reach::Failed(reason),
     })
 }

@@ -25,6 +25,7 @@ use crate::protocols::bgp::fsm::StateName;
 #[derive(Debug)]
 pub struct Speaker {
     inner: bgp::Speaker,
+    /// Passes the caller's routes to `inner`.
     routes: publish::Sender<bgp::RouteSet>,
     mirror: StatusMirror,
 }
@@ -39,8 +40,11 @@ pub struct SpeakerHandle {
 /// Copies the status of the peers to the released channel.
 #[derive(Clone, Debug)]
 struct StatusMirror {
+    /// The desired routes, as the peers receive them.
     routes: publish::Receiver<bgp::RouteSet>,
+    /// The status that the daemon's peers report.
     source: publish::Receiver<BTreeMap<PeerKey, bgp::PeerStatus>>,
+    /// The released channel.
     sink: watch::Sender<BTreeMap<PeerKey, PeerStatus>>,
 }
 
@@ -56,8 +60,10 @@ impl StatusMirror {
         });
     }
 
-    /// The status in the released type. The copy lags behind the peers. So that it misses no advertisement, a connected
-    /// peer lists each desired route as outstanding before it has read it. No peer advertises an expired route.
+    /// The status in the released type.
+    ///
+    /// The copy lags behind the peers, and could miss an advertisement. Each unexpired desired route is therefore
+    /// listed as outstanding for every connected peer, even before the peer has read it.
     fn snapshot(&self) -> BTreeMap<PeerKey, PeerStatus> {
         // A status that is read after a route set covers all earlier route sets.
         let desired = self.routes.get();
@@ -67,6 +73,7 @@ impl StatusMirror {
         let mut peers = BTreeMap::new();
         for (key, internal) in self.source.get().iter() {
             let mut peer = PeerStatus::from_internal(internal);
+            // States are ordered as a session passes through them, and a connection exists from OpenSent on.
             if peer.state >= StateName::OpenSent {
                 let sendable = unexpired.iter().filter(|prefix| !internal.unsendable.contains_key(*prefix));
                 peer.outstanding.extend(sendable);

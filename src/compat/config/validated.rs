@@ -88,7 +88,9 @@ impl Config {
     /// The control-plane lease, if it is stored in Kubernetes.
     #[must_use]
     pub fn lease_in_kubernetes(&self) -> Option<&LeaseConfig> {
-        self.to_internal().lease_in_kubernetes().and(self.election.as_ref())
+        // The daemon's result borrows from the temporary, so only its presence is used.
+        let is_in_kubernetes = self.to_internal().lease_in_kubernetes().is_some();
+        if is_in_kubernetes { self.election.as_ref() } else { None }
     }
 
     /// Whether any feature other than providers and the health check uses the Kubernetes API.
@@ -100,7 +102,7 @@ impl Config {
     /// Whether the configuration depends on run-time data: a provider, Node labels or VIP host names.
     #[must_use]
     pub const fn is_learned(&self) -> bool {
-        // A `const fn` cannot convert.
+        // This repeats the daemon's rule, because a `const fn` cannot call `to_internal`.
         self.provider.is_some() || self.depends_on_labels || self.names.is_some()
     }
 

@@ -56,6 +56,7 @@ impl<N: Node> Server<N> {
     }
 }
 
+/// Presents a caller's [`Node`] as the daemon's `Controllable`.
 #[derive(Debug)]
 struct Adapter<N>(Arc<N>);
 

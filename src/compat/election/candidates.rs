@@ -2,6 +2,8 @@
 //!
 //! Preserves the released `vipcast::election::candidates`. [`Table`] wraps the daemon's `CandidateTable`, and [`Note`]
 //! converts to `CandidateRecord`.
+//!
+//! The released names cannot change. *Fitness* is a node's health, and `heard_by` is its number of BGP sessions.
 
 use super::record::{MicroTime, Version};
 use super::{Candidate, Neighbour, Others};

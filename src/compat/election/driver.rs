@@ -3,6 +3,9 @@
 //! Preserves these parts of the released `vipcast::election` by wrapping those of `ownership::election`.
 //! [`Circumstances`] converts to `ElectionInputs`, [`Heard`] to `CandidateOutputs`, and [`Order`] from
 //! `ShutdownCommand`.
+//!
+//! The released names cannot change. In them, a node is *silent* once its VIPs are withdrawn, and *stands* while it
+//! runs for election.
 
 use std::io;
 use std::sync::Arc;

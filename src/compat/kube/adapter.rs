@@ -60,7 +60,7 @@ struct Adapter {
 
 impl Adapter {
     /// Lists and watches the namespace that the key prefix `NAMESPACE/` names.
-    fn events(&self, prefix: &str) -> BoxStream<'static, WatchUpdate<Lease>> {
+    fn list_and_watch(&self, prefix: &str) -> BoxStream<'static, WatchUpdate<Lease>> {
         let scope = WatchScope { namespace: prefix.trim_end_matches('/').to_owned(), select: Selector::All };
         self.store.session("lease watch").watch(scope, self.timeout, publish::constant(WATCH_IDLE_TIMEOUT))
     }
@@ -79,7 +79,7 @@ impl Store for Adapter {
     }
 
     async fn list(&self, prefix: String) -> Result<(String, Vec<Value>), BoxError> {
-        match tokio::time::timeout(self.timeout, self.events(&prefix).next()).await? {
+        match tokio::time::timeout(self.timeout, self.list_and_watch(&prefix).next()).await? {
             Some(WatchUpdate::All { version, items }) => {
                 Ok((version, items.iter().map(|lease| json!(lease)).collect()))
             }
@@ -97,8 +97,9 @@ impl Store for Adapter {
         }
     }
 
+    /// The start version is ignored. The store's watch begins with a list, which is replayed as changes.
     async fn watch(&self, prefix: String, _: u64) -> Result<BoxStream<'static, Result<Change, BoxError>>, BoxError> {
-        let changes = self.events(&prefix).map(|update| match update {
+        let changes = self.list_and_watch(&prefix).map(|update| match update {
             WatchUpdate::All { items, .. } => items.iter().map(|lease| Change::Is(json!(lease))).collect(),
             WatchUpdate::New(lease) | WatchUpdate::Changed(lease) => vec![Change::Is(json!(lease))],
             WatchUpdate::Gone(lease) => vec![Change::Gone(json!(lease))],

@@ -148,7 +148,8 @@ impl<S: Store> LeaseApi<S> {
     async fn write(&self, prefix: &str, lease: Value) -> Result<HttpResponse, BoxError> {
         let name = text(&lease, "/metadata/name");
         let is_new = text(&lease, "/metadata/resourceVersion").is_empty();
-        match (self.0.write(format!("{prefix}{name}"), lease).await?, is_new) {
+        let stored = self.0.write(format!("{prefix}{name}"), lease).await?;
+        match (stored, is_new) {
             (Some(lease), true) => json_response(StatusCode::CREATED, &lease),
             (Some(lease), false) => json_response(StatusCode::OK, &lease),
             (None, true) => error_response(StatusCode::CONFLICT, "AlreadyExists", &name),
@@ -170,6 +171,7 @@ impl<S: Store> LeaseApi<S> {
 /// The selectors and start version of a list or watch.
 struct Query {
     is_watch: bool,
+    /// The version after which a watch starts.
     from: u64,
     /// The name selector.
     name: Option<String>,

@@ -2,6 +2,8 @@
 //!
 //! Preserves these parts of the released `vipcast::kube`. [`Asker`] wraps the daemon's `HttpProber`, [`Pulse`] wraps
 //! `BackendProber`, and [`Question`] converts to `ProbeTarget`.
+//!
+//! The released names cannot change. To *ask*, or to *take* a pulse, is to send one probe.
 
 use std::path::PathBuf;
 

@@ -2,6 +2,9 @@
 //!
 //! Preserves these parts of the released `vipcast::services`. [`Writer`] converts to the daemon's `ServiceWriter`,
 //! [`Assigner`] to `Allocator`, and [`Leaser`] to `DhcpLeaser`.
+//!
+//! The released names cannot change. `Asked` is the desired state of all Services, and to *follow* objects is to watch
+//! them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -137,10 +140,10 @@ pub async fn follow(
 /// Nodes.
 pub async fn follow_nodes(api: Endpoints, addresses: watch::Sender<Option<BTreeMap<String, Vec<IpAddr>>>>) {
     let (nodes, run) = NodeWatch::new(String::new());
-    let mut known = nodes.addresses(&api);
+    let mut node_addresses = nodes.addresses(&api);
     let forward = async {
-        while known.changed().await.is_ok() {
-            compat::publish::set(&addresses, Option::clone(&known.get_and_update()));
+        while node_addresses.changed().await.is_ok() {
+            compat::publish::set(&addresses, Option::clone(&node_addresses.get_and_update()));
         }
     };
     tokio::join!(run, forward);

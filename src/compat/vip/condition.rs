@@ -2,6 +2,9 @@
 //!
 //! Preserves these parts of the released `vipcast::vip`. [`Fitness`] converts to the daemon's `NodeHealth`, and
 //! [`Condition`] to its type of that name.
+//!
+//! The released names cannot change. *Fit* means healthy, and a node is *heard* by the routers to which it is
+//! connected.
 
 use crate::base::vip::{self, NodeHealth};
 use crate::compat::convert::Released;

@@ -2,6 +2,9 @@
 //!
 //! Preserves these parts of the released `vipcast::vip`. [`Wish`] converts to the daemon's `DesiredVip`, and the other
 //! types to those of the same name in `base::vip`, which makes the decisions.
+//!
+//! The released names cannot change. A *mandate* is what the daemon calls a grant: what an election allows this node to
+//! do.
 
 use std::collections::BTreeMap;
 

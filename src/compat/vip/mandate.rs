@@ -2,6 +2,8 @@
 //!
 //! Preserves these parts of the released `vipcast::vip`. [`Mandate`] converts to the daemon's `Grant`, and [`Tenure`]
 //! to its type of that name.
+//!
+//! The released names cannot change. To *speak* is to advertise, and to be *silent* is to withdraw.
 
 use crate::base::time::{Instant, Until};
 use crate::base::vip::{self, Grant, Leftovers, Preference};
@@ -83,6 +85,7 @@ impl Tenure {
         match self {
             Self::First => vip::Tenure::First,
             Self::Settled => vip::Tenure::Settled,
+            // The worst MED is the same for any prepend count.
             Self::Ending if preference.med == Preference::worst(0).med => vip::Tenure::Holdover,
             Self::Ending => vip::Tenure::Ending,
         }

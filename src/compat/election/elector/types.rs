@@ -2,6 +2,9 @@
 //!
 //! Preserves their released variant names in `vipcast::election::elector`. Each enum converts, variant by variant, to
 //! or from the daemon's enum of the same name.
+//!
+//! The released names cannot change. A *twin* is another process with this node's name, and to *give way* is to yield
+//! the lease.
 
 use std::fmt;
 
