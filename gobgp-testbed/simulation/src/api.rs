@@ -20,9 +20,10 @@ pub(crate) enum Response {
     Written(Result<Record, WriteError>),
 }
 
-/// The state of the only Lease.
+/// The API server. It stores only the Lease of the election.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Api {
+    /// The Lease, if it exists.
     pub object: Option<Record>,
     /// The number of writes, which a restore sets back.
     revision: u64,
@@ -34,7 +35,8 @@ pub(crate) struct Api {
 const MAX_RESTORES: u64 = 64;
 
 impl Api {
-    pub(crate) fn perform(&mut self, request: Request) -> Response {
+    /// Executes a request. An update succeeds only if it names the stored version.
+    pub(crate) fn execute(&mut self, request: Request) -> Response {
         match (request, &self.object) {
             (Request::Get, object) => Response::Read(object.clone()),
             (Request::Create(_), Some(_)) => Response::Written(Err(WriteError::AlreadyExists)),
@@ -50,6 +52,7 @@ impl Api {
         }
     }
 
+    /// Stores `record` unconditionally, and returns it with its new version.
     pub(crate) fn store(&mut self, record: Record) -> Record {
         self.revision += 1;
         let stored = Record { version: self.version(), ..record };

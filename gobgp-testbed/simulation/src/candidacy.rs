@@ -1,6 +1,7 @@
 //! Each node's candidate Lease, in which it publishes its health, and its watch on those of the other nodes.
 //!
-//! The shipped candidate table ranks what the watch delivers, and the elector picks its successors from the result.
+//! The shipped candidate table ranks what the watch delivers, and the elector picks its successors from the result. The
+//! released API calls a candidate's health `fitness`, and its number of BGP sessions `heard_by`.
 
 use vipcast::election::candidates::{Note as CandidateRecord, PERIOD, Table};
 use vipcast::election::record::Version;
@@ -23,6 +24,7 @@ const MAX_FIRST_CHECK_DELAY: Ms = 500;
 pub(crate) enum WriteCause {
     /// A periodic write, which schedules the next one.
     Period,
+    /// An extra write that reports a change at once.
     HealthChange,
 }
 
@@ -81,7 +83,7 @@ impl World {
 
     fn send_candidate_event(&mut self, to: usize, record: CandidateRecord) {
         let host = &mut self.nodes[to];
-        if host.elector.is_some() && self.now >= host.stalled_until {
+        if host.has_any_process() && self.now >= host.watches_stalled_until {
             let delay = 1 + host.random.below(MAX_API_LATENCY);
             let incarnation = host.incarnation;
             // A watch delivers its events in order.
@@ -91,6 +93,7 @@ impl World {
         }
     }
 
+    /// Applies a watch event for another node's candidate Lease.
     pub(crate) fn receive_candidate(&mut self, node: usize, incarnation: u32, record: CandidateRecord) {
         let host = &mut self.nodes[node];
         if host.has_process(incarnation) {
@@ -103,7 +106,7 @@ impl World {
     pub(crate) fn list_candidates(&mut self, node: usize) {
         let records = self.candidate_records.values().cloned().collect();
         let host = &mut self.nodes[node];
-        if host.elector.is_some() {
+        if host.has_any_process() {
             host.candidates.replace(host.clock.now(self.now), &Version::default(), records);
             let incarnation = host.incarnation;
             self.schedule_in(1, Event::UpdateCandidates { node, incarnation });
@@ -119,14 +122,15 @@ impl World {
 
         let now = host.clock.now(self.now);
         let others = host.candidates.others(now);
-        let next = host.candidates.next_deadline(now);
+        let next_expiry = host.candidates.next_deadline(now);
         self.call_elector(node, incarnation, |elector, at| elector.set_others(at, others));
-        let Some(next) = next else { return };
+        let Some(next_expiry) = next_expiry else { return };
         let host = &mut self.nodes[node];
-        let needs_timer = host.candidates_expire_at.is_none_or(|at| next < at || at <= now);
+        // A timer is needed unless a pending one fires in time.
+        let needs_timer = host.candidates_expire_at.is_none_or(|at| next_expiry < at || at <= now);
         if needs_timer {
-            host.candidates_expire_at = Some(next);
-            let at = host.clock.when(next, self.now);
+            host.candidates_expire_at = Some(next_expiry);
+            let at = host.clock.simulated_time_of(next_expiry, self.now);
             self.schedule_at(at, Event::UpdateCandidates { node, incarnation });
         }
     }

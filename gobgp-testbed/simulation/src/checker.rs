@@ -75,16 +75,16 @@ pub(crate) struct Holder {
     pub term: u64,
 }
 
-/// The history that the checks need.
+/// What the checks remember of the run so far, and the first violation that they have found.
 pub(crate) struct Checker {
     /// When the cluster must have converged.
-    pub converged_by: Ms,
-    /// When the Lease was last deleted or restored.
+    pub convergence_deadline: Ms,
+    /// When the last *object fault* happened: the deletion of the Lease, or its restore from a snapshot.
     pub object_fault_at: Option<Ms>,
     /// Whether a majority of the members has restarted and lost the record. Later terms then rely on the wall clocks.
     pub is_record_lost: bool,
     /// The highest term so far.
-    pub highest: Term,
+    pub highest_term: Term,
     /// The last term in which a leader reported that its AS-path margin is exhausted.
     pub exhausted_term: Option<u64>,
     /// The number of terms so far.
@@ -94,14 +94,14 @@ pub(crate) struct Checker {
     /// `None` if the Lease is vacant or missing.
     pub holder: Option<Holder>,
     /// The processes (node and incarnation) that have handed the lease over. They may advertise until their deadline.
-    pub handed_over_by: Vec<(usize, u32)>,
+    pub former_holders: Vec<(usize, u32)>,
     /// Whether all routers have forwarded to the VIP at some time.
     pub was_served: bool,
     /// When the leader acknowledged that its routes are advertised.
     pub acknowledged_at: Option<Ms>,
     /// How often the lease has moved to another node.
     pub moves: usize,
-    /// The times of the last three moves, oldest first.
+    /// The times of the last three moves, oldest first. They are meaningful only once there have been three.
     pub last_moves: [Ms; 3],
     violation: Option<Violation>,
 }
@@ -110,20 +110,20 @@ impl Checker {
     pub(crate) fn new(scenario: &Scenario, faults_end: Ms) -> Self {
         // Stale routes and sessions time out, then the lease may have to expire, and then a session must be
         // established.
-        let bound =
-            scenario.hold_time * 3 + scenario.lease_duration() + scenario.retry_period() * 4 + CONVERGENCE_SLACK;
+        let routing_time = scenario.hold_time * 3;
+        let election_time = scenario.lease_duration() + scenario.retry_period() * 4;
         // Restarted members abstain for one lease duration.
-        let bound = if scenario.uses_members { bound + scenario.lease_duration() } else { bound };
+        let abstention = if scenario.uses_members { scenario.lease_duration() } else { 0 };
         Self {
-            converged_by: faults_end + bound,
+            convergence_deadline: faults_end + routing_time + election_time + abstention + CONVERGENCE_SLACK,
             object_fault_at: None,
             is_record_lost: false,
-            highest: Term::default(),
+            highest_term: Term::default(),
             exhausted_term: None,
             terms: 0,
             spec_changed_at: 0,
             holder: None,
-            handed_over_by: Vec::new(),
+            former_holders: Vec::new(),
             was_served: false,
             acknowledged_at: None,
             moves: 0,
@@ -157,7 +157,7 @@ impl World {
         if matches!(self.scenario.faults, FaultProfile::Planned | FaultProfile::Flapping) {
             self.check_no_loss();
         }
-        if self.now >= self.checker.converged_by {
+        if self.now >= self.checker.convergence_deadline {
             self.check_convergence();
         }
 
@@ -174,7 +174,7 @@ impl World {
         self.checker.object_fault_at.is_some_and(|fault| self.now <= fault + bound)
     }
 
-    /// Applies a change of the record.
+    /// Updates the checker's holder from the stored Lease.
     pub(crate) fn update_holder(&mut self) {
         self.checker.holder = self.stored_holder();
     }

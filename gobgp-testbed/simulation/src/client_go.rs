@@ -15,11 +15,12 @@ pub(crate) struct GoCandidate {
     observed: Option<(Spec, Ms)>,
     /// When it sent its last write.
     write_sent_at: Option<Ms>,
+    /// When its leadership ends unless it is renewed. A time in the past means that it is a follower.
     pub leads_until: Ms,
 }
 
 impl GoCandidate {
-    pub(crate) fn leads(&self, now: Ms) -> bool {
+    pub(crate) fn is_leader(&self, now: Ms) -> bool {
         now < self.leads_until
     }
 
@@ -34,7 +35,7 @@ impl GoCandidate {
         let Some(object) = object else {
             // client-go creates a missing Lease at once, even if it knew a holder.
             self.write_sent_at = Some(now);
-            return Some(Request::Create(Record { spec: own_spec(None, wall, duration), ..Record::default() }));
+            return Some(Request::Create(Record { spec: next_spec(None, wall, duration), ..Record::default() }));
         };
         let unchanged_since = self.observe(now, &object.spec);
         let expires_at = unchanged_since + object.spec.duration().map_or(duration, millis);
@@ -48,14 +49,14 @@ impl GoCandidate {
             return None;
         }
         self.write_sent_at = Some(now);
-        Some(Request::Update(Record { spec: own_spec(Some(&object.spec), wall, duration), ..object.clone() }))
+        Some(Request::Update(Record { spec: next_spec(Some(&object.spec), wall, duration), ..object.clone() }))
     }
 
     /// Records a spec that was read, and returns when it was first seen.
     fn observe(&mut self, now: Ms, spec: &Spec) -> Ms {
-        let spec = in_whole_seconds(spec.clone());
-        if let Some((known, since)) = &self.observed
-            && *known == spec
+        let spec = truncate_to_seconds(spec.clone());
+        if let Some((previous, since)) = &self.observed
+            && *previous == spec
         {
             return *since;
         }
@@ -66,14 +67,14 @@ impl GoCandidate {
     /// Applies the response to a write that was stored as `record`.
     pub(crate) fn handle_write(&mut self, now: Ms, record: &Record, renew_deadline: Ms) {
         if let Some(sent) = self.write_sent_at {
-            self.observed = Some((in_whole_seconds(record.spec.clone()), now));
+            self.observed = Some((truncate_to_seconds(record.spec.clone()), now));
             self.leads_until = sent + renew_deadline;
         }
     }
 }
 
 /// The spec of a claim or a renewal that replaces `old`.
-fn own_spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
+fn next_spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
     let is_renewal = old.and_then(Spec::holder) == Some(NAME);
     let acquired = if is_renewal { old.and_then(|spec| spec.acquire_time) } else { None };
     let transitions = old.and_then(|spec| spec.transitions).unwrap_or(0);
@@ -88,9 +89,10 @@ fn own_spec(old: Option<&Spec>, wall: MicroTime, duration: Ms) -> Spec {
 }
 
 /// client-go compares the record as JSON, where times have whole seconds.
-fn in_whole_seconds(mut spec: Spec) -> Spec {
-    let seconds = |time: MicroTime| MicroTime(time.0 / 1_000_000);
-    spec.renew_time = spec.renew_time.map(seconds);
-    spec.acquire_time = spec.acquire_time.map(seconds);
+fn truncate_to_seconds(mut spec: Spec) -> Spec {
+    const MICROS_PER_SECOND: i64 = 1_000_000;
+    for time in [&mut spec.renew_time, &mut spec.acquire_time].into_iter().flatten() {
+        time.0 /= MICROS_PER_SECOND;
+    }
     spec
 }

@@ -24,6 +24,7 @@ pub(crate) struct Clock {
     running_since: Ms,
     /// The drift, in parts per million.
     drift_ppm: i64,
+    /// How far the wall clock is ahead of the true time.
     pub wall_offset_micros: i64,
 }
 
@@ -52,7 +53,7 @@ impl Clock {
     }
 
     /// The simulated time by which this clock has passed `deadline`, unless it stops. It is never before `now`.
-    pub(crate) fn when(&self, deadline: Instant, now: Ms) -> Ms {
+    pub(crate) fn simulated_time_of(&self, deadline: Instant, now: Ms) -> Ms {
         let deadline_micros = i64::try_from(deadline.since_boot().as_micros()).unwrap_or(i64::MAX);
         let local_micros = deadline_micros - self.base_micros;
         // Removes the drift and converts to milliseconds. The extra one makes up for rounding down.
@@ -67,7 +68,7 @@ impl Clock {
     }
 
     /// Whether it has run without interruption since `since`.
-    pub(crate) fn ran_since(&self, since: Ms) -> bool {
+    pub(crate) fn has_run_since(&self, since: Ms) -> bool {
         self.running_since <= since
     }
 }

@@ -23,7 +23,7 @@ impl World {
     /// Whether the node has lost its power or its uplink.
     pub(crate) fn is_uplink_down(&self, node: usize) -> bool {
         let host = &self.nodes[node];
-        !host.powered || self.now < host.uplink_cut_until
+        !host.is_powered || self.now < host.uplink_cut_until
     }
 
     /// Establishes a session, or tries again later.
@@ -39,7 +39,7 @@ impl World {
         let peer = &self.routers[router];
         let is_refused = peer.implementation.refuses_second_session && peer.neighbors[node].session.is_some();
         if self.is_uplink_down(node) || is_refused {
-            self.reconnect(node, router);
+            self.schedule_reconnect(node, router);
             return;
         }
 
@@ -59,9 +59,10 @@ impl World {
         self.reconcile_soon(node);
     }
 
-    fn reconnect(&mut self, node: usize, router: usize) {
+    /// Schedules another connection attempt after a random delay.
+    fn schedule_reconnect(&mut self, node: usize, router: usize) {
         let host = &mut self.nodes[node];
-        if host.elector.is_some() {
+        if host.has_any_process() {
             let delay = host.random.between(MIN_RECONNECT_DELAY, MAX_RECONNECT_DELAY);
             let incarnation = host.incarnation;
             self.schedule_in(delay, Event::Connect { node, incarnation, router });
@@ -76,10 +77,11 @@ impl World {
             let delay = 1 + self.nodes[node].random.below(MAX_LINK_LATENCY);
             self.schedule_in(delay, Event::RouterSeesClose { node, router, session });
             self.update_router_timers(node);
-            self.reconnect(node, router);
+            self.schedule_reconnect(node, router);
         }
     }
 
+    /// Delivers the node's close to the router. It is lost if the link is down.
     pub(crate) fn handle_close_at_router(&mut self, node: usize, router: usize, session: u32) {
         if !self.is_uplink_down(node) {
             self.drop_at_router(node, router, session);
@@ -97,6 +99,7 @@ impl World {
         }
     }
 
+    /// Delivers the router's close to the node. It is lost if the link is down.
     pub(crate) fn handle_close_at_node(&mut self, node: usize, router: usize, session: u32) {
         if self.nodes[node].sessions[router].number == Some(session) && !self.is_uplink_down(node) {
             self.drop_at_node(node, router);
@@ -107,7 +110,7 @@ impl World {
     fn drop_at_node(&mut self, node: usize, router: usize) {
         self.nodes[node].sessions[router] = Session::default();
         self.handle_session_change(node);
-        self.reconnect(node, router);
+        self.schedule_reconnect(node, router);
         self.reconcile_soon(node);
     }
 
@@ -127,7 +130,7 @@ impl World {
         let Some(session) = self.routers[router].neighbors[node].session else { return };
         let host = &self.nodes[node];
         let is_cut = self.is_uplink_down(node);
-        let sends_keepalives = host.runs(self.now) && !is_cut && host.sessions[router].number == Some(session);
+        let sends_keepalives = host.is_running(self.now) && !is_cut && host.sessions[router].number == Some(session);
         // BFD has its own thread, which keeps running when all tasks hang.
         let is_hung = self.now >= host.frozen_until && self.now < host.hung_until;
         let is_bfd_alive = is_hung && !is_cut;
@@ -186,7 +189,7 @@ impl World {
         }
 
         // A frozen or hung process notices the expiry when it resumes.
-        if !host.runs(self.now) {
+        if !host.is_running(self.now) {
             let resumes_at = host.frozen_until.max(host.hung_until);
             self.schedule_at(resumes_at, Event::NodeHoldTimer { node, router, session });
             return;

@@ -44,16 +44,16 @@ impl World {
         let Some(Holder { node: newest, term }) = self.checker.holder else { return };
         for index in 0..self.routers.len() {
             let router = &self.routers[index];
-            let is_newest = |route: &Route| route.node == newest && route.term == term && !route.standby;
             let Some(best) = router.best.and_then(|best| router.route(best)) else { continue };
-            if is_newest(&best) {
+            if best.is_of_leader(newest, term) {
                 continue;
             }
 
-            let direct = router.route(newest).filter(is_newest);
+            let direct_route = router.route(newest).filter(|route| route.is_of_leader(newest, term));
             let mut all_routes = (0..router.neighbors.len()).filter_map(|slot| router.route(slot));
-            let Some(received) = direct.or_else(|| all_routes.find(is_newest)) else { continue };
-            if self.must_prefer(&received, direct.is_some(), &best) {
+            let any_route = all_routes.find(|route| route.is_of_leader(newest, term));
+            let Some(received) = direct_route.or(any_route) else { continue };
+            if self.must_prefer(&received, direct_route.is_some(), &best) {
                 let description =
                     format!("router {index} has a route from node {newest} in term {term}, but forwards to {best:?}");
                 self.report_violation(Invariant::NewestRouteWins, description);
@@ -95,7 +95,7 @@ impl World {
     /// Whether the node's clock has stopped, or its process was frozen, while routers may still have its routes.
     fn was_suspended(&self, node: usize) -> bool {
         let stale = millis(self.scenario.stale_route_time());
-        self.cannot_keep_deadline(node) || !self.nodes[node].clock.ran_since(self.now - stale)
+        self.cannot_keep_deadline(node) || !self.nodes[node].clock.has_run_since(self.now - stale)
     }
 
     /// Whether each leader's path is shorter than all stale ones.
@@ -111,11 +111,11 @@ impl World {
             return;
         };
 
-        let holds = match newest {
-            KUBE_VIP => self.kube_vip.candidate.leads(self.now),
+        let is_entitled = match newest {
+            KUBE_VIP => self.kube_vip.candidate.is_leader(self.now),
             node => matches!(self.leadership(node), Leadership::Held { .. }),
         };
-        if !holds {
+        if !is_entitled {
             self.report_violation(
                 Invariant::Converges,
                 format!("node {newest} holds the lease but has no entitlement"),
@@ -155,7 +155,9 @@ impl World {
         if !is_overlap_over {
             return;
         }
-        if let Some(node) = (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].leads()) {
+        if let Some(node) =
+            (0..NODES).find(|&node| self.has_handed_over(node) && self.nodes[node].advertises_as_leader())
+        {
             self.report_violation(
                 Invariant::Lossless,
                 format!("node-{node} still advertises after its successor took over"),

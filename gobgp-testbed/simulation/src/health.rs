@@ -70,7 +70,9 @@ impl World {
         }
         let host = &self.nodes[node];
         let has_session = host.sessions.iter().any(|session| session.number.is_some());
-        has_session || self.now <= host.session_changed_at + SESSION_GRACE || self.now <= host.started + STARTUP_GRACE
+        has_session
+            || self.now <= host.session_changed_at + SESSION_GRACE
+            || self.now <= host.started_at + STARTUP_GRACE
     }
 
     /// Drains the node for this long.

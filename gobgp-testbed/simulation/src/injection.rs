@@ -7,8 +7,9 @@ use crate::scenario::{KUBE_VIP, NODES};
 use crate::world::World;
 
 impl World {
+    /// Applies `fault` to each node that it targets at this moment.
     pub(crate) fn inject_fault(&mut self, fault: Fault) {
-        let holder = (0..NODES).find(|&node| self.nodes[node].leads());
+        let holder = (0..NODES).find(|&node| self.nodes[node].advertises_as_leader());
         self.trace(|| format!("fault: {fault} (the leader is {holder:?})"));
         if fault.target == FaultTarget::Node(KUBE_VIP) {
             self.kube_vip.api.cut_until = self.now + fault.kind.duration();
@@ -45,7 +46,7 @@ impl World {
             FaultKind::RestartRouter { router } => self.restart_router(router),
             FaultKind::CutUplink { duration } => self.cut_uplink(node, duration),
             FaultKind::SlowUplink { duration, max_delay } => {
-                self.nodes[node].slow_until = now + duration;
+                self.nodes[node].uplink_slow_until = now + duration;
                 self.nodes[node].max_uplink_delay = max_delay;
             }
             FaultKind::CutBoth { duration } => {
@@ -57,7 +58,7 @@ impl World {
                 if self.scenario.uses_members => {}
             FaultKind::StallWatch { duration } => self.stall_watches(node, duration),
             FaultKind::LagWatch { duration, max_lag } => {
-                self.nodes[node].lag_until = now + duration;
+                self.nodes[node].watch_lags_until = now + duration;
                 self.nodes[node].max_lag = max_lag;
             }
             FaultKind::DegradeApi { duration, loss_percent, delay_percent } => {
@@ -98,28 +99,31 @@ impl World {
         }
     }
 
+    /// Stops the machine without closing its connections, so the routers notice only through their timers.
     fn lose_power(&mut self, node: usize, restart_after: Ms) {
         let host = &mut self.nodes[node];
         host.reset_process();
-        host.powered = false;
-        host.bound = false;
+        host.is_powered = false;
+        host.is_bound = false;
         self.update_router_timers(node);
         let incarnation = self.nodes[node].incarnation;
         self.schedule_in(restart_after, Event::Start { node, incarnation });
     }
 
+    /// Stops all threads of the process, as SIGSTOP does.
     fn freeze(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
-        if host.elector.is_some() {
+        if host.has_any_process() {
             host.frozen_until = host.frozen_until.max(self.now + duration);
             self.update_router_timers(node);
             self.schedule_in(duration, Event::UpdateRouterTimers { node });
         }
     }
 
+    /// Stops all tasks of the process, while its watchdog and BFD threads keep running.
     fn hang(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
-        if host.elector.is_some() {
+        if host.has_any_process() {
             host.hung_until = host.hung_until.max(self.now + duration);
             self.update_router_timers(node);
             self.schedule_in(duration, Event::UpdateRouterTimers { node });
@@ -153,8 +157,8 @@ impl World {
     /// Leaves the watches half-open: they deliver nothing until they are restarted.
     fn stall_watches(&mut self, node: usize, duration: Ms) {
         let host = &mut self.nodes[node];
-        host.stalled_until = host.stalled_until.max(self.now + duration);
-        let until = host.stalled_until;
+        host.watches_stalled_until = host.watches_stalled_until.max(self.now + duration);
+        let until = host.watches_stalled_until;
         self.schedule_at(until, Event::Relist { node });
     }
 }

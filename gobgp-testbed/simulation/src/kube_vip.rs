@@ -25,7 +25,7 @@ pub(crate) struct KubeVip {
     attempt: u64,
     wall_offset_micros: i64,
     /// Whether it advertises its route.
-    pub announces: bool,
+    pub is_advertising: bool,
     pub api: ApiLink,
     pub random: Random,
 }
@@ -37,7 +37,7 @@ impl KubeVip {
             candidate: GoCandidate::default(),
             attempt: 0,
             wall_offset_micros: random_wall_offset(&mut random),
-            announces: false,
+            is_advertising: false,
             api: ApiLink::default(),
             random,
         }
@@ -48,6 +48,7 @@ impl World {
     /// Sends kube-vip's periodic read of the Lease.
     pub(crate) fn poll_as_kube_vip(&mut self) {
         self.kube_vip.attempt += 1;
+        // The incarnation and the local send time matter only for vipcast's processes.
         let from = Caller {
             node: KUBE_VIP,
             incarnation: 0,
@@ -68,9 +69,8 @@ impl World {
         match response {
             Response::Read(object) => {
                 let wall = wall_time(self.now, self.kube_vip.wall_offset_micros);
-                if let Some(write) =
-                    candidate.handle_read(self.now, wall, object.as_ref(), self.scenario.lease_duration())
-                {
+                let write = candidate.handle_read(self.now, wall, object.as_ref(), self.scenario.lease_duration());
+                if let Some(write) = write {
                     self.send_request(from, write);
                 }
             }
@@ -89,17 +89,20 @@ impl World {
 
     /// Advertises or withdraws the route if the leadership has changed.
     pub(crate) fn update_kube_vip_routes(&mut self) {
-        let leads = self.kube_vip.candidate.leads(self.now);
-        if leads == self.kube_vip.announces {
+        let is_leader = self.kube_vip.candidate.is_leader(self.now);
+        if is_leader == self.kube_vip.is_advertising {
             return;
         }
-        self.kube_vip.announces = leads;
-        self.trace(|| format!("{NAME} {}", if leads { "announces" } else { "withdraws" }));
+        self.kube_vip.is_advertising = is_leader;
+        self.trace(|| format!("{NAME} {}", if is_leader { "announces" } else { "withdraws" }));
 
         for router in 0..self.routers.len() {
             if self.scenario.fabric.has_session(KUBE_VIP, router) {
-                let event =
-                    if leads { Event::KubeVipAdvertisement { router } } else { Event::KubeVipWithdrawal { router } };
+                let event = if is_leader {
+                    Event::KubeVipAdvertisement { router }
+                } else {
+                    Event::KubeVipWithdrawal { router }
+                };
                 self.schedule_in(UPDATE_LATENCY, event);
             }
         }
@@ -107,12 +110,12 @@ impl World {
 
     /// Delivers kube-vip's route to a router, or a withdrawal if it has stopped leading since.
     pub(crate) fn receive_kube_vip_route(&mut self, router: usize) {
-        if !self.kube_vip.announces {
+        if !self.kube_vip.is_advertising {
             self.receive_route(router, KUBE_VIP, None);
             return;
         }
 
-        let internal = self.routers[router].asn == NODES_AS;
+        let is_ibgp = self.routers[router].asn == NODES_AS;
         let route = Route {
             node: KUBE_VIP,
             term: 0,
@@ -120,10 +123,10 @@ impl World {
             med: None,
             local_pref: DEFAULT_LOCAL_PREF,
             // On iBGP the path is empty.
-            path_length: if internal { 0 } else { 1 },
+            path_length: if is_ibgp { 0 } else { 1 },
             neighbor_as: NODES_AS,
             routers_in_path: 0,
-            internal,
+            is_ibgp,
         };
         self.receive_route(router, KUBE_VIP, Some(route));
     }

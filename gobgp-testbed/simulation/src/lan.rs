@@ -66,8 +66,8 @@ impl World {
     /// Whether this node's kernel answers for the address.
     pub(crate) fn has_address(&self, node: usize) -> bool {
         let host = &self.nodes[node];
-        let has_expired = host.lan.expires_at.is_some_and(|expiry| host.clock.now(self.now) >= expiry);
-        host.bound && !has_expired
+        let has_expired = host.arp.expires_at.is_some_and(|expiry| host.clock.now(self.now) >= expiry);
+        host.is_bound && !has_expired
     }
 
     /// Whether the node's handover offer is outstanding or has just been accepted.
@@ -79,7 +79,7 @@ impl World {
     pub(crate) fn bind_until(&mut self, node: usize, until: Option<Instant>) {
         let host = &mut self.nodes[node];
         if self.scenario.fabric != Fabric::Lan || self.defect == Some(Defect::NoLifetime) {
-            host.bound = true;
+            host.is_bound = true;
             return;
         }
 
@@ -93,28 +93,29 @@ impl World {
         let expiry = now + Duration::from_secs(seconds.into()) + removal_delay;
 
         // The process records the lifetime that it has set, to know when an extension is due.
-        host.lan.lifetimes.tell(VIP, until, now);
-        host.bound = true;
-        host.lan.expires_at = Some(expiry);
-        host.lan.bound_by = host.incarnation;
-        host.lan.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
+        host.arp.lifetimes.tell(VIP, until, now);
+        host.is_bound = true;
+        host.arp.expires_at = Some(expiry);
+        host.arp.bound_by = host.incarnation;
+        host.arp.entitled_at = host.entitlement.map_or(self.now, |entitlement| entitlement.sent);
 
         // The expiry is not an event itself, so check the invariants just after it.
-        let check_at = host.clock.when(expiry, self.now) + 1;
+        let check_at = host.clock.simulated_time_of(expiry, self.now) + 1;
         self.schedule_at(check_at, Event::CheckInvariants);
     }
 
-    /// Returns `target`, unless the node has yielded the address to its successor.
-    pub(crate) fn unless_yielded(
+    /// Returns `target`, or `None` if the node has yielded the address to its successor. It also ends the yielding once
+    /// the handover is over.
+    pub(crate) fn drop_if_yielded(
         &mut self,
         node: usize,
         target: Option<TimedAnnouncement>,
     ) -> Option<TimedAnnouncement> {
         // Yielding ends with the handover, so that a node that leads again also announces again.
         if !self.is_handing_over(node) {
-            self.nodes[node].lan.has_yielded = false;
+            self.nodes[node].arp.has_yielded = false;
         }
-        if self.nodes[node].lan.has_yielded { None } else { target }
+        if self.nodes[node].arp.has_yielded { None } else { target }
     }
 
     /// Extends the address's lifetime, and announces a new term. Returns when the lifetime must be extended next.
@@ -123,18 +124,18 @@ impl World {
             return None;
         }
         let Some(TimedAnnouncement { announcement, until }) = target else {
-            self.nodes[node].lan.announcement = None;
+            self.nodes[node].arp.announcement = None;
             return None;
         };
 
         let next_extension = self.extend_lifetime(node, until);
 
         let host = &mut self.nodes[node];
-        let previous_term = host.lan.announcement.map(|previous| previous.announcement.term);
-        host.lan.announcement = target;
+        let previous_term = host.arp.announcement.map(|previous| previous.announcement.term);
+        host.arp.announcement = target;
         // In a new term, the neighbors may still send to the previous owner.
         if previous_term != Some(announcement.term) {
-            host.lan.next_garp_at = self.now;
+            host.arp.next_garp_at = self.now;
             let incarnation = host.incarnation;
             self.send_garp(node, incarnation);
         }
@@ -146,22 +147,22 @@ impl World {
         let deadline = until.map_or(Until::Forever, Until::At);
         let desired = VipSet::from([(VIP, DesiredVip::Announce(vip::Announcement::new(deadline)))]);
         let now = self.nodes[node].clock.now(self.now);
-        let is_renewal_due = !self.nodes[node].lan.lifetimes.due(&desired, now).is_empty();
+        let is_renewal_due = !self.nodes[node].arp.lifetimes.due(&desired, now).is_empty();
         if is_renewal_due {
             self.bind_until(node, until);
         }
-        self.nodes[node].lan.lifetimes.next(&desired, now)
+        self.nodes[node].arp.lifetimes.next(&desired, now)
     }
 
     /// Sends a gratuitous ARP, and schedules the next one.
     pub(crate) fn send_garp(&mut self, node: usize, incarnation: u32) {
         let host = &self.nodes[node];
         // Events cannot be cancelled, so ignore those of an earlier process or schedule.
-        if host.incarnation != incarnation || self.now < host.lan.next_garp_at {
+        if host.incarnation != incarnation || self.now < host.arp.next_garp_at {
             return;
         }
 
-        let Some(TimedAnnouncement { announcement, until }) = host.lan.announcement else { return };
+        let Some(TimedAnnouncement { announcement, until }) = host.arp.announcement else { return };
         let has_expired = until.is_some_and(|until| host.clock.now(self.now) >= until);
         // The entitlement may have ended during a pause, and the successor must be the last to announce.
         if has_expired || self.is_handing_over(node) {
@@ -170,7 +171,7 @@ impl World {
         }
 
         let host = &mut self.nodes[node];
-        host.lan.next_garp_at = self.now + GARP_INTERVAL;
+        host.arp.next_garp_at = self.now + GARP_INTERVAL;
         let delay = 1 + host.random.below(MAX_LATENCY);
         self.schedule_in(GARP_INTERVAL, Event::SendGarp { node, incarnation });
         if !self.is_uplink_down(node) {
@@ -194,17 +195,17 @@ impl World {
     /// Yields the address during a handover, and defends it otherwise.
     pub(crate) fn receive_garp(&mut self, node: usize, incarnation: u32) {
         let host = &self.nodes[node];
-        if host.incarnation != incarnation || !host.lan.is_announcing() {
+        if host.incarnation != incarnation || !host.arp.is_announcing() {
             return;
         }
         if self.is_handing_over(node) {
-            self.nodes[node].lan.has_yielded = true;
+            self.nodes[node].arp.has_yielded = true;
             self.reconcile(node, incarnation);
             return;
         }
 
         // The neighbors now send to the other node, so bring the next gratuitous ARP forward.
-        let lan = &mut self.nodes[node].lan;
+        let lan = &mut self.nodes[node].arp;
         lan.next_garp_at = lan.next_garp_at.min(self.now + DEFEND_DELAY);
         // It may be overdue, and an event cannot be scheduled in the past.
         let send_at = lan.next_garp_at.max(self.now);
@@ -215,7 +216,7 @@ impl World {
     pub(crate) fn handle_link_change(&mut self, node: usize) {
         let host = &mut self.nodes[node];
         let incarnation = host.incarnation;
-        host.lan.next_garp_at = self.now;
+        host.arp.next_garp_at = self.now;
         self.schedule_in(0, Event::SendGarp { node, incarnation });
         self.schedule_in(0, Event::CheckHealth { node, incarnation });
     }

@@ -31,19 +31,21 @@ fn on_fast_clock(duration: Ms) -> Ms {
 }
 
 impl World {
-    /// Checks a stored write, and entitles the holder that it names.
-    pub(crate) fn check_write(&mut self, from: Caller, before: Option<&Record>) {
+    /// Checks the write that `from` has just stored in place of `previous`, and entitles the holder that it names.
+    pub(crate) fn check_write(&mut self, from: Caller, previous: Option<&Record>) {
         let Some(object) = self.api.object.clone() else { return };
         let holder = object.spec.holder();
-        let is_same_term = before.is_some_and(|before| {
-            before.spec.holder() == holder && before.instance() == object.instance() && before.term() == object.term()
+        let is_same_term = previous.is_some_and(|previous| {
+            previous.spec.holder() == holder
+                && previous.instance() == object.instance()
+                && previous.term() == object.term()
         });
         if !is_same_term {
             self.trace(|| format!("lease record: holder {holder:?}, term {}", object.term().unwrap_or(0)));
-            self.check_takeover(from, before, &object);
+            self.check_takeover(from, previous, &object);
         }
 
-        if before.map(|before| &before.spec) != Some(&object.spec) {
+        if previous.map(|previous| &previous.spec) != Some(&object.spec) {
             // Members may complete a write long after it was requested.
             let at = if self.scenario.uses_members { from.sent } else { self.now };
             self.checker.spec_changed_at = self.checker.spec_changed_at.max(at);
@@ -52,22 +54,22 @@ impl World {
             self.checker.acknowledged_at = Some(self.now);
         }
         if from.node != KUBE_VIP && holder == Some(&node_name(from.node)) {
-            self.entitle(from, object.term().unwrap_or(0));
+            self.extend_entitlement(from, object.term().unwrap_or(0));
         }
     }
 
     /// Checks the term of a write, and extends its author's entitlement.
-    fn entitle(&mut self, from: Caller, term: u64) {
+    fn extend_entitlement(&mut self, from: Caller, term: u64) {
         let current = Term { number: term, node: from.node, incarnation: from.incarnation };
-        let highest = self.checker.highest;
+        let highest = self.checker.highest_term;
         if current != highest && term <= highest.number && self.checker.has_kept_record() {
             self.report_violation(Invariant::TermsIncrease, format!("{current:?} follows {highest:?}"));
         }
         if current != highest {
             self.checker.terms += 1;
         }
-        self.checker.highest = highest.max(current);
-        self.checker.handed_over_by.retain(|handed_over_by| *handed_over_by != (from.node, from.incarnation));
+        self.checker.highest_term = highest.max(current);
+        self.checker.former_holders.retain(|process| *process != (from.node, from.incarnation));
 
         // The longest entitlement, however late the response is. Other nodes wait longer.
         let lease = &self.scenario.lease;
@@ -78,16 +80,16 @@ impl World {
         if host.incarnation == from.incarnation && is_extension {
             host.entitlement = Some(Entitlement { until, sent: from.sent });
             // There may be no other event at that time.
-            let end = host.clock.when(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
+            let end = host.clock.simulated_time_of(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
             self.schedule_at(end, Event::CheckInvariants);
         }
     }
 
     /// Checks a change of the holding process or of its term.
-    fn check_takeover(&mut self, from: Caller, before: Option<&Record>, object: &Record) {
+    fn check_takeover(&mut self, from: Caller, previous: Option<&Record>, object: &Record) {
         self.checker.acknowledged_at = None;
-        let Some(before) = before else { return };
-        let Some(previous_holder) = before.spec.holder() else { return };
+        let Some(previous) = previous else { return };
+        let Some(previous_holder) = previous.spec.holder() else { return };
         let is_release = object.spec.holder().is_none();
         let is_kube_vip_renewal = from.node == KUBE_VIP && previous_holder == node_name(KUBE_VIP);
         if is_release || is_kube_vip_renewal {
@@ -95,24 +97,24 @@ impl World {
         }
 
         // No node could still rely on a record that the members have lost. The other invariants show that.
-        if self.checker.is_record_lost && is_record_lost(before, object) {
+        if self.checker.is_record_lost && is_record_lost(previous, object) {
             return;
         }
         if previous_holder != node_name(from.node) {
             self.check_move_rate();
         }
-        if self.is_handed_over(from, before) {
+        if self.is_handed_over(from, previous) {
             if let Some(node) = (0..NODES).find(|&node| node_name(node) == previous_holder) {
-                self.checker.handed_over_by.push((node, self.nodes[node].incarnation));
+                self.checker.former_holders.push((node, self.nodes[node].incarnation));
             }
             self.trace(|| format!("{previous_holder} has handed over"));
             return;
         }
-        self.check_expiry(from, before, previous_holder);
+        self.check_expiry(from, previous, previous_holder);
     }
 
     /// Checks that a claim without an offer has waited for the lease to expire, unless an exception applies.
-    fn check_expiry(&mut self, from: Caller, before: &Record, previous_holder: &str) {
+    fn check_expiry(&mut self, from: Caller, previous: &Record, previous_holder: &str) {
         let resolution = if from.node == KUBE_VIP { CLIENT_GO_RESOLUTION } else { 0 };
         let min_wait = on_fast_clock(self.scenario.lease_duration()) - resolution;
         let has_expired = self.now - self.checker.spec_changed_at >= min_wait;
@@ -123,11 +125,11 @@ impl World {
         }
 
         // A restarted leader may resume its own lease once.
-        let resumes = from.node != KUBE_VIP && previous_holder == node_name(from.node) && !before.is_resumed();
+        let is_resumption = from.node != KUBE_VIP && previous_holder == node_name(from.node) && !previous.is_resumed();
         // After a deletion or restore, the stored record does not show when the lease was last renewed.
         let follows_object_fault =
             self.checker.object_fault_at.is_some_and(|fault| self.now <= fault + self.scenario.lease_duration());
-        if !has_expired && !resumes && !follows_object_fault && !self.is_after_object_fault() {
+        if !has_expired && !is_resumption && !follows_object_fault && !self.is_after_object_fault() {
             let by = node_name(from.node);
             let description = format!(
                 "{by} takes the lease from {previous_holder}, which had renewed it {} ms ago",
@@ -140,13 +142,13 @@ impl World {
     /// Checks the rate at which the lease moves to another node.
     fn check_move_rate(&mut self) {
         let [first, second, last] = self.checker.last_moves;
-        let since = self.now - last;
+        let since_last_move = self.now - last;
         let is_repeated = self.checker.moves >= FLAP_THRESHOLD && last - first < FLAP_WINDOW;
         self.checker.moves += 1;
         self.checker.last_moves = [second, last, self.now];
 
         let min_dwell = on_fast_clock(millis(DWELL));
-        let is_too_soon = is_repeated && since < min_dwell;
+        let is_too_soon = is_repeated && since_last_move < min_dwell;
         // A single flapping node loses the lease once, and has no reason to get it back.
         let affects_one_node = self.plan.iter().all(|fault| fault.target == FaultTarget::Node(0));
         let is_needless = affects_one_node && self.checker.moves > 1;
@@ -154,19 +156,19 @@ impl World {
             let moves = self.checker.moves;
             self.report_violation(
                 Invariant::MovesAreDamped,
-                format!("lease transition {moves}, {since} ms after the previous one"),
+                format!("lease transition {moves}, {since_last_move} ms after the previous one"),
             );
         }
     }
 
     /// Whether the replaced record offers the lease to this process. It does not use the elector's parser.
-    fn is_handed_over(&self, from: Caller, before: &Record) -> bool {
+    fn is_handed_over(&self, from: Caller, previous: &Record) -> bool {
         if from.node == KUBE_VIP {
             return false;
         }
-        let Some(offer) = before.annotations.get(OFFER) else { return false };
+        let Some(offer) = previous.annotations.get(OFFER) else { return false };
         let to = instance(&node_name(from.node), &from.incarnation.to_string());
-        let renewed = before.spec.renew_time.map_or(0, |time| time.0);
-        before.is_of_vipcast() && *offer == format!("{} {renewed} {to}", before.term().unwrap_or(0))
+        let renewed = previous.spec.renew_time.map_or(0, |time| time.0);
+        previous.is_of_vipcast() && *offer == format!("{} {renewed} {to}", previous.term().unwrap_or(0))
     }
 }

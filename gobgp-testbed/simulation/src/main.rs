@@ -22,6 +22,8 @@ Exit code: 0 all invariants held, 1 an invariant was violated, 2 usage error.";
 /// Seeds that a thread takes at a time.
 const BATCH: u64 = 50;
 const USAGE_ERROR: u8 = 2;
+/// Stands for `None` in an atomic minimum of seeds. A range excludes its end, so no seed has this value.
+const NO_FAILURE: u64 = u64::MAX;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -30,12 +32,12 @@ fn main() -> ExitCode {
             println!("{}", trace(seed));
             ExitCode::SUCCESS
         }
-        Ok(Command::Run(seeds, defect)) => match first_failure(&seeds, defect) {
-            Ok(events) => {
+        Ok(Command::Run(seeds, defect)) => match run_seeds(&seeds, defect) {
+            Outcome::Passed { events } => {
                 println!("{} seeds, {events} events: all invariants held", seeds.end - seeds.start);
                 ExitCode::SUCCESS
             }
-            Err(seed) => {
+            Outcome::Failed { seed } => {
                 println!("{}", explain(seed, defect).unwrap_or_default());
                 ExitCode::FAILURE
             }
@@ -79,10 +81,18 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
     Ok(seeds)
 }
 
-/// The number of events, or the lowest seed that fails.
-fn first_failure(seeds: &Range<u64>, defect: Option<Defect>) -> Result<u64, u64> {
+/// The result of running a range of seeds.
+enum Outcome {
+    /// All invariants held during this total number of events.
+    Passed { events: u64 },
+    /// This is the lowest seed that violates an invariant.
+    Failed { seed: u64 },
+}
+
+/// Runs the seeds on all CPUs.
+fn run_seeds(seeds: &Range<u64>, defect: Option<Defect>) -> Outcome {
     let search =
-        Search { next: AtomicU64::new(seeds.start), failed: AtomicU64::new(u64::MAX), events: AtomicU64::new(0) };
+        Search { next: AtomicU64::new(seeds.start), failed: AtomicU64::new(NO_FAILURE), events: AtomicU64::new(0) };
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..threads {
@@ -90,8 +100,8 @@ fn first_failure(seeds: &Range<u64>, defect: Option<Defect>) -> Result<u64, u64>
         }
     });
     match search.failed.into_inner() {
-        u64::MAX => Ok(search.events.into_inner()),
-        seed => Err(seed),
+        NO_FAILURE => Outcome::Passed { events: search.events.into_inner() },
+        seed => Outcome::Failed { seed },
     }
 }
 
@@ -99,7 +109,7 @@ fn first_failure(seeds: &Range<u64>, defect: Option<Defect>) -> Result<u64, u64>
 struct Search {
     /// The first seed of the next batch.
     next: AtomicU64,
-    /// The lowest seed that has failed, or `u64::MAX`.
+    /// The lowest seed that has failed, or [`NO_FAILURE`].
     failed: AtomicU64,
     events: AtomicU64,
 }

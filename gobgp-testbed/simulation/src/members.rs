@@ -32,7 +32,7 @@ pub(crate) struct Member {
     acceptor: Acceptor<Record>,
     state: VotingState,
     /// When it starts to vote at the latest.
-    votes_by: Instant,
+    voting_deadline: Instant,
     /// The result of its last check whether all members are new: their process IDs if so.
     founders: Option<Vec<u64>>,
     /// The ballot of the last value that it knows a majority to have accepted.
@@ -50,7 +50,7 @@ impl Default for Member {
         Self {
             acceptor: Acceptor::default(),
             state: VotingState::New,
-            votes_by: Instant::from_boot(Duration::ZERO),
+            voting_deadline: Instant::from_boot(Duration::ZERO),
             founders: None,
             learned: Ballot::default(),
             round: 0,
@@ -89,15 +89,16 @@ pub(crate) enum MemberEvent {
 /// The checker's view of all ballots.
 #[derive(Debug, Default)]
 pub(crate) struct Ballots {
-    /// How many members accepted each.
+    /// How many members have accepted each ballot.
     accepted: BTreeMap<Ballot, usize>,
     /// The highest ballot that a majority has accepted. A resumed member may accept an older one.
     highest: Ballot,
-    /// The writer of each value, by number and process. Two writers whose clocks are behind can choose the same number.
+    /// The request behind each value, keyed by the value's version and its writer's instance ID. The version alone is
+    /// not unique, because two writers whose clocks are behind can choose the same one.
     pub authors: BTreeMap<(u64, String), Caller>,
 }
 
-/// A unique ID for one process of a node.
+/// A unique ID for one process of a node. The lowest byte is the node, and the rest the incarnation.
 pub(crate) fn process_id(node: usize, incarnation: u32) -> u64 {
     (u64::from(incarnation) << 8) | u64::try_from(node).unwrap_or(0)
 }
@@ -108,7 +109,7 @@ pub(crate) fn is_record_lost(before: &Record, after: &Record) -> bool {
 }
 
 /// The process that wrote a record.
-pub(crate) fn author(record: &Record) -> String {
+pub(crate) fn author_instance(record: &Record) -> String {
     record.instance().unwrap_or_default().to_owned()
 }
 
@@ -129,8 +130,8 @@ impl World {
             VotingState::New
         };
         let host = &mut self.nodes[node];
-        let votes_by = host.clock.now(self.now) + self.scenario.lease.duration;
-        host.member = Member { state, votes_by, ..Member::default() };
+        let voting_deadline = host.clock.now(self.now) + self.scenario.lease.duration;
+        host.member = Member { state, voting_deadline, ..Member::default() };
         self.schedule_member_event(node, 0, MemberEvent::CheckFounders);
     }
 
@@ -157,7 +158,7 @@ impl World {
         let is_late = is_degraded && host.random.chance(sender.delay_percent);
         let max_delay = if is_late { ATTEMPT_TIMEOUT * 2 } else { MAX_API_LATENCY };
         let delay = 1 + host.random.below(max_delay);
-        if !is_lost && self.nodes[to].elector.is_some() {
+        if !is_lost && self.nodes[to].has_any_process() {
             self.schedule_member_event(to, delay, event);
         }
     }
@@ -167,8 +168,8 @@ impl World {
             return;
         }
         match event {
-            MemberEvent::Request(by, request) => self.vote(node, by, request),
-            MemberEvent::Reply(to, reply) => self.count_reply(to, reply),
+            MemberEvent::Request(request_id, request) => self.vote(node, request_id, request),
+            MemberEvent::Reply(request_id, reply) => self.handle_reply(request_id, reply),
             MemberEvent::Learn(ballot, value) => self.learn(node, ballot, value),
             MemberEvent::LearnTimeout(ballot, value) if self.nodes[node].member.learned < ballot => {
                 self.complete_abandoned_write(node, ballot, value);
@@ -184,7 +185,7 @@ impl World {
         let mut others = Vec::new();
         let is_cut = self.now < self.nodes[node].api.cut_until;
         for (other, host) in self.nodes.iter().enumerate() {
-            let responds = host.runs(self.now) && self.now >= host.api.cut_until;
+            let responds = host.is_running(self.now) && self.now >= host.api.cut_until;
             if other != node && responds && !is_cut {
                 others.push(self.greeting(other));
             }
@@ -199,7 +200,7 @@ impl World {
         let host = &mut self.nodes[node];
         // As in the daemon, two checks must agree, because a member may restart during one.
         let is_confirmed = current_founders.is_some() && current_founders == host.member.founders;
-        if is_confirmed || host.clock.now(self.now) >= host.member.votes_by {
+        if is_confirmed || host.clock.now(self.now) >= host.member.voting_deadline {
             let founders = if is_confirmed { current_founders.unwrap_or_default() } else { Vec::new() };
             host.member.state = VotingState::Open(founders);
             self.trace(|| format!("node-{node} votes"));
@@ -215,7 +216,7 @@ impl World {
     }
 
     /// Replies to a request, if this member votes.
-    fn vote(&mut self, node: usize, by: RequestId, request: PaxosRequest<Record>) {
+    fn vote(&mut self, node: usize, request_id: RequestId, request: PaxosRequest<Record>) {
         let member = &mut self.nodes[node].member;
         if !matches!(member.state, VotingState::Open(_)) {
             return;
@@ -227,7 +228,7 @@ impl World {
             self.schedule_member_event(node, LEARN_TIMEOUT, MemberEvent::LearnTimeout(ballot, value.clone()));
             self.count_acceptance(ballot, value);
         }
-        self.send_member_event(node, by.node, MemberEvent::Reply(by, reply));
+        self.send_member_event(node, request_id.node, MemberEvent::Reply(request_id, reply));
     }
 
     /// Applies a chosen value, which the elector sees as a watch event.
@@ -254,8 +255,8 @@ impl World {
         self.ballots.highest = ballot;
         let number = value.number;
         let record = to_record(value);
-        let is_new = self.api.object.as_ref().is_none_or(|known| known.version != record.version);
-        let author = self.ballots.authors.get(&(number, author(&record))).copied();
+        let is_new = self.api.object.as_ref().is_none_or(|stored| stored.version != record.version);
+        let author = self.ballots.authors.get(&(number, author_instance(&record))).copied();
         if is_new && let Some(author) = author {
             let before = self.api.object.replace(record.clone());
             if before.as_ref().is_some_and(|before| is_record_lost(before, &record)) {

@@ -42,16 +42,16 @@ pub(crate) struct TimedAnnouncement {
 /// One BGP session, seen from the node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Session {
-    /// `None` if the session is down.
+    /// The ID of the session, which both ends share. `None` if the session is down.
     pub number: Option<u32>,
     /// The advertised route and its deadline.
     pub sent: Option<TimedAnnouncement>,
     /// The deadline of a route whose withdrawal is not acknowledged, if there is such a route and it has one.
     pub withdrawn_until: Option<Instant>,
-    /// Messages that are not acknowledged.
+    /// The number of messages that the router's TCP has not acknowledged.
     pub unacknowledged: u32,
-    /// When the last of them arrives. They arrive in order.
-    pub arrives: Ms,
+    /// When the last message reaches the router. A later one cannot overtake it.
+    pub last_arrival_at: Ms,
 }
 
 /// The faults between a node and the API.
@@ -61,6 +61,7 @@ pub(crate) struct ApiLink {
     pub cut_until: Ms,
     /// Whether requests still arrive meanwhile.
     pub requests_arrive: bool,
+    /// Messages are lost or delayed at random until then.
     pub degraded_until: Ms,
     /// The percentage of messages that are lost while the link is degraded.
     pub loss_percent: i64,
@@ -88,13 +89,17 @@ pub(crate) struct Entitlement {
     pub sent: Ms,
 }
 
-/// One machine. A field that ends in `_until` is the end of a fault.
+/// One machine and the vipcast process on it.
+///
+/// A fault is stored as the time at which it ends, in a field of type [`Ms`] whose name ends in `_until`. The fault is
+/// active while the simulated time is less, so the initial value of zero means no fault.
 pub(crate) struct Node {
     // The machine and its process.
     pub clock: Clock,
+    /// This node's own random stream, which decides its latencies and losses.
     pub random: Random,
-    pub powered: bool,
-    /// The process, if one runs.
+    pub is_powered: bool,
+    /// The elector of the vipcast process. `None` while no process runs.
     pub elector: Option<Elector>,
     /// The number of the current or last process.
     pub incarnation: u32,
@@ -107,8 +112,10 @@ pub(crate) struct Node {
     pub restart_after: Ms,
 
     // Health and candidates.
+    /// The result of the process's last health evaluation.
     pub health: NodeHealth,
-    pub started: Ms,
+    /// When the current process started.
+    pub started_at: Ms,
     /// When a session was last established or closed.
     pub session_changed_at: Ms,
     pub unhealthy_until: Ms,
@@ -124,50 +131,54 @@ pub(crate) struct Node {
 
     // The lease store.
     pub api: ApiLink,
+    /// The process's Paxos state, if the nodes store the Lease themselves.
     pub member: Member,
     /// The ID of the request in flight.
     pub in_flight: Option<u64>,
     /// The ID of the last request that was hedged.
-    pub hedged: Option<u64>,
-    /// The leadership that the speaker last received.
-    pub published: Leadership,
+    pub hedged_request: Option<u64>,
+    /// The leadership after the last call to the elector. A change triggers a reconciliation.
+    pub last_leadership: Leadership,
     /// The elector's deadline, on its own clock and on the simulation's.
     pub elector_deadline: Option<(Instant, Ms)>,
     /// When the last event of the Lease's watch arrives.
     pub last_watch_event_at: Ms,
     /// Until then, both watches deliver nothing.
-    pub stalled_until: Ms,
+    pub watches_stalled_until: Ms,
     /// Until then, the Lease's watch lags by up to `max_lag`.
-    pub lag_until: Ms,
+    pub watch_lags_until: Ms,
     pub max_lag: Ms,
 
     // The address and its routes.
     pub uplink_cut_until: Ms,
     /// Until then, BGP messages take up to `max_uplink_delay`.
-    pub slow_until: Ms,
+    pub uplink_slow_until: Ms,
     pub max_uplink_delay: Ms,
     /// Whether the VIP was added to the interface and not removed. In ARP mode it may have expired since.
-    pub bound: bool,
-    /// Whether a request to add it is in progress.
-    pub binding: bool,
+    pub is_bound: bool,
+    /// Whether the kernel has been asked to add the VIP and has not done so yet.
+    pub is_binding: bool,
     /// The state in ARP mode.
-    pub lan: ArpState,
-    /// By router.
+    pub arp: ArpState,
+    /// The node's end of its BGP session with each router, by router index.
     pub sessions: Vec<Session>,
+    /// When the pending reconciliation is scheduled, if there is one.
     pub next_reconcile_at: Option<Ms>,
+    /// When the watchdog next checks the routes' deadlines, if it is armed.
     pub watchdog_at: Option<Ms>,
 
     // What the checker allows the process to advertise.
+    /// How long the process may advertise as leader. `None` until one of its writes is stored.
     pub entitlement: Option<Entitlement>,
     /// The deadline of a standby route.
-    pub standby_grant: Option<Instant>,
+    pub standby_until: Option<Instant>,
     /// The record that justifies the standby route, and when it first arrived.
     pub seen_record: Option<(Spec, Ms)>,
 
     // Injected defects.
     /// The deadline and term of a leadership that the process wrongly assumes.
     pub defective_grant: Option<(Instant, u64)>,
-    /// How long its last write took.
+    /// How long the last write took, by which one defect prolongs the entitlement.
     pub last_write_time: Ms,
 }
 
@@ -180,7 +191,7 @@ impl Node {
         Self {
             clock,
             random,
-            powered: true,
+            is_powered: true,
             elector: None,
             incarnation: 0,
             frozen_until: 0,
@@ -188,7 +199,7 @@ impl Node {
             shutdown: ShutdownPhase::Running,
             restart_after: 0,
             health: NodeHealth::Unknown,
-            started: 0,
+            started_at: 0,
             session_changed_at: 0,
             unhealthy_until: 0,
             drained_until: 0,
@@ -199,24 +210,24 @@ impl Node {
             api: ApiLink::default(),
             member: Member::default(),
             in_flight: None,
-            hedged: None,
-            published: Leadership::UNKNOWN,
+            hedged_request: None,
+            last_leadership: Leadership::UNKNOWN,
             elector_deadline: None,
             last_watch_event_at: 0,
-            stalled_until: 0,
-            lag_until: 0,
+            watches_stalled_until: 0,
+            watch_lags_until: 0,
             max_lag: 0,
             uplink_cut_until: 0,
-            slow_until: 0,
+            uplink_slow_until: 0,
             max_uplink_delay: 0,
-            bound: false,
-            binding: false,
-            lan: ArpState::default(),
+            is_bound: false,
+            is_binding: false,
+            arp: ArpState::default(),
             sessions: vec![Session::default(); routers],
             next_reconcile_at: None,
             watchdog_at: None,
             entitlement: None,
-            standby_grant: None,
+            standby_until: None,
             seen_record: None,
             defective_grant: None,
             last_write_time: 0,
@@ -224,9 +235,9 @@ impl Node {
     }
 
     /// Whether the process advertises the VIP as a leader, to a router or on the LAN.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn advertises_as_leader(&self) -> bool {
         let has_leader_route = self.advertised_routes().any(|announcement| !announcement.standby);
-        self.lan.is_announcing() || has_leader_route
+        self.arp.is_announcing() || has_leader_route
     }
 
     /// Whether it advertises a standby route.
@@ -239,37 +250,42 @@ impl Node {
         established.filter_map(|session| session.sent).map(|sent| sent.announcement)
     }
 
+    /// Whether a process exists, whatever its number. It may be frozen or hung.
+    pub(crate) fn has_any_process(&self) -> bool {
+        self.elector.is_some()
+    }
+
     /// Whether the process with this number exists. It may be frozen or hung.
     pub(crate) fn has_process(&self, incarnation: u32) -> bool {
-        self.incarnation == incarnation && self.elector.is_some()
+        self.incarnation == incarnation && self.has_any_process()
     }
 
     /// Whether its process exists and is neither frozen nor hung.
-    pub(crate) fn runs(&self, now: Ms) -> bool {
-        self.elector.is_some() && now >= self.frozen_until && now >= self.hung_until
+    pub(crate) fn is_running(&self, now: Ms) -> bool {
+        self.has_any_process() && now >= self.frozen_until && now >= self.hung_until
     }
 
     /// Clears the state of the process.
     pub(crate) fn reset_process(&mut self) {
         self.elector = None;
-        self.published = Leadership::UNKNOWN;
+        self.last_leadership = Leadership::UNKNOWN;
         self.frozen_until = 0;
         self.hung_until = 0;
         self.shutdown = ShutdownPhase::Running;
         self.in_flight = None;
-        self.hedged = None;
+        self.hedged_request = None;
         self.elector_deadline = None;
         self.next_reconcile_at = None;
         self.watchdog_at = None;
         self.candidates_expire_at = None;
         self.announced_term = None;
-        self.binding = false;
+        self.is_binding = false;
         self.entitlement = None;
         self.defective_grant = None;
-        self.standby_grant = None;
+        self.standby_until = None;
         self.seen_record = None;
         self.sessions.fill(Session::default());
-        self.lan.reset_process();
+        self.arp.reset_process();
     }
 }
 

@@ -22,11 +22,11 @@ impl World {
     /// Starts the process that follows this incarnation, unless one has started already.
     pub(crate) fn start_process(&mut self, node: usize, incarnation: u32) {
         let host = &mut self.nodes[node];
-        if host.incarnation != incarnation || host.elector.is_some() {
+        if host.incarnation != incarnation || host.has_any_process() {
             return;
         }
 
-        host.powered = true;
+        host.is_powered = true;
         host.incarnation += 1;
         let incarnation = host.incarnation;
         let id = instance(&node_name(node), &incarnation.to_string());
@@ -34,7 +34,7 @@ impl World {
         elector.set_fence(Fence::new(self.scenario.asn(node), self.scenario.fence_step));
         elector.set_stale(self.scenario.stale_route_time());
         host.elector = Some(elector);
-        host.started = self.now;
+        host.started_at = self.now;
         host.health = NodeHealth::Unknown;
         host.seen_record = None;
         self.trace(|| format!("node-{node} starts, incarnation {incarnation}"));
@@ -56,7 +56,7 @@ impl World {
 
     /// Ends the process. The kernel closes its sockets, and a new process starts after `restart_after`.
     pub(crate) fn kill(&mut self, node: usize, restart_after: Ms) {
-        if self.nodes[node].elector.is_none() {
+        if !self.nodes[node].has_any_process() {
             return;
         }
         for router in 0..self.routers.len() {
@@ -88,8 +88,8 @@ impl World {
 
         call(elector, at);
         let leadership = elector.leadership(at.now);
-        let has_changed = host.published != leadership;
-        host.published = leadership;
+        let has_changed = host.last_leadership != leadership;
+        host.last_leadership = leadership;
 
         while let Some(action) = self.nodes[node].elector.as_mut().and_then(Elector::poll_action) {
             let (attempt, request) = match action {
@@ -143,7 +143,7 @@ impl World {
             return;
         };
 
-        let at = host.clock.when(deadline, self.now);
+        let at = host.clock.simulated_time_of(deadline, self.now);
         host.elector_deadline = Some((deadline, at));
         self.schedule_at(at, Event::ElectorDeadline { node, incarnation });
     }

@@ -13,7 +13,7 @@ use vipcast::time::Instant;
 use crate::api::{Request, Response};
 use crate::clock::Ms;
 use crate::event::{Caller, Event};
-use crate::members::{MemberEvent, author, process_id, to_record};
+use crate::members::{MemberEvent, author_instance, process_id, to_record};
 use crate::scenario::NODES;
 use crate::world::World;
 
@@ -33,10 +33,11 @@ pub(crate) struct Proposal {
     purpose: Purpose,
     operation: Operation<Record>,
     /// When the member gives up, on its own clock.
-    until: Instant,
+    deadline: Instant,
     /// The number of the current request. Replies to earlier ones are ignored.
     request_number: u32,
     ballot: Ballot,
+    /// The state machine of the current attempt. `None` before the first one.
     proposer: Option<Proposer<Record>>,
     /// Whether the current request asks the members to accept a value.
     is_write: bool,
@@ -50,7 +51,7 @@ enum Purpose {
     /// The list with which a watch begins.
     List,
     /// Completes a write that another member began.
-    Finish(Ballot, Versioned<Record>),
+    Completion(Ballot, Versioned<Record>),
 }
 
 /// Identifies one request of one proposal of one process.
@@ -67,18 +68,18 @@ impl World {
     pub(crate) fn send_to_members(&mut self, from: Caller, request: Request) {
         let operation = match &request {
             Request::Get => Operation::Read,
-            Request::Create(record) => self.replacement(from, record, None),
-            Request::Update(record) => self.replacement(from, record, record.version.0.parse().ok()),
+            Request::Create(record) => self.prepare_replacement(from, record, None),
+            Request::Update(record) => self.prepare_replacement(from, record, record.version.0.parse().ok()),
         };
         self.propose(from.node, Purpose::Election(from, request), operation, self.scenario.renew_deadline());
     }
 
     /// The operation that writes `record` if the stored version is `expected`.
-    fn replacement(&mut self, from: Caller, record: &Record, expected: Option<u64>) -> Operation<Record> {
+    fn prepare_replacement(&mut self, from: Caller, record: &Record, expected: Option<u64>) -> Operation<Record> {
         let wall = u64::try_from(self.nodes[from.node].clock.wall(self.now).0).unwrap_or(0);
         // Versions follow the wall clock, as in the daemon.
         let number = expected.map_or(wall, |expected| wall.max(expected + 1));
-        self.ballots.authors.insert((number, author(record)), from);
+        self.ballots.authors.insert((number, author_instance(record)), from);
 
         let uid = if expected.is_none() { number.to_string() } else { record.uid.clone() };
         let value = Record { version: Version::default(), uid, ..record.clone() };
@@ -90,37 +91,38 @@ impl World {
         self.propose(node, Purpose::List, Operation::Read, self.scenario.renew_deadline());
     }
 
+    /// Registers a proposal that may take `timeout`, and starts its first attempt.
     fn propose(&mut self, node: usize, purpose: Purpose, operation: Operation<Record>, timeout: Ms) {
         let host = &mut self.nodes[node];
-        let until = host.clock.now(self.now) + Duration::from_millis(u64::try_from(timeout).unwrap_or(0));
+        let deadline = host.clock.now(self.now) + Duration::from_millis(u64::try_from(timeout).unwrap_or(0));
         host.member.last_proposal += 1;
-        let number = host.member.last_proposal;
+        let proposal_id = host.member.last_proposal;
         let proposal = Proposal {
             purpose,
             operation,
-            until,
+            deadline,
             request_number: 0,
             ballot: Ballot::default(),
             proposer: None,
             is_write: false,
         };
-        host.member.proposals.insert(number, proposal);
-        self.attempt(node, number, 0);
+        host.member.proposals.insert(proposal_id, proposal);
+        self.attempt(node, proposal_id, 0);
     }
 
     /// Starts a new round, unless the proposal has progressed beyond this request.
-    pub(crate) fn attempt(&mut self, node: usize, number: u64, request_number: u32) {
+    pub(crate) fn attempt(&mut self, node: usize, proposal_id: u64, request_number: u32) {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
         let wall = u64::try_from(host.clock.wall(self.now).0).unwrap_or(0);
 
-        let Some(proposal) = host.member.proposals.get_mut(&number) else { return };
+        let Some(proposal) = host.member.proposals.get_mut(&proposal_id) else { return };
         if proposal.request_number != request_number {
             return;
         }
-        if now >= proposal.until {
-            let given_up = host.member.proposals.remove(&number);
-            if matches!(given_up, Some(Proposal { purpose: Purpose::List, .. })) {
+        if now >= proposal.deadline {
+            let expired = host.member.proposals.remove(&proposal_id);
+            if matches!(expired, Some(Proposal { purpose: Purpose::List, .. })) {
                 self.schedule_in(RETRY_INTERVAL, Event::Relist { node });
             }
             return;
@@ -130,36 +132,36 @@ impl World {
         proposal.ballot = Ballot { round: host.member.round, by: process_id(node, host.incarnation) };
         let (proposer, first) = Proposer::new(NODES, proposal.ballot, proposal.operation.clone());
         proposal.proposer = Some(proposer);
-        self.broadcast_request(node, number, first);
+        self.broadcast_request(node, proposal_id, first);
     }
 
     /// Sends a request to every member, including this one.
-    fn broadcast_request(&mut self, node: usize, number: u64, request: PaxosRequest<Record>) {
+    fn broadcast_request(&mut self, node: usize, proposal_id: u64, request: PaxosRequest<Record>) {
         let host = &mut self.nodes[node];
         let now = host.clock.now(self.now);
         let incarnation = host.incarnation;
-        let Some(proposal) = host.member.proposals.get_mut(&number) else { return };
+        let Some(proposal) = host.member.proposals.get_mut(&proposal_id) else { return };
         proposal.request_number += 1;
         proposal.is_write = matches!(request, PaxosRequest::Accept(..));
-        let id = RequestId { node, incarnation, proposal: number, request_number: proposal.request_number };
+        let id = RequestId { node, incarnation, proposal: proposal_id, request_number: proposal.request_number };
         // A proposer that was frozen may hold promises that the acceptors have lost.
-        if now < proposal.until {
+        if now < proposal.deadline {
             for to in 0..NODES {
                 self.send_member_event(node, to, MemberEvent::Request(id, request.clone()));
             }
         }
-        let timeout = MemberEvent::Attempt { proposal: number, request_number: id.request_number };
+        let timeout = MemberEvent::Attempt { proposal: proposal_id, request_number: id.request_number };
         self.schedule_member_event(node, ATTEMPT_TIMEOUT, timeout);
     }
 
     /// Finishes a write that this member has accepted but not seen chosen, because its proposer may have failed. A read
     /// does that, since it completes any write that it finds on a minority.
     pub(crate) fn complete_abandoned_write(&mut self, node: usize, ballot: Ballot, value: Versioned<Record>) {
-        self.propose(node, Purpose::Finish(ballot, value), Operation::Read, COMPLETION_TIMEOUT);
+        self.propose(node, Purpose::Completion(ballot, value), Operation::Read, COMPLETION_TIMEOUT);
     }
 
     /// Applies a reply to one of this node's requests.
-    pub(crate) fn count_reply(&mut self, to: RequestId, reply: Reply<Record>) {
+    pub(crate) fn handle_reply(&mut self, to: RequestId, reply: Reply<Record>) {
         let host = &mut self.nodes[to.node];
         // A reply uses the request's connection, which ends with the process that sent it.
         if host.incarnation != to.incarnation {
@@ -219,7 +221,7 @@ impl World {
                 let version = record.as_ref().map_or_else(|| Version("0".to_owned()), |record| record.version.clone());
                 self.receive_watch_event(node, incarnation, version, record);
             }
-            Purpose::Finish(ballot, accepted) => {
+            Purpose::Completion(ballot, accepted) => {
                 if value.as_ref() == Some(&accepted) {
                     self.broadcast_value(node, ballot, &accepted);
                 }

@@ -51,13 +51,13 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// From zero to below `bound`.
+    /// Draws a number in `0..bound`, or zero if that range is empty.
     pub(crate) fn below(&mut self, bound: i64) -> i64 {
         let bound = u64::try_from(bound).unwrap_or(0).max(1);
         i64::try_from(self.next() % bound).unwrap_or(0)
     }
 
-    /// From `low` to below `high`.
+    /// Draws a number in `low..high`.
     pub(crate) fn between(&mut self, low: i64, high: i64) -> i64 {
         low + self.below(high - low)
     }

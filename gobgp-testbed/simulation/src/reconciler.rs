@@ -40,7 +40,8 @@ impl World {
     /// Schedules a reconciliation, unless an earlier one is pending.
     pub(crate) fn reconcile_at(&mut self, node: usize, at: Ms) {
         let host = &mut self.nodes[node];
-        if host.next_reconcile_at.is_none_or(|earlier| at < earlier || earlier < self.now) {
+        let is_sooner_pending = host.next_reconcile_at.is_some_and(|pending| self.now <= pending && pending <= at);
+        if !is_sooner_pending {
             host.next_reconcile_at = Some(at);
             let incarnation = host.incarnation;
             self.schedule_at(at, Event::Reconcile { node, incarnation });
@@ -56,11 +57,12 @@ impl World {
         // With the defect, no deadline ever seems to have passed.
         let now = if ignores_deadlines { Instant::from_boot(Duration::ZERO) } else { now };
 
+        // `Nodes::Fit` only connects the claim with its grant here. The grant itself comes from the election.
         let claims = vec![Claim::new(VIP, Nodes::Fit)];
         let grants = [(Nodes::Fit, grant)].into();
-        let (set, next) = desired(&Facts { claims, mandates: grants, ..Facts::default() }, now);
-        let target = set.get(&VIP).and_then(|desired_vip| self.route_for(desired_vip));
-        (target, if ignores_deadlines { None } else { next })
+        let (desired_vips, next_change) = desired(&Facts { claims, mandates: grants, ..Facts::default() }, now);
+        let target = desired_vips.get(&VIP).and_then(|desired_vip| self.route_for(desired_vip));
+        (target, if ignores_deadlines { None } else { next_change })
     }
 
     /// The route for the desired state of the VIP, including the effect of a defect.
@@ -85,7 +87,7 @@ impl World {
 
     /// The node's grant, by the shipped rule.
     fn grant(&mut self, node: usize, leadership: &Leadership) -> Grant {
-        let standby = self.scenario.has_standby.then(|| standby_prepend(self.scenario.fence_step));
+        let standby = if self.scenario.has_standby { Some(standby_prepend(self.scenario.fence_step)) } else { None };
         let host = &self.nodes[node];
         if !matches!(host.shutdown, ShutdownPhase::Running | ShutdownPhase::HandingOver) {
             return Grant::Silent(Leftovers::Remove);
@@ -108,13 +110,13 @@ impl World {
         self.nodes[node].next_reconcile_at = None;
 
         let (target, next_change) = self.desired_announcement(node);
-        let target = self.unless_yielded(node, target);
-        self.nodes[node].bound = self.has_address(node);
+        let target = self.drop_if_yielded(node, target);
+        self.nodes[node].is_bound = self.has_address(node);
         if target.is_some() {
             self.start_binding(node);
         }
 
-        let to_advertise = if self.nodes[node].bound { target } else { None };
+        let to_advertise = if self.nodes[node].is_bound { target } else { None };
         let next_renewal = self.update_arp(node, to_advertise);
         for router in 0..self.routers.len() {
             self.update_session(node, router, to_advertise);
@@ -136,7 +138,7 @@ impl World {
         let host = &self.nodes[node];
         let route_deadline = host.sessions.iter().filter_map(route_expiry).min();
         if let Some(next) = [next_change, route_deadline].into_iter().flatten().min() {
-            let at = host.clock.when(next, self.now);
+            let at = host.clock.simulated_time_of(next, self.now);
             self.reconcile_at(node, at);
         }
         if let Some(end) = route_deadline {
@@ -146,8 +148,8 @@ impl World {
 
     fn start_binding(&mut self, node: usize) {
         let host = &mut self.nodes[node];
-        if !host.bound && !host.binding {
-            host.binding = true;
+        if !host.is_bound && !host.is_binding {
+            host.is_binding = true;
             let delay = host.random.between(1, MAX_BIND_TIME);
             let incarnation = host.incarnation;
             self.schedule_in(delay, Event::Bound { node, incarnation });
@@ -157,10 +159,10 @@ impl World {
     /// Completes the binding, if the address is still wanted.
     pub(crate) fn finish_binding(&mut self, node: usize, incarnation: u32) {
         let host = &mut self.nodes[node];
-        if host.incarnation != incarnation || !host.binding {
+        if host.incarnation != incarnation || !host.is_binding {
             return;
         }
-        host.binding = false;
+        host.is_binding = false;
 
         let (target, _) = self.desired_announcement(node);
         if let Some(target) = target {
@@ -176,9 +178,10 @@ impl World {
             let is_clear = session.sent.is_none() && session.unacknowledged == 0;
             session.number.is_none() || is_clear
         });
-        if is_withdrawn && host.bound {
-            host.bound = false;
+        if is_withdrawn && host.is_bound {
+            host.is_bound = false;
             let incarnation = host.incarnation;
+            // The released API calls the report of a withdrawal `silent`.
             self.call_elector(node, incarnation, Elector::silent);
         }
     }
@@ -190,8 +193,8 @@ impl World {
         let has_session = established.peek().is_some();
         let is_advertised =
             has_session && established.all(|session| session.sent.is_some_and(|sent| sent.announcement.term == term));
-        let is_announced = is_advertised || host.lan.is_announcing();
-        if is_announced && host.bound && host.announced_term != Some(term) {
+        let is_announced = is_advertised || host.arp.is_announcing();
+        if is_announced && host.is_bound && host.announced_term != Some(term) {
             host.announced_term = Some(term);
             let incarnation = host.incarnation;
             self.call_elector(node, incarnation, |elector, at| elector.announced(at, term));

@@ -38,7 +38,7 @@ impl World {
     pub(crate) fn hedge(&mut self, from: Caller, request: Request) {
         let host = &mut self.nodes[from.node];
         if host.incarnation == from.incarnation && host.in_flight == Some(from.attempt) {
-            host.hedged = host.in_flight;
+            host.hedged_request = host.in_flight;
             self.transmit(from, request);
         }
     }
@@ -47,6 +47,7 @@ impl World {
     fn transmit(&mut self, from: Caller, request: Request) {
         let timeout = self.scenario.renew_deadline();
         let now = self.now;
+        // kube-vip's index lies beyond the nodes.
         let (random, api) = match self.nodes.get_mut(from.node) {
             Some(node) => (&mut node.random, node.api),
             None => (&mut self.kube_vip.random, self.kube_vip.api),
@@ -54,7 +55,8 @@ impl World {
 
         let is_degraded = now < api.degraded_until;
         let is_cut = now < api.cut_until;
-        if (is_cut && !api.requests_arrive) || (is_degraded && random.chance(api.loss_percent)) {
+        let is_request_lost = (is_cut && !api.requests_arrive) || (is_degraded && random.chance(api.loss_percent));
+        if is_request_lost {
             return;
         }
         let is_request_late = is_degraded && random.chance(api.delay_percent);
@@ -71,7 +73,7 @@ impl World {
     pub(crate) fn execute_request(&mut self, from: Caller, request: Request, response_delay: Option<Ms>) {
         let revision = self.api.revision();
         let before = self.api.object.clone();
-        let response = self.api.perform(request);
+        let response = self.api.execute(request);
         if self.api.revision() != revision {
             self.check_write(from, before.as_ref());
             self.notify_watches();
@@ -81,6 +83,7 @@ impl World {
         }
     }
 
+    /// Passes a response to its caller. The released API calls a read's response `Got`, and a write's `Wrote`.
     pub(crate) fn deliver_response(&mut self, from: Caller, response: Response) {
         if from.node == KUBE_VIP {
             self.handle_kube_vip_response(from, &response);
@@ -90,7 +93,7 @@ impl World {
         let attempt = Attempt(from.attempt);
         let input = match response {
             Response::Read(record) => {
-                let record = record.map(|record| self.with_offer_defect(record));
+                let record = record.map(|record| self.apply_offer_defect(record));
                 if self.nodes[from.node].incarnation == from.incarnation {
                     self.entitle_standby(from.node, record.as_ref());
                 }
@@ -99,7 +102,7 @@ impl World {
             Response::Written(result) => {
                 self.nodes[from.node].last_write_time = self.now - from.sent;
                 // The other copy of a hedged write may have caused the conflict.
-                let was_hedged = self.nodes[from.node].hedged == Some(from.attempt);
+                let was_hedged = self.nodes[from.node].hedged_request == Some(from.attempt);
                 let result = result.map_err(|error| match error {
                     WriteError::Conflict | WriteError::AlreadyExists if was_hedged => WriteError::Doubled,
                     error => error,
@@ -111,7 +114,7 @@ impl World {
     }
 
     /// Fails a request that has no response yet. kube-vip needs no timeout, because it polls again anyway.
-    pub(crate) fn time_out(&mut self, from: Caller, is_read: bool) {
+    pub(crate) fn fail_request(&mut self, from: Caller, is_read: bool) {
         if from.node == KUBE_VIP {
             return;
         }

@@ -20,6 +20,7 @@ pub(crate) struct Route {
     /// The originating node and its term. Only the checker reads them.
     pub node: usize,
     pub term: u64,
+    /// Whether it is a follower's backup route.
     pub standby: bool,
     pub med: Option<u32>,
     /// As received on iBGP, and the default of 100 on eBGP.
@@ -31,7 +32,14 @@ pub(crate) struct Route {
     /// The routers in the path, one bit each, for loop detection.
     pub routers_in_path: u8,
     /// Whether it was received on iBGP.
-    pub internal: bool,
+    pub is_ibgp: bool,
+}
+
+impl Route {
+    /// Whether `node` has advertised this route as the leader in `term`.
+    pub(crate) fn is_of_leader(&self, node: usize, term: u64) -> bool {
+        self.node == node && self.term == term && !self.standby
+    }
 }
 
 /// The choices that RFC 4271 leaves to a router's software.
@@ -56,11 +64,12 @@ pub(crate) struct Neighbor {
     pub is_silent: bool,
 }
 
+/// A router's BGP table for the VIP: at most one route per neighbor, and the best of them.
 #[derive(Clone, Debug)]
 pub(crate) struct Router {
     pub implementation: Implementation,
     pub asn: u32,
-    /// By slot.
+    /// The state of each neighbor, indexed by [`Slot`].
     pub neighbors: Vec<Neighbor>,
     /// The neighbor whose route is selected.
     pub best: Option<Slot>,
@@ -74,7 +83,7 @@ impl Router {
     /// Stores or removes a neighbor's route. An unchanged route keeps its age.
     pub(crate) fn receive(&mut self, slot: Slot, route: Option<Route>, now: Ms) {
         let neighbor = &mut self.neighbors[slot];
-        if neighbor.route.map(|(known, _)| known) != route {
+        if neighbor.route.map(|(current, _)| current) != route {
             neighbor.route = route.map(|route| (route, now));
         }
     }
@@ -95,17 +104,18 @@ impl Router {
             }
         }
 
-        let first = candidates.iter().map(Candidate::rank).min()?;
-        candidates.retain(|candidate| candidate.rank() == first);
+        let best_rank = candidates.iter().map(Candidate::rank).min()?;
+        candidates.retain(|candidate| candidate.rank() == best_rank);
 
         // MED gives no total order: a route is removed if one from the same neighbor AS has a lower MED.
         let remaining =
             candidates.iter().filter(|candidate| !candidates.iter().any(|other| other.beats_by_med(candidate)));
 
-        // The router ID increases with the slot.
+        // The tie-breakers: eBGP before iBGP, the older route in some routers, and then the lowest router ID, which
+        // increases with the slot.
         let best = remaining.min_by_key(|candidate| {
             let age = if self.implementation.prefers_oldest { candidate.since } else { 0 };
-            (candidate.route.internal, age, candidate.slot)
+            (candidate.route.is_ibgp, age, candidate.slot)
         })?;
         Some(best.slot)
     }
@@ -144,7 +154,7 @@ mod tests {
             path_length: 1,
             neighbor_as: 65000,
             routers_in_path: 0,
-            internal: false,
+            is_ibgp: false,
         }
     }
 
@@ -192,6 +202,6 @@ mod tests {
 
     #[test]
     fn external_comes_before_internal() {
-        assert_eq!(best(&[route(1), Route { internal: true, ..route(1) }]), [Some(0), Some(0)]);
+        assert_eq!(best(&[route(1), Route { is_ibgp: true, ..route(1) }]), [Some(0), Some(0)]);
     }
 }

@@ -29,22 +29,22 @@ pub(crate) enum Destination {
 }
 
 /// The route as a router receives it. The shipped Adj-RIB-Out builds its attributes.
-fn as_advertised(node: usize, asn: u32, internal: bool, announcement: Announcement) -> Option<Route> {
+fn route_as_received(node: usize, asn: u32, is_ibgp: bool, announcement: Announcement) -> Option<Route> {
     let Announcement { term, preference, standby } = announcement;
     let profile = Profile {
         peer: PeerHost::Address(Ipv4Addr::new(198, 51, 100, 2).into()),
         local_as: asn,
-        ibgp: internal,
+        ibgp: is_ibgp,
         families: [Family::Ipv4Unicast].into(),
         next_hop_v4: Some(NextHop::V4(Ipv4Addr::new(198, 51, 100, 1))),
         next_hop_v6: None,
         attributes: Attributes::default(),
         loopback_next_hop: false,
     };
-    let wanted = vip::Announcement { preference, ..vip::Announcement::new(Until::Forever) };
+    let desired = vip::Announcement { preference, ..vip::Announcement::new(Until::Forever) };
     let at = Instant::from_boot(Duration::ZERO);
     let mut routes = AdjOut::new(profile);
-    routes.want(at, &[(VIP.network(), wanted)].into());
+    routes.want(at, &[(VIP.network(), desired)].into());
 
     let Update::Announce(update) = routes.poll(at)?.update else { return None };
     Some(Route {
@@ -56,7 +56,7 @@ fn as_advertised(node: usize, asn: u32, internal: bool, announcement: Announceme
         path_length: u32::try_from(update.as_path.len()).unwrap_or(u32::MAX),
         neighbor_as: asn,
         routers_in_path: 0,
-        internal,
+        is_ibgp,
     })
 }
 
@@ -70,7 +70,7 @@ impl World {
         announcement: Option<Announcement>,
     ) {
         if self.is_uplink_down(node) {
-            if self.nodes[node].powered && self.nodes[node].sessions[router].number == Some(session) {
+            if self.nodes[node].is_powered && self.nodes[node].sessions[router].number == Some(session) {
                 // The order is kept, because all messages are postponed to the same time.
                 let later = self.nodes[node].uplink_cut_until;
                 self.schedule_at(later, Event::DeliverUpdate { node, router, session, announcement });
@@ -82,8 +82,8 @@ impl World {
         }
 
         let asn = self.scenario.asn(node);
-        let internal = self.routers[router].asn == NODES_AS;
-        let route = announcement.and_then(|announcement| as_advertised(node, asn, internal, announcement));
+        let is_ibgp = self.routers[router].asn == NODES_AS;
+        let route = announcement.and_then(|announcement| route_as_received(node, asn, is_ibgp, announcement));
         self.receive_route(router, node, route);
         self.acknowledge(node, router, session);
     }
@@ -91,10 +91,11 @@ impl World {
     /// Applies an update or a withdrawal at a router, and selects the best path.
     pub(crate) fn receive_route(&mut self, router: usize, slot: Slot, route: Option<Route>) {
         let now = self.now;
-        let bit = 1 << router;
+        let own_bit = 1 << router;
         let receiver = &mut self.routers[router];
         // A route that has passed this router before is a loop.
-        let route = route.filter(|route| route.routers_in_path & bit == 0);
+        let has_loop = route.is_some_and(|route| route.routers_in_path & own_bit != 0);
+        let route = if has_loop { None } else { route };
         receiver.receive(slot, route, now);
 
         let has_new_best = receiver.select_best();
@@ -136,9 +137,9 @@ impl World {
             routers_in_path: best.routers_in_path | 1 << from,
             ..best
         });
-        let arrives = self.last_update_at[from][to].max(self.now + delay);
-        self.last_update_at[from][to] = arrives;
-        self.schedule_at(arrives, Event::Propagate { from, to, route });
+        let arrives_at = self.last_update_at[from][to].max(self.now + delay);
+        self.last_update_at[from][to] = arrives_at;
+        self.schedule_at(arrives_at, Event::Propagate { from, to, route });
     }
 
     /// The destination of a packet that arrives at this router or, in ARP mode, that a neighbor sends.
@@ -154,7 +155,7 @@ impl World {
                 Some(KUBE_VIP) => return Destination::Node(KUBE_VIP),
                 Some(node) if node < NODES => {
                     let host = &self.nodes[node];
-                    return if host.bound && !self.is_uplink_down(node) {
+                    return if host.is_bound && !self.is_uplink_down(node) {
                         Destination::Node(node)
                     } else {
                         Destination::Nowhere

@@ -24,7 +24,7 @@ impl World {
         let now = host.clock.now(self.now);
         let term = announcement.term;
         if announcement.standby {
-            if host.standby_grant.is_none_or(|until| now >= until) {
+            if host.standby_until.is_none_or(|until| now >= until) {
                 self.report_violation(
                     Invariant::AdvertisedOnlyIfEntitled,
                     format!("node-{node} advertises a standby route without an entitlement"),
@@ -42,7 +42,7 @@ impl World {
 
     /// Applies a record that has reached a node. A new record of another holder entitles it to a standby route.
     pub(crate) fn entitle_standby(&mut self, node: usize, record: Option<&Record>) {
-        if !self.scenario.has_standby || self.nodes[node].elector.is_none() {
+        if !self.scenario.has_standby || !self.nodes[node].has_any_process() {
             return;
         }
 
@@ -69,9 +69,9 @@ impl World {
 
         let duration = record.spec.duration().unwrap_or_default().max(lease.duration) + lease.retry_period;
         let until = host.clock.now(self.now) + duration;
-        host.standby_grant = Some(until);
+        host.standby_until = Some(until);
         // There may be no other event when the deadline passes.
-        let end = host.clock.when(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
+        let end = host.clock.simulated_time_of(until + WATCHDOG_GRACE + ROUNDING, self.now) + 1;
         self.schedule_at(end, Event::CheckInvariants);
     }
 
@@ -80,12 +80,12 @@ impl World {
         for node in 0..NODES {
             let host = &self.nodes[node];
             let now = host.clock.now(self.now);
-            let is_awake = self.now >= host.frozen_until + RESUME_TIME;
+            let can_withdraw = self.now >= host.frozen_until + RESUME_TIME;
             let is_unentitled =
                 host.entitlement.is_none_or(|entitlement| now >= entitlement.until + WATCHDOG_GRACE + ROUNDING);
-            let is_standby_over = host.standby_grant.is_none_or(|until| now >= until + WATCHDOG_GRACE + ROUNDING);
-            let leads_too_long = is_awake && host.leads() && is_unentitled;
-            let stands_by_too_long = is_awake && host.advertises_standby() && is_standby_over;
+            let is_standby_over = host.standby_until.is_none_or(|until| now >= until + WATCHDOG_GRACE + ROUNDING);
+            let leads_too_long = can_withdraw && host.advertises_as_leader() && is_unentitled;
+            let stands_by_too_long = can_withdraw && host.advertises_standby() && is_standby_over;
 
             if leads_too_long {
                 self.report_violation(
@@ -106,26 +106,26 @@ impl World {
     pub(crate) fn cannot_keep_deadline(&self, node: usize) -> bool {
         let host = &self.nodes[node];
         self.now < host.frozen_until + RESUME_TIME
-            || host.entitlement.is_some_and(|entitlement| !host.clock.ran_since(entitlement.sent))
+            || host.entitlement.is_some_and(|entitlement| !host.clock.has_run_since(entitlement.sent))
     }
 
     /// Checks that at most one node advertises as leader, apart from those that the design excuses.
     pub(crate) fn check_single_advertiser(&mut self) {
         let announcers = (0..NODES).filter(|&node| self.counts_as_advertiser(node));
-        let count = announcers.clone().count() + usize::from(self.kube_vip.announces);
+        let count = announcers.clone().count() + usize::from(self.kube_vip.is_advertising);
         if count < 2 || self.is_after_object_fault() {
             return;
         }
 
         let mut advertisers: Vec<usize> = announcers.collect();
-        if self.kube_vip.announces {
+        if self.kube_vip.is_advertising {
             advertisers.push(KUBE_VIP);
         }
         self.report_violation(Invariant::SingleAdvertiser, format!("several nodes advertise: {advertisers:?}"));
     }
 
     fn counts_as_advertiser(&self, node: usize) -> bool {
-        self.nodes[node].leads() && !self.cannot_keep_deadline(node) && !self.has_handed_over(node)
+        self.nodes[node].advertises_as_leader() && !self.cannot_keep_deadline(node) && !self.has_handed_over(node)
     }
 
     /// In ARP mode the kernels count, whether or not their process runs. A stopped clock delays the address's expiry.
@@ -137,13 +137,13 @@ impl World {
     }
 
     fn counts_as_owner(&self, node: usize) -> bool {
-        let ArpState { bound_by, entitled_at, .. } = self.nodes[node].lan;
-        let has_handed_over = self.checker.handed_over_by.contains(&(node, bound_by));
-        self.has_address(node) && !has_handed_over && self.nodes[node].clock.ran_since(entitled_at)
+        let ArpState { bound_by, entitled_at, .. } = self.nodes[node].arp;
+        let has_handed_over = self.checker.former_holders.contains(&(node, bound_by));
+        self.has_address(node) && !has_handed_over && self.nodes[node].clock.has_run_since(entitled_at)
     }
 
     /// Whether the record shows that this process has handed the lease over.
     pub(crate) fn has_handed_over(&self, node: usize) -> bool {
-        self.checker.handed_over_by.contains(&(node, self.nodes[node].incarnation))
+        self.checker.former_holders.contains(&(node, self.nodes[node].incarnation))
     }
 }

@@ -78,6 +78,7 @@ impl Fabric {
     pub(crate) fn has_session(self, node: usize, router: usize) -> bool {
         match self {
             Self::SingleRouter | Self::Ibgp | Self::RouterPair => true,
+            // Router 0 is the first node's leaf, and router 1 that of all others.
             Self::LeafSpine => router == usize::from(node != 0),
             Self::Lan => false,
         }
@@ -118,6 +119,7 @@ impl Scenario {
     /// Draws a scenario. The percentages are arbitrary weights.
     pub(crate) fn from_seed(seed: u64, faults: FaultProfile) -> Self {
         let mut random = Random::new(seed, Stream::Topology);
+        // The lease duration, renew deadline and retry period, in seconds.
         let [duration, renew, retry] = if random.chance(50) { [15, 10, 2] } else { [5, 3, 1] };
         let lease = LeaseConfig {
             name: "plndr-cp-lock".to_owned(),

@@ -15,7 +15,7 @@ fn reproduce(
     invariant: Invariant,
 ) -> Option<Violation> {
     let violation = World::new(seed, scenario, plan, defect, Tracing::Off).run().err()?;
-    (violation.invariant == invariant).then_some(violation)
+    if violation.invariant == invariant { Some(violation) } else { None }
 }
 
 /// Removes one fault after another, for as long as the violation remains.
@@ -35,9 +35,9 @@ pub(crate) fn shrink(
         fewer.remove(index);
         match reproduce(seed, scenario, &fewer, defect, violation.invariant) {
             // A fault that was needed before may be unnecessary now.
-            Some(same) => {
+            Some(reproduced) => {
                 plan = fewer;
-                violation = same;
+                violation = reproduced;
                 index = 0;
             }
             None => index += 1,

@@ -72,7 +72,7 @@ impl World {
             }
             (ShutdownStep::Release, ShutdownPhase::Withdrawing) => {
                 host.shutdown = ShutdownPhase::Releasing;
-                host.bound = false;
+                host.is_bound = false;
                 for router in 0..self.routers.len() {
                     self.close_session(node, router);
                 }
@@ -81,7 +81,7 @@ impl World {
             }
             (ShutdownStep::Exit, _) => {
                 let restart_after = host.restart_after;
-                host.bound = false;
+                host.is_bound = false;
                 self.trace(|| format!("node-{node} exited"));
                 self.kill(node, restart_after);
             }

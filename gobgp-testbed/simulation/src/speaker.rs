@@ -30,10 +30,10 @@ impl World {
 
         match (&mut session.sent, target) {
             // A renewal moves only the deadline, which needs no UPDATE.
-            (Some(sent), Some(wanted)) if sent.announcement == wanted.announcement => sent.until = wanted.until,
-            (_, Some(wanted)) if wanted.until.is_none_or(|until| now < until) => {
-                session.sent = Some(wanted);
-                self.send_update(node, router, number, Some(wanted.announcement));
+            (Some(sent), Some(desired)) if sent.announcement == desired.announcement => sent.until = desired.until,
+            (_, Some(desired)) if desired.until.is_none_or(|until| now < until) => {
+                session.sent = Some(desired);
+                self.send_update(node, router, number, Some(desired.announcement));
             }
             (Some(sent), _) => {
                 session.withdrawn_until = sent.until;
@@ -61,12 +61,12 @@ impl World {
         }
 
         let host = &mut self.nodes[node];
-        let max_delay = if self.now < host.slow_until { host.max_uplink_delay } else { MAX_LINK_LATENCY };
+        let max_delay = if self.now < host.uplink_slow_until { host.max_uplink_delay } else { MAX_LINK_LATENCY };
         let delay = host.random.below(max_delay);
         let connection = &mut host.sessions[router];
-        connection.arrives = connection.arrives.max(self.now + 1 + delay);
+        connection.last_arrival_at = connection.last_arrival_at.max(self.now + 1 + delay);
         connection.unacknowledged += 1;
-        let at = connection.arrives;
+        let at = connection.last_arrival_at;
         self.schedule_at(at, Event::DeliverUpdate { node, router, session, announcement });
     }
 
@@ -86,8 +86,9 @@ impl World {
     /// Schedules the watchdog for a route that expires at `end`, unless it runs sooner anyway.
     pub(crate) fn arm_watchdog(&mut self, node: usize, end: Instant) {
         let host = &mut self.nodes[node];
-        let at = host.clock.when(end + WATCHDOG_GRACE, self.now);
-        if host.watchdog_at.is_none_or(|earlier| at < earlier || earlier < self.now) {
+        let at = host.clock.simulated_time_of(end + WATCHDOG_GRACE, self.now);
+        let is_sooner_pending = host.watchdog_at.is_some_and(|pending| self.now <= pending && pending <= at);
+        if !is_sooner_pending {
             host.watchdog_at = Some(at);
             let incarnation = host.incarnation;
             self.schedule_at(at, Event::Watchdog { node, incarnation });
@@ -118,6 +119,7 @@ impl World {
 
 /// The earliest deadline of a route that the router may have from this session.
 pub(crate) fn route_expiry(session: &Session) -> Option<Instant> {
+    // A session that is down has no routes.
     session.number?;
     let sent = session.sent.and_then(|sent| sent.until);
     sent.into_iter().chain(session.withdrawn_until).min()

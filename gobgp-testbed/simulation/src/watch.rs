@@ -19,11 +19,11 @@ impl World {
     pub(crate) fn notify_watches(&mut self) {
         self.update_holder();
         for node in 0..NODES {
-            if self.now < self.nodes[node].stalled_until {
+            if self.now < self.nodes[node].watches_stalled_until {
                 continue;
             }
             let host = &mut self.nodes[node];
-            let max_lag = if self.now < host.lag_until { host.max_lag } else { MAX_NORMAL_LAG };
+            let max_lag = if self.now < host.watch_lags_until { host.max_lag } else { MAX_NORMAL_LAG };
             let lag = host.random.below(max_lag);
             let version = self.api.version();
             let record = self.api.object.clone();
@@ -39,7 +39,7 @@ impl World {
         version: Version,
         record: Option<Record>,
     ) {
-        let record = record.map(|record| self.with_offer_defect(record));
+        let record = record.map(|record| self.apply_offer_defect(record));
         if self.nodes[node].incarnation == incarnation {
             self.entitle_standby(node, record.as_ref());
         }
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// The record that an elector receives. With [`Defect::StaleOffer`], any offer in it is current.
-    pub(crate) fn with_offer_defect(&self, record: Record) -> Record {
+    pub(crate) fn apply_offer_defect(&self, record: Record) -> Record {
         if self.defect == Some(Defect::StaleOffer) { as_if_offered(record) } else { record }
     }
 
@@ -66,7 +66,7 @@ impl World {
     /// Schedules an event after `lag`, but not before the previous one.
     fn send_watch_event(&mut self, node: usize, lag: Ms, version: Version, record: Option<Record>) {
         let host = &mut self.nodes[node];
-        if host.elector.is_some() {
+        if host.has_any_process() {
             host.last_watch_event_at = host.last_watch_event_at.max(self.now + lag);
             let at = host.last_watch_event_at;
             let incarnation = host.incarnation;

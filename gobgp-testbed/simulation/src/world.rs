@@ -40,13 +40,15 @@ pub(crate) enum Tracing {
     On,
 }
 
-/// One run.
+/// The complete state of one run: the simulated time, the pending events, and every node, router and server.
 pub(crate) struct World {
+    /// The simulated time. Each node's own clock differs from it.
     pub now: Ms,
     queue: EventQueue,
     /// The number of the last BGP session that was established.
     pub last_session: u32,
     pub scenario: Scenario,
+    /// The deliberate defect of this run, if any.
     pub defect: Option<Defect>,
     /// The faults to inject.
     pub plan: Vec<Fault>,
@@ -62,9 +64,10 @@ pub(crate) struct World {
     pub routers: Vec<Router>,
     /// The node to which the clients on the LAN send.
     pub arp_cache: Option<usize>,
-    /// When the last update from one router reaches another. Updates arrive in order.
+    /// When the last update from one router reaches another, indexed by sender and then receiver. A later update cannot
+    /// overtake it.
     pub last_update_at: Vec<Vec<Ms>>,
-    /// For the routers. Each node has a stream of its own.
+    /// The random stream for the routers. Each node has a stream of its own.
     pub random: Random,
     pub checker: Checker,
     /// The trace. `None` if tracing is off.
@@ -80,8 +83,8 @@ impl World {
         tracing: Tracing,
     ) -> Self {
         let mut random = Random::new(seed, Stream::Routers);
-        let count = scenario.fabric.routers();
-        let routers = (0..count).map(|router| make_router(scenario, router, &mut random)).collect();
+        let router_count = scenario.fabric.routers();
+        let routers = (0..router_count).map(|router| make_router(scenario, router, &mut random)).collect();
         let log = match tracing {
             Tracing::On => Some(Vec::new()),
             Tracing::Off => None,
@@ -98,11 +101,11 @@ impl World {
             snapshot: Api::default(),
             ballots: Ballots::default(),
             candidate_records: BTreeMap::new(),
-            nodes: (0..NODES).map(|node| Node::new(node, seed, count)).collect(),
+            nodes: (0..NODES).map(|node| Node::new(node, seed, router_count)).collect(),
             kube_vip: KubeVip::new(seed),
             routers,
             arp_cache: None,
-            last_update_at: vec![vec![0; count]; count],
+            last_update_at: vec![vec![0; router_count]; router_count],
             random,
             checker: Checker::new(scenario, plan::faults_end(plan)),
             log,
@@ -122,19 +125,21 @@ impl World {
 
         if self.scenario.has_kube_vip {
             // In half of the runs, kube-vip starts at once.
-            let first = self.kube_vip.random.below(2) * self.kube_vip.random.below(KUBE_VIP_START_SPREAD);
+            let starts_late = self.kube_vip.random.below(2) == 1;
+            let delay = self.kube_vip.random.below(KUBE_VIP_START_SPREAD);
+            let first = if starts_late { delay } else { 0 };
             self.schedule_at(first, Event::KubeVipPoll);
         }
 
         for index in 0..self.plan.len() {
             self.schedule_at(self.plan[index].at, Event::Fault(index));
         }
-        self.schedule_at(self.checker.converged_by, Event::CheckInvariants);
+        self.schedule_at(self.checker.convergence_deadline, Event::CheckInvariants);
     }
 
     /// Runs to the end or to the first violation, and returns the number of events.
     pub(crate) fn run(&mut self) -> Result<u64, Violation> {
-        let end = self.checker.converged_by + EXTRA_RUN_TIME;
+        let end = self.checker.convergence_deadline + EXTRA_RUN_TIME;
         let mut events = 0;
         while let Some((time, event)) = self.queue.pop() {
             if time > end {
@@ -167,7 +172,7 @@ impl World {
             }
             Event::Hedge { from, request } => self.hedge(from, *request),
             Event::Response { from, response } => self.deliver_response(from, *response),
-            Event::Timeout { from, is_read } => self.time_out(from, is_read),
+            Event::Timeout { from, is_read } => self.fail_request(from, is_read),
             Event::Watch { node, incarnation, version, record } => {
                 self.receive_watch_event(node, incarnation, version, record.map(|record| *record))
             }
@@ -215,7 +220,7 @@ impl World {
         // The watchdog has a thread of its own, which runs while all tasks hang.
         let is_watchdog = matches!(event, Event::Watchdog { .. });
         let until = if is_watchdog { host.frozen_until } else { host.frozen_until.max(host.hung_until) };
-        (self.now < until).then_some(until)
+        if self.now < until { Some(until) } else { None }
     }
 
     pub(crate) fn schedule_at(&mut self, time: Ms, event: Event) {
