@@ -62,7 +62,7 @@ pub(super) struct LinkAnnouncer {
     /// The primary name, if `interface` is an altname.
     link_name: String,
     /// Whether the node's health check already covers this interface's carrier.
-    is_watched: bool,
+    has_health_check: bool,
     settings: ArpSettings,
     /// The sockets, or the reason why they are unavailable.
     lan: Result<Lan, LinkError>,
@@ -70,9 +70,11 @@ pub(super) struct LinkAnnouncer {
     retry_at: Option<Instant>,
     /// The filter that the ARP socket has.
     filter: Option<SenderFilter>,
+    /// Decides which VIP is announced when, and holds the reported status.
     announcements: Announcements,
     /// When the packet budget allows the next announcement, if it has run out.
     resume_at: Option<Instant>,
+    /// The first announcements that have not been logged yet.
     burst: Option<Burst>,
     /// The send errors that have been logged since announcements last worked.
     logged_errors: BTreeSet<String>,
@@ -91,17 +93,17 @@ struct Burst {
 }
 
 impl LinkAnnouncer {
-    /// Creates the announcer for an interface. `is_watched` is set if the node's health check covers its carrier. Must
-    /// be called inside a tokio runtime.
+    /// Creates the announcer for an interface. `has_health_check` is set if the node's health check covers its carrier.
+    /// Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// If a timer cannot be created.
-    pub(super) fn new(interface: &str, is_watched: bool, settings: ArpSettings) -> std::io::Result<Self> {
+    pub(super) fn new(interface: &str, has_health_check: bool, settings: ArpSettings) -> std::io::Result<Self> {
         let announcements = Announcements::new(now(), interface, settings.interval, settings.lease);
-        let mut arp = Self {
+        let mut announcer = Self {
             interface: interface.to_owned(),
             link_name: interface.to_owned(),
-            is_watched,
+            has_health_check,
             settings,
             lan: Err(LinkError::Unopened),
             retry_at: None,
@@ -114,8 +116,8 @@ impl LinkAnnouncer {
             responders: Responders::default(),
             timer: Timer::new()?,
         };
-        arp.update_link();
-        Ok(arp)
+        announcer.update_link();
+        Ok(announcer)
     }
 
     /// Starts to announce a VIP, or follows a change of its ownership. [`Self::flush`] must follow.
@@ -187,9 +189,9 @@ impl LinkAnnouncer {
         let vip = turn.vip;
         let address = vip.address();
         let Ok(lan) = &self.lan else { return false };
-        let probes = self.announcements.includes_probe(turn);
+        let includes_probe = self.announcements.includes_probe(turn);
         let is_brief = self.announcements.is_brief(turn);
-        let packets = if is_brief { 1 } else { Lan::announcement_packets(address) + u32::from(probes) };
+        let packets = if is_brief { 1 } else { Lan::announcement_packets(address) + u32::from(includes_probe) };
         self.settings.pacer.charge(lan.index(), packets, now);
 
         let result = if is_brief { lan.announce_briefly(address) } else { lan.announce(address) };
@@ -206,7 +208,7 @@ impl LinkAnnouncer {
             }
             return self.announcements.failed(now, turn, packets, reason);
         }
-        if probes {
+        if includes_probe {
             let _ = lan.probe(address);
         }
 
@@ -245,7 +247,7 @@ impl LinkAnnouncer {
     fn handle_claims(&mut self, claims: &[ObservedClaim]) -> bool {
         let mut is_changed = false;
         for observed in claims {
-            if self.announcements.contains(&Vip::new(observed.address)) && !self.is_own(observed.mac) {
+            if self.announcements.contains(&Vip::new(observed.address)) && !self.is_own_mac(observed.mac) {
                 is_changed |= self.handle_claim(observed);
             }
         }
@@ -253,7 +255,7 @@ impl LinkAnnouncer {
     }
 
     /// Whether the address belongs to this host, which may have other interfaces on the same LAN.
-    fn is_own(&self, mac: Mac) -> bool {
+    fn is_own_mac(&self, mac: Mac) -> bool {
         self.settings.links.get().values().any(|link| link.mac == Some(mac))
     }
 
@@ -265,7 +267,9 @@ impl LinkAnnouncer {
         let now = now();
         let is_newly_contested = self.announcements.contest(now, Vip::new(address));
         let conflict = self.announcements.record_conflict(now, observed, || describe_host(mac, address));
-        if let Some(conflict) = conflict.filter(|conflict| !conflict.is_expected) {
+        if let Some(conflict) = conflict
+            && !conflict.is_expected
+        {
             tracing::warn!(vip = %address, event = "address_conflict", "address conflict: {}", conflict.text);
         }
         is_newly_contested

@@ -27,6 +27,7 @@ pub(crate) struct ArpBackend {
     applied: Directives,
     /// The VIPs whose interface has no announcer, because it could not be created.
     unannounced: BTreeSet<Vip>,
+    /// Merges the statuses of the announcers.
     status: CombinedStatus,
 }
 
@@ -143,7 +144,8 @@ impl Backend for ArpBackend {
     }
 }
 
-/// The ARP backend for the VIPs that use ARP and NDP alone, whatever the flags enable.
+/// The ARP backend for the VIPs that an L2Advertisement covers. They use ARP and NDP alone, whatever the flags enable,
+/// so it applies [`Directives::lan`] in place of [`Directives::vips`].
 #[derive(Debug)]
 pub(super) struct LanBackend(ArpBackend);
 

@@ -26,9 +26,12 @@ pub(crate) struct BgpBackend {
     is_enabled_by_flags: bool,
     /// The directives from which `routes` was derived.
     applied: Map<Vip, Directive>,
+    /// The routes that BGPAdvertisements name.
     prefixes: Prefixes,
+    /// Passes all routes to the speaker.
     routes: publish::Sender<RouteSet>,
     peers: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
+    /// Tracks which peers have received each route.
     delivery: Delivery,
 }
 
@@ -54,28 +57,32 @@ impl BgpBackend {
 
     /// Updates one route. A VIP's own host route takes precedence over that of an advertisement, because it may carry
     /// the term and the deadline of a leader.
-    fn update_route(&self, set: &mut RouteSet, prefix: IpNetwork) {
+    fn update_route(&self, route_set: &mut RouteSet, prefix: IpNetwork) {
         let vip = Vip::new(prefix.ip());
         match self.applied.get(&vip) {
-            Some(Directive::Announce(announcement)) if vip.network() == prefix => set.put(prefix, Some(announcement)),
-            Some(_) | None => set.put(prefix, self.prefixes.get(prefix).as_ref()),
+            Some(Directive::Announce(announcement)) if vip.network() == prefix => {
+                route_set.put(prefix, Some(announcement))
+            }
+            Some(_) | None => route_set.put(prefix, self.prefixes.get(prefix).as_ref()),
         }
     }
 }
 
 impl Backend for BgpBackend {
     fn apply(&mut self, directives: &Directives) {
-        let mut set = RouteSet { routes: self.routes.get().routes.clone(), deadlines: directives.deadlines.clone() };
+        let mut route_set =
+            RouteSet { routes: self.routes.get().routes.clone(), deadlines: directives.deadlines.clone() };
         let mut affected = self.prefixes.update(&directives.routed);
         if self.is_enabled_by_flags {
             affected.extend(directives.vips.changed_keys(&self.applied).map(|vip| vip.network()));
             self.applied.clone_from(&directives.vips);
         }
         for prefix in affected {
-            self.update_route(&mut set, prefix);
+            self.update_route(&mut route_set, prefix);
         }
-        // This waits for a peer that is applying the previous set, whose status then lists those routes.
-        self.routes.set(set);
+        // Publishing blocks while a peer is applying the previous set. Afterwards, that peer's status lists those
+        // routes, so `status` misses none that are in flight.
+        self.routes.set(route_set);
     }
 
     fn status(&mut self) -> Option<BackendStatus> {

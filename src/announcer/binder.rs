@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use crate::base::time::Until;
 use crate::host::net::{self, Addresses, Binding, Form};
 
-/// One result per address, or an error that affects all of them.
+/// One result per address, or an error that affects all of them. Each method defines what `true` means.
 pub type Outcomes<E> = Result<Vec<Result<bool, E>>, E>;
 
 /// Binds addresses. Implemented by [`Addresses`] and by test doubles.

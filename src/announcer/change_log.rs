@@ -11,8 +11,12 @@ const MAX_LINES: usize = 50;
 
 /// Logs new failures.
 pub(super) fn log_failures(operation: Operation, before: &Map<Vip, BindFailure>, failures: &Map<Vip, BindFailure>) {
-    let new_failures: Vec<_> =
-        failures.changes_since(before).filter_map(|change| Some((change.key, change.new?))).collect();
+    let mut new_failures = Vec::new();
+    for change in failures.changes_since(before) {
+        if let Some(failure) = change.new {
+            new_failures.push((change.key, failure));
+        }
+    }
     for (vip, failure) in new_failures.iter().take(MAX_LINES) {
         tracing::error!(
             %vip,
@@ -43,6 +47,7 @@ pub(super) fn log_changes(job: &FinishedJob) {
     }
 }
 
+/// Logs either one `vip`, or the `count` of those that got no line of their own.
 fn log_change(operation: Operation, vip: Option<Vip>, count: Option<usize>) {
     let vip = vip.map(tracing::field::display);
     match operation {

@@ -43,8 +43,9 @@ pub enum DesiredAssignment {
 }
 
 impl DesiredAssignment {
-    /// Derives the desired assignment from a directive. `touched` is set if this process may have assigned the address.
-    pub(crate) fn of(directive: Option<&Directive>, deadlines: &Deadlines, now: Instant, touched: bool) -> Self {
+    /// Derives the desired assignment from a directive. `maybe_assigned` is set if this process may have assigned the
+    /// address.
+    pub(crate) fn of(directive: Option<&Directive>, deadlines: &Deadlines, now: Instant, maybe_assigned: bool) -> Self {
         match directive {
             Some(Directive::Announce(announcement)) => match (announcement.term, announcement.until(deadlines)) {
                 (Some(term), Until::At(until)) if now < until => Self::Have { term, until },
@@ -53,7 +54,7 @@ impl DesiredAssignment {
                 (_, Until::At(_)) => Self::GiveUp,
             },
             Some(Directive::HandsOff) => Self::HandsOff,
-            Some(Directive::KeepLeftover) if !touched => Self::HandsOff,
+            Some(Directive::KeepLeftover) if !maybe_assigned => Self::HandsOff,
             Some(Directive::KeepLeftover) | None => Self::GiveUp,
         }
     }
@@ -215,10 +216,11 @@ mod tests {
     fn only_an_unexpired_leader_wants_the_address() {
         let announce =
             |term, until| Some(Directive::Announce(Announcement { term, ..Announcement::new(until) }.into()));
-        let desired = |directive: &Option<Directive>, touched| {
-            DesiredAssignment::of(directive.as_ref(), &Deadlines::default(), at(9), touched)
+        let desired = |directive: &Option<Directive>, maybe_assigned| {
+            DesiredAssignment::of(directive.as_ref(), &Deadlines::default(), at(9), maybe_assigned)
         };
-        let both = |directive: Option<Directive>| [false, true].map(|touched| desired(&directive, touched));
+        let both =
+            |directive: Option<Directive>| [false, true].map(|maybe_assigned| desired(&directive, maybe_assigned));
         assert_eq!(both(announce(Some(7), Until::At(at(10)))), [have(7, 10); 2]);
         assert_eq!(both(announce(Some(7), Until::At(at(9)))), [DesiredAssignment::GiveUp; 2]);
         assert_eq!(both(announce(None, Until::At(at(10)))), [DesiredAssignment::GiveUp; 2]);

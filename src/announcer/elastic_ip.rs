@@ -49,10 +49,12 @@ type Lookup = Result<Assignee, LookupError>;
 pub(crate) struct ElasticIpSync<C> {
     api: C,
     directives: publish::Receiver<Directives>,
+    /// Publishes the observed assignments to the backend and the status.
     state: publish::Sender<ElasticIpStatuses>,
+    /// Remembers for each address whether it was lost in the current term.
     histories: BTreeMap<Vip, AssignmentHistory>,
     /// Addresses that this process may have assigned and has not released.
-    touched: BTreeSet<Vip>,
+    maybe_assigned: BTreeSet<Vip>,
     /// The desired assignments at the last reconciliation.
     last_desired: DesiredAssignments,
     /// Whether the API has responded once. It is tested at startup, so that errors show before a failover.
@@ -70,7 +72,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Creates the task, its backend and a receiver for its state. Sends no requests.
     pub(crate) fn new(api: C, vips: &[Vip]) -> (Self, ElasticIpBackend, publish::Receiver<ElasticIpStatuses>) {
         let unknown = vips.iter().map(|vip| (*vip, ElasticIpStatus::default()));
-        let (state, known) = publish::channel(unknown.collect());
+        let (state, statuses) = publish::channel(unknown.collect());
         let (directives, directives_rx) = publish::channel(Directives::default());
 
         let at = now();
@@ -79,7 +81,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             directives: directives_rx,
             state,
             histories: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            maybe_assigned: BTreeSet::new(),
             last_desired: DesiredAssignments::new(),
             has_responded: false,
             check_at: at,
@@ -87,7 +89,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
             verify_interval: MIN_VERIFY_INTERVAL,
             log_throttle: LogThrottle::default(),
         };
-        (sync, ElasticIpBackend { directives, statuses: known.clone() }, known)
+        (sync, ElasticIpBackend { directives, statuses: statuses.clone() }, statuses)
     }
 
     /// Runs until the backend is dropped.
@@ -107,7 +109,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 
     /// Reconciles the assignments and returns the next deadline.
     async fn reconcile(&mut self) -> Option<Instant> {
-        let desired = self.desired();
+        let desired = self.read_desired();
         let has_changed = desired.len() != self.last_desired.len()
             || desired.iter().any(|(vip, assignment)| assignment.differs_from(self.last_desired.get(vip)));
         if has_changed {
@@ -116,43 +118,44 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         }
         self.last_desired.clone_from(&desired);
 
-        let mut due = desired.clone();
-        due.retain(|vip, assignment| self.is_due(vip, *assignment));
-        if self.has_responded && due.is_empty() {
+        let mut unsettled = desired.clone();
+        unsettled.retain(|vip, assignment| self.needs_check(vip, *assignment));
+        if self.has_responded && unsettled.is_empty() {
             return None;
         }
 
         // Ownership may expire before the next round, and the address must then be released.
         let next_round = self.check_at.max(self.retry_after);
         if now() < next_round {
-            let expiries = due.values().filter_map(|assignment| assignment.end());
+            let expiries = unsettled.values().filter_map(|assignment| assignment.end());
             return expiries.chain([next_round]).min();
         }
 
-        // With nothing due, the round only tests the API.
-        let is_read_only = due.is_empty();
-        let subjects = if is_read_only { desired } else { due };
-        let pause = self.run_round(subjects, is_read_only).await;
+        // If no address needs a check, the round only tests the API.
+        let is_read_only = unsettled.is_empty();
+        let to_check = if is_read_only { desired } else { unsettled };
+        let pause = self.run_round(to_check, is_read_only).await;
         self.check_at = now() + pause;
         Some(self.check_at.max(self.retry_after))
     }
 
     /// The desired assignment of every known address.
-    fn desired(&mut self) -> DesiredAssignments {
+    fn read_desired(&mut self) -> DesiredAssignments {
         let directives = self.directives.get_and_update();
-        let known: Vec<Vip> = self.state.get().keys().copied().collect();
+        let observed_vips: Vec<Vip> = self.state.get().keys().copied().collect();
 
         let mut desired = DesiredAssignments::new();
-        for vip in directives.vips.keys().chain(&known) {
-            let is_touched = self.touched.contains(vip);
-            let assignment = DesiredAssignment::of(directives.vips.get(vip), &directives.deadlines, now(), is_touched);
+        for vip in directives.vips.keys().chain(&observed_vips) {
+            let may_be_assigned = self.maybe_assigned.contains(vip);
+            let assignment =
+                DesiredAssignment::of(directives.vips.get(vip), &directives.deadlines, now(), may_be_assigned);
             desired.insert(*vip, assignment);
         }
         desired
     }
 
     /// Whether an address needs checking: it is owned, or its release is unconfirmed.
-    fn is_due(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
+    fn needs_check(&self, vip: &Vip, desired: DesiredAssignment) -> bool {
         match desired {
             DesiredAssignment::Have { .. } => true,
             DesiredAssignment::GiveUp => self.state.get().get(vip).is_none_or(|status| status.here != Some(false)),
@@ -163,7 +166,8 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     /// Reads the assignments and, unless `is_read_only`, corrects them. Returns the delay before the next round.
     async fn run_round(&mut self, desired: DesiredAssignments, is_read_only: bool) -> Duration {
         let vips: BTreeSet<Vip> = desired.keys().copied().collect();
-        let guard = RequestGuard { directives: self.directives.clone(), desired, touched: self.touched.clone() };
+        let guard =
+            RequestGuard { directives: self.directives.clone(), desired, maybe_assigned: self.maybe_assigned.clone() };
         let result =
             if is_read_only { self.read_all(&vips, guard).await } else { self.reconcile_all(&vips, guard).await };
 
@@ -276,7 +280,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         let mut from = None;
 
         for _ in 0..MAX_STEPS {
-            let desired = guard.desired(vip)?;
+            let desired = guard.current_assignment(vip)?;
             let step = self.histories.entry(vip).or_default().next(desired, &assignee);
             match step {
                 AssignmentStep::Nothing => {
@@ -289,7 +293,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 }
                 AssignmentStep::Detach { id } => {
                     guard.call(&subject, self.api.detach(&id)).await?;
-                    from = device(&assignee).map(str::to_owned);
+                    from = other_device(&assignee).map(str::to_owned);
                     if from.is_none() {
                         tracing::info!(%vip, event = "elastic_ip_released", "Elastic IP released");
                     }
@@ -297,7 +301,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
                 }
                 AssignmentStep::Attach => {
                     // Recorded first, because a failed or cancelled request may still take effect.
-                    self.touched.insert(vip);
+                    self.maybe_assigned.insert(vip);
                     self.state.update(|state| state.entry(vip).or_default().here = None);
                     guard.call(&subject, self.api.attach(vip.address())).await?;
 
@@ -318,7 +322,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
     fn record_settled(&mut self, vip: Vip, assignee: &Assignee, desired: DesiredAssignment) {
         let is_here = matches!(assignee, Assignee::Here { .. });
         if !is_here {
-            self.touched.remove(&vip);
+            self.maybe_assigned.remove(&vip);
         }
         self.state.update(|state| *state.entry(vip).or_default() = ElasticIpStatus::new(is_here, desired.term()));
     }
@@ -329,7 +333,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
         if was_here {
             tracing::warn!(
                 %vip,
-                to = device(assignee),
+                to = other_device(assignee),
                 event = "elastic_ip_lost",
                 "Elastic IP was unassigned from this device by another client"
             );
@@ -339,7 +343,7 @@ impl<C: ElasticIpApi> ElasticIpSync<C> {
 }
 
 /// The other device to which the address is assigned.
-fn device(assignee: &Assignee) -> Option<&str> {
+fn other_device(assignee: &Assignee) -> Option<&str> {
     match assignee {
         Assignee::Elsewhere { device, .. } => Some(device),
         Assignee::Nobody | Assignee::Here { .. } => None,

@@ -18,7 +18,7 @@ pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// One result per address, or a failure that affects all of them.
 type JobResult = Result<Vec<Result<bool, BindFailure>>, BindFailure>;
 
-/// A running job.
+/// One operation on a batch of VIPs that is running in a background task.
 #[derive(Debug)]
 pub(super) struct Job {
     operation: Operation,
@@ -33,11 +33,11 @@ impl Job {
         let addresses: Vec<IpAddr> = vips.iter().map(|vip| vip.address()).collect();
         let task = tokio::spawn(async move {
             match operation {
-                Operation::Bind => run::<B>(binder.bind(&bindings)).await,
-                Operation::Share(until) => run::<B>(binder.bind_shared(&bindings, until)).await,
-                Operation::Renew => run::<B>(binder.renew(&bindings)).await,
-                Operation::Unbind => run::<B>(binder.unbind(&addresses)).await,
-                Operation::Check => run::<B>(binder.left(&addresses)).await,
+                Operation::Bind => await_kernel::<B>(binder.bind(&bindings)).await,
+                Operation::Share(until) => await_kernel::<B>(binder.bind_shared(&bindings, until)).await,
+                Operation::Renew => await_kernel::<B>(binder.renew(&bindings)).await,
+                Operation::Unbind => await_kernel::<B>(binder.unbind(&addresses)).await,
+                Operation::Check => await_kernel::<B>(binder.left(&addresses)).await,
             }
         });
         Self { operation, vips, task }
@@ -63,7 +63,8 @@ impl Job {
     }
 }
 
-async fn run<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
+/// Awaits a request of the binder with [`KERNEL_TIMEOUT`], and converts its errors.
+async fn await_kernel<B: Binder>(request: impl Future<Output = Outcomes<B::Error>>) -> JobResult {
     let failure = |error: B::Error| BindFailure { text: error.to_string(), is_everywhere: B::is_everywhere(&error) };
     match with_timeout(KERNEL_TIMEOUT, request).await {
         Ok(Ok(outcomes)) => Ok(outcomes.into_iter().map(|outcome| outcome.map_err(failure)).collect()),

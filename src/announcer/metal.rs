@@ -33,8 +33,8 @@ impl Equinix {
         Self { metal: Metal::new(config), failures: 0 }
     }
 
-    /// Counts consecutive failures, which determine the backoff.
-    fn record<T>(&mut self, result: Result<T, MetalError>) -> Result<T, ApiFailure> {
+    /// Counts consecutive failures, and gives an error the retry delay that follows from their number.
+    fn track_failures<T>(&mut self, result: Result<T, MetalError>) -> Result<T, ApiFailure> {
         match result {
             Ok(value) => {
                 self.failures = 0;
@@ -48,15 +48,15 @@ impl Equinix {
         }
     }
 
-    async fn find(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
-        let own = self.metal.device().await?.id;
-        let found = self.metal.look_up(addresses).await?;
+    async fn look_up_assignees(&mut self, addresses: &[IpAddr]) -> Result<Assignments, MetalError> {
+        let own_device = self.metal.device().await?.id;
+        let lookups = self.metal.look_up(addresses).await?;
 
         let mut assignments = Assignments::new();
-        for (address, lookup) in found {
+        for (address, lookup) in lookups {
             let assignee = lookup.map(|assignment| match assignment {
                 None => Assignee::Nobody,
-                Some(Assignment { id, device }) if device == own => Assignee::Here { id },
+                Some(Assignment { id, device }) if device == own_device => Assignee::Here { id },
                 Some(Assignment { id, device }) => Assignee::Elsewhere { id, device },
             });
             assignments.insert(address, assignee.map_err(|error| error.to_string()));
@@ -67,17 +67,17 @@ impl Equinix {
 
 impl ElasticIpApi for Equinix {
     async fn look(&mut self, addresses: &[IpAddr]) -> Result<Assignments, ApiFailure> {
-        let found = self.find(addresses).await;
-        self.record(found)
+        let lookups = self.look_up_assignees(addresses).await;
+        self.track_failures(lookups)
     }
 
     async fn attach(&mut self, address: IpAddr) -> Result<(), ApiFailure> {
         let result = self.metal.attach(address).await;
-        self.record(result)
+        self.track_failures(result)
     }
 
     async fn detach(&mut self, id: &str) -> Result<(), ApiFailure> {
         let result = self.metal.detach(id).await;
-        self.record(result)
+        self.track_failures(result)
     }
 }

@@ -67,7 +67,9 @@ struct RunningJob {
 #[derive(Debug)]
 pub(crate) struct Reconciler {
     policy: BindPolicy,
+    /// The claims and grants as last set.
     facts: Facts,
+    /// The VIPs that `facts` let this node serve.
     desired: DesiredVips,
     /// The VIPs to evaluate again.
     dirty: BTreeSet<Vip>,
@@ -79,16 +81,17 @@ pub(crate) struct Reconciler {
     directives: Directives,
     /// What is bound and advertised, for the rest of the process.
     state: AnnouncerState,
+    /// The VIPs that wait for a kernel job, by the step that they need.
     pending: Pending,
     /// Control-plane VIPs that were configured while this node was serving their lease, each with that term.
-    added: BTreeMap<Vip, u64>,
+    added_in_term: BTreeMap<Vip, u64>,
     /// VIPs that a previous run left, or whose state is unknown. They are bound again before they are advertised.
     leftover: BTreeSet<Vip>,
     /// VIPs already checked for a binding from a previous run.
     checked: BTreeSet<Vip>,
-    /// Service addresses whose claim ended before they were checked. Nothing else identifies a binding that kube-vip
-    /// left.
-    departed: BTreeSet<Vip>,
+    /// Service addresses whose claim ended before they were checked. They still get that check, because nothing else
+    /// identifies a binding that kube-vip left.
+    unclaimed_unchecked: BTreeSet<Vip>,
     /// Bound VIPs that the kernel reported as removed, and that have not been checked since.
     missing: BTreeSet<Vip>,
     /// VIPs that this process has bound since they were claimed. They skip conflict detection.
@@ -97,8 +100,11 @@ pub(crate) struct Reconciler {
     expiring: BTreeSet<Vip>,
     /// When the kernel expires each address.
     lifetimes: Lifetimes,
+    /// The VIPs that share the lifetime of the anchor.
     sharing: Sharing,
+    /// When bound addresses are next verified.
     verification: Verification,
+    /// The running job. At most one runs, apart from a renewal of the anchor.
     job: Option<RunningJob>,
     /// Whether a renewal of the anchor runs beside `job`.
     is_renewing_anchor: bool,
@@ -123,10 +129,10 @@ impl Reconciler {
             directives: Directives::default(),
             state: AnnouncerState { bound: leftover.iter().copied().collect(), ..AnnouncerState::default() },
             pending: Pending::default(),
-            added: BTreeMap::new(),
+            added_in_term: BTreeMap::new(),
             checked: leftover.clone(),
             leftover,
-            departed: BTreeSet::new(),
+            unclaimed_unchecked: BTreeSet::new(),
             missing: BTreeSet::new(),
             ever_bound: BTreeSet::new(),
             expiring: BTreeSet::new(),
@@ -159,7 +165,7 @@ impl Reconciler {
         loop {
             let before = self.directives.clone();
             let mut affected = std::mem::take(&mut self.dirty);
-            self.update_wanted(now, &mut affected);
+            self.update_desired(now, &mut affected);
             for &vip in &affected {
                 self.update_directives(vip);
             }
@@ -182,7 +188,7 @@ impl Reconciler {
     }
 
     fn update_directives(&mut self, vip: Vip) {
-        let directive = directive(&self.facts, vip, self.wanted(&vip), self.address(&vip));
+        let directive = directive(&self.facts, vip, self.desired_now(&vip), self.address_state(&vip));
         self.directives.put(vip, directive);
 
         let claims: Vec<Claim> = self.facts.routed(vip).cloned().collect();
@@ -191,7 +197,7 @@ impl Reconciler {
     }
 
     /// Updates what this node should serve. Adds the VIPs that grants and the shared lifetime affect.
-    fn update_wanted(&mut self, now: Instant, affected: &mut BTreeSet<Vip>) {
+    fn update_desired(&mut self, now: Instant, affected: &mut BTreeSet<Vip>) {
         let changes = self.desired.update(&self.facts, now + self.unbind_lead());
         affected.extend(changes.vips);
         self.directives.deadlines = self.desired.deadlines().clone();
@@ -215,7 +221,7 @@ impl Reconciler {
     fn follow_desired(&mut self, vip: Vip) {
         let mut desired = self.desired.vips().get(&vip);
         // A VIP that the successor has taken stays unbound unless the handover is cancelled.
-        if !desired.is_some_and(yields) {
+        if !desired.is_some_and(yields_to_successor) {
             self.taken_over.remove(&vip);
         } else if self.taken_over.contains(&vip) {
             desired = None;
@@ -235,7 +241,7 @@ impl Reconciler {
     /// Completes the handover of a VIP that another host has claimed. Outside a handover, the claim is an address
     /// conflict, and the VIP stays.
     fn record_takeover(&mut self, vip: Vip) {
-        if self.state.backend.contested.contains(&vip) && self.wanted(&vip).is_some_and(yields) {
+        if self.state.backend.contested.contains(&vip) && self.desired_now(&vip).is_some_and(yields_to_successor) {
             self.taken_over.insert(vip);
             self.dirty.insert(vip);
         }
@@ -243,16 +249,16 @@ impl Reconciler {
 
     /// Updates what the kernel has to do for a VIP, and forgets what no longer matters.
     fn update_step(&mut self, vip: Vip) {
-        let is_wanted = self.to_be_bound(&vip).is_some();
+        let should_be_bound = self.to_be_bound(&vip).is_some();
         let is_bound = self.state.bound.contains(&vip);
         let is_shared = self.sharing.contains(&vip);
-        if self.expires(&vip) && is_wanted && is_bound && !is_shared {
+        if self.expires(&vip) && should_be_bound && is_bound && !is_shared {
             self.expiring.insert(vip);
         } else {
             self.expiring.remove(&vip);
         }
 
-        if !is_wanted && !is_bound && !is_shared {
+        if !should_be_bound && !is_bound && !is_shared {
             self.state.failures.put(vip, None);
         }
         // Another host may take the address before its next claim.
@@ -264,7 +270,8 @@ impl Reconciler {
 
         let is_service = !self.facts.control_plane.has(&vip);
         let has_failed = self.state.failures.contains_key(&vip);
-        let queue = self.required_step(vip).map(|step| Queue { step, is_service, has_failed });
+        let step = self.required_step(vip);
+        let queue = step.map(|step| Queue { step, is_service, has_failed });
         self.pending.put(vip, queue);
     }
 
@@ -275,11 +282,11 @@ impl Reconciler {
             return Some(Step::Evict);
         }
 
-        let address = self.address(&vip);
+        let address = self.address_state(&vip);
         if let Some(desired) = self.to_be_bound(&vip) {
             let should_share = self.sharing.should_share(&vip);
             // Moving to or from the shared lifetime is not worthwhile during a handover.
-            let is_misplaced = should_share != self.sharing.contains(&vip) && !yields(desired);
+            let is_misplaced = should_share != self.sharing.contains(&vip) && !yields_to_successor(desired);
             if address.is_ours() && !is_misplaced {
                 return None;
             }
@@ -296,7 +303,7 @@ impl Reconciler {
     /// Whether a previous run may have left an unwanted VIP, or it was left in place and may have expired since.
     fn is_presence_unknown(&self, vip: Vip) -> bool {
         if !self.is_claimed(vip) {
-            return self.departed.contains(&vip) && !self.ever_bound.contains(&vip);
+            return self.unclaimed_unchecked.contains(&vip) && !self.ever_bound.contains(&vip);
         }
         let is_foreign = self.facts.claims_of(vip).any(|claim| self.facts.leftovers(claim) == Leftovers::Foreign);
         let may_have_expired = self.missing.contains(&vip) && (self.leftover.contains(&vip) || is_foreign);
@@ -313,7 +320,7 @@ impl Reconciler {
             timers.push(self.retry_at);
             timers.retain(|timer| now < *timer);
         }
-        timers.extend(self.lifetimes.next(&self.renewable(), now));
+        timers.extend(self.lifetimes.next(&self.renewable_addresses(), now));
         timers.extend(self.desired.next_end().map(|end| end.saturating_sub(self.unbind_lead())));
         timers.extend(self.sharing.next_overdue(now));
         timers.into_iter().min()
@@ -328,24 +335,26 @@ impl Reconciler {
         self.policy.expires || (self.policy.has_lan_claims && !self.is_permanent(vip))
     }
 
-    /// Whether the VIP follows flags that do not enable ARP, beside addresses that expire.
+    /// Whether the VIP is bound without a lifetime although others have one. That is the case if the flags do not
+    /// enable ARP, and the VIP is not one of those that use ARP and NDP alone.
     fn is_permanent(&self, vip: &Vip) -> bool {
         let is_mixed = self.policy.has_lan_claims && !self.policy.expires;
-        is_mixed && self.wanted(vip).is_some_and(|desired| !desired.is_lan_only())
+        is_mixed && self.desired_now(vip).is_some_and(|desired| !desired.is_lan_only())
     }
 
-    /// What this node should do with the VIP now.
-    fn wanted(&self, vip: &Vip) -> Option<&DesiredVip> {
+    /// What this node should do with the VIP now. Unlike `desired`, this leaves out the VIPs that it has given up
+    /// early.
+    fn desired_now(&self, vip: &Vip) -> Option<&DesiredVip> {
         if self.overdue.contains(vip) || self.taken_over.contains(vip) { None } else { self.desired.vips().get(vip) }
     }
 
-    /// Like [`Self::wanted`], but not for a VIP that is only advertised, because kube-proxy answers for it.
+    /// Like [`Self::desired_now`], but not for a VIP that is only advertised, because kube-proxy answers for it.
     fn to_be_bound(&self, vip: &Vip) -> Option<&DesiredVip> {
-        self.wanted(vip).filter(|desired| desired.is_bound())
+        self.desired_now(vip).filter(|desired| desired.is_bound())
     }
 
     /// Whether the VIP is bound, and by which run.
-    fn address(&self, vip: &Vip) -> AddressState {
+    fn address_state(&self, vip: &Vip) -> AddressState {
         // An address that is being removed must not be advertised again, so it counts as unbound.
         let is_leaving =
             self.job.as_ref().is_some_and(|job| job.operation == Operation::Unbind && job.vips.contains(vip));
@@ -366,7 +375,7 @@ impl Reconciler {
 }
 
 /// Whether another host that announces the address takes it over.
-fn yields(desired: &DesiredVip) -> bool {
+fn yields_to_successor(desired: &DesiredVip) -> bool {
     matches!(desired, DesiredVip::Announce(announcement) if announcement.tenure.yields())
 }
 

@@ -34,16 +34,16 @@ pub(crate) fn enable(
     announcer: &publish::Receiver<AnnouncerState>,
     routes: &publish::Receiver<RouteSet>,
 ) -> Speaker {
-    let is_for_declared = is_allowed_for_declared_peers(config);
-    if config.graceful_restart.is_none() && !is_for_declared {
+    let applies_to_declared_peers = is_allowed_for_declared_peers(config);
+    if config.graceful_restart.is_none() && !applies_to_declared_peers {
         return speaker;
     }
-    let (complete, loading) = publish::channel(Loading::Incomplete);
+    let (loading_tx, loading) = publish::channel(Loading::Incomplete);
     let check = CompletenessCheck { has_only_named_routes: !config.bgp.is_on, resume_at: None };
-    let deferral = await_routes(check, facts.clone(), announcer.clone(), routes.clone(), complete);
+    let deferral = await_routes(check, facts.clone(), announcer.clone(), routes.clone(), loading_tx);
     tasks.spawn("End-of-RIB deferral", deferral);
 
-    if is_for_declared {
+    if applies_to_declared_peers {
         let restart = GracefulRestart { time: DECLARED_RESTART_TIME, loading: loading.clone() };
         speaker = speaker.with_declared_restart(restart);
     }
@@ -89,25 +89,26 @@ struct CompletenessCheck {
 
 impl CompletenessCheck {
     /// Whether all Services are known, and each address that this node serves has a route or has failed to bind.
-    fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, set: &RouteSet, now: Instant) -> bool {
+    fn is_complete(&mut self, facts: &Facts, announcer: &AnnouncerState, route_set: &RouteSet, now: Instant) -> bool {
         let needs_host_routes = !self.has_only_named_routes;
         let is_pending = |vip: Vip| {
             is_undecided(facts, vip)
-                || (needs_host_routes && lacks_host_route(facts, announcer, vip, set, now))
-                || lacks_prefix(facts, vip, set)
+                || (needs_host_routes && lacks_host_route(facts, announcer, vip, route_set, now))
+                || lacks_prefix(facts, vip, route_set)
         };
 
         if facts.is_incomplete || facts.control_plane.iter().any(|claim| is_pending(claim.vip)) {
             return false;
         }
-        !self.has_pending(&facts.services, is_pending)
+        !self.search_pending(&facts.services, is_pending)
     }
 
     /// Whether any address is pending. Visits all of them before it reports that none is.
-    fn has_pending(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
+    fn search_pending(&mut self, services: &ServiceClaims, is_pending: impl Fn(Vip) -> bool) -> bool {
         // The search resumes where it stopped, and then starts over.
         let rest = self.resume_at.into_iter().flat_map(|from| services.range(from..));
-        self.resume_at = rest.chain(services).map(|(vip, _)| *vip).find(|vip| is_pending(*vip));
+        let mut vips = rest.chain(services).map(|(vip, _)| *vip);
+        self.resume_at = vips.find(|vip| is_pending(*vip));
         self.resume_at.is_some()
     }
 }
@@ -119,8 +120,10 @@ fn is_undecided(facts: &Facts, vip: Vip) -> bool {
 }
 
 /// Whether an address that follows the flags has neither reached the route set nor failed to bind.
-fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, set: &RouteSet, now: Instant) -> bool {
-    is_announced(facts, vip, now) && !set.routes.contains_key(&vip.network()) && !announcer.failures.contains_key(&vip)
+fn lacks_host_route(facts: &Facts, announcer: &AnnouncerState, vip: Vip, route_set: &RouteSet, now: Instant) -> bool {
+    is_announced(facts, vip, now)
+        && !route_set.routes.contains_key(&vip.network())
+        && !announcer.failures.contains_key(&vip)
 }
 
 fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
@@ -128,9 +131,9 @@ fn is_announced(facts: &Facts, vip: Vip, now: Instant) -> bool {
 }
 
 /// Whether a route that a claim names has yet to reach the route set.
-fn lacks_prefix(facts: &Facts, vip: Vip, set: &RouteSet) -> bool {
+fn lacks_prefix(facts: &Facts, vip: Vip, route_set: &RouteSet) -> bool {
     let mut routes = facts.routed(vip).flat_map(|claim| claim.via.routes());
-    routes.any(|route| !set.routes.contains_key(&route.prefix(vip)))
+    routes.any(|route| !route_set.routes.contains_key(&route.prefix(vip)))
 }
 
 #[cfg(test)]
@@ -189,11 +192,11 @@ mod tests {
                 visits.set(visits.get() + 1);
                 pending.contains(&vip)
             };
-            assert!(check.has_pending(&services, is_pending));
+            assert!(check.search_pending(&services, is_pending));
             assert!(visits.get() <= 2, "{} addresses were visited", visits.get());
             pending.remove(vip);
         }
-        assert!(check.has_pending(&services, |vip| vip == vips[5]));
-        assert!(!check.has_pending(&services, |_| false));
+        assert!(check.search_pending(&services, |vip| vip == vips[5]));
+        assert!(!check.search_pending(&services, |_| false));
     }
 }

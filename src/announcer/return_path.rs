@@ -24,7 +24,7 @@ use vips::Vips;
 
 /// How often gateways are read and the kernel state is verified, for changes that cause no notification.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// The same while something is missing.
+/// Replaces [`RESYNC_INTERVAL`] while a return path is missing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The timeout for removing the kernel state at shutdown. What remains has no effect.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -101,10 +101,13 @@ fn read_topology(inputs: &mut Subscriptions, vips: &mut Vips) -> Topology {
 
 /// The kernel state and what was last logged about it.
 struct Reconciler {
+    /// The bits of the firewall mark that the policy rules may use.
     mask: MarkMask,
+    /// The installed policy rules and routes.
     kernel: ReturnPath,
     /// The networks whose return path is installed.
     active: Vec<Network>,
+    /// The current problems, which have been logged.
     problems: BTreeSet<Problem>,
 }
 
@@ -125,7 +128,7 @@ impl Reconciler {
                 self.apply(networks, topology, missing.into_iter().map(Problem::NoGateway).collect()).await
             }
             Err(error) => {
-                self.report([Problem::Kernel(error.to_string())].into());
+                self.set_problems([Problem::Kernel(error.to_string())].into());
                 Ok(())
             }
         }
@@ -140,10 +143,10 @@ impl Reconciler {
     ) -> io::Result<()> {
         // The requests block, so the kernel state moves to a thread and back.
         let mut kernel = std::mem::replace(&mut self.kernel, ReturnPath::new(self.mask));
-        let wanted = networks.clone();
+        let desired_networks = networks.clone();
         let vips = topology.vips.iter().copied().collect();
         let task = tokio::task::spawn_blocking(move || {
-            let errors = kernel.apply(&wanted, &vips);
+            let errors = kernel.apply(&desired_networks, &vips);
             (kernel, errors)
         });
         let (kernel, errors) = task.await.map_err(io::Error::other)?;
@@ -156,12 +159,12 @@ impl Reconciler {
         self.active = active;
 
         problems.extend(errors.iter().map(|error| Problem::Kernel(error.to_string())));
-        self.report(problems);
+        self.set_problems(problems);
         Ok(())
     }
 
     /// Replaces the known problems, and logs the new ones.
-    fn report(&mut self, problems: BTreeSet<Problem>) {
+    fn set_problems(&mut self, problems: BTreeSet<Problem>) {
         for problem in problems.difference(&self.problems) {
             match problem {
                 Problem::NoGateway(plan::MissingGateway { interface, version }) => tracing::warn!(

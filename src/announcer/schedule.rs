@@ -60,18 +60,18 @@ pub struct Steps {
 pub(super) fn directive(
     facts: &Facts,
     vip: Vip,
-    wanted: Option<&DesiredVip>,
+    desired: Option<&DesiredVip>,
     address: AddressState,
 ) -> Option<Directive> {
     if facts.claims_of(vip).next().is_none() {
         // An unclaimed leftover may belong to a Service that is not listed yet.
         let may_be_claimed = facts.is_incomplete && address.is_leftover;
-        return may_be_claimed.then_some(Directive::KeepLeftover);
+        return if may_be_claimed { Some(Directive::KeepLeftover) } else { None };
     }
 
     let has_leftover_policy = |leftovers| facts.claims_of(vip).any(|claim| facts.leftovers(claim) == leftovers);
-    match wanted {
-        Some(desired @ DesiredVip::Announce(announcement)) if !desired.is_bound() || address.is_ours() => {
+    match desired {
+        Some(announced @ DesiredVip::Announce(announcement)) if !announced.is_bound() || address.is_ours() => {
             Some(Directive::Announce(announcement.clone()))
         }
         // The VIP has yet to be bound, or is bound only for bootstrap.
@@ -84,27 +84,27 @@ pub(super) fn directive(
 }
 
 /// Computes the directives of all VIPs at once.
-pub(crate) fn plan_directives(facts: &Facts, wanted: &VipSet, addresses: &BoundAddresses) -> Directives {
+pub(crate) fn plan_directives(facts: &Facts, desired: &VipSet, addresses: &BoundAddresses) -> Directives {
     let mut vips = Map::new();
     for vip in facts.claims().map(|claim| claim.vip).chain(addresses.leftover.iter().copied()) {
-        vips.put(vip, directive(facts, vip, wanted.get(&vip), addresses.state(&vip)));
+        vips.put(vip, directive(facts, vip, desired.get(&vip), addresses.state(&vip)));
     }
     Directives { vips, deadlines: facts.deadlines(), ..Directives::default() }
 }
 
-/// The steps from `addresses` to `wanted`. `outstanding` holds the VIPs that may still attract traffic.
+/// The steps from `addresses` to `desired`. `outstanding` holds the VIPs that may still attract traffic.
 pub(crate) fn steps(
-    wanted: &VipSet,
+    desired: &VipSet,
     directives: &Directives,
     addresses: &BoundAddresses,
     outstanding: &Set<Vip>,
 ) -> Steps {
-    let missing = wanted.keys().filter(|vip| !addresses.state(vip).is_ours());
+    let missing = desired.keys().filter(|vip| !addresses.state(vip).is_ours());
     let bind = missing.copied().collect();
 
     // Withdraw first, unbind last: traffic that still arrives must be served.
-    let unwanted = addresses.bound.iter().copied().filter(|vip| !wanted.contains_key(vip));
-    let unused = unwanted.filter(|vip| !outstanding.contains(vip));
+    let undesired = addresses.bound.iter().copied().filter(|vip| !desired.contains_key(vip));
+    let unused = undesired.filter(|vip| !outstanding.contains(vip));
     let unbind = unused.filter(|vip| addresses.state(vip).is_removable(directives.vips.get(vip))).collect();
     Steps { bind, unbind }
 }

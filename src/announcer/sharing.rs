@@ -16,9 +16,11 @@ use crate::base::vip::{Deadline, Deadlines, DesiredVip, GrantKey, Vip};
 
 /// With up to this many Service addresses, each has its own lifetime and `ip address` shows it.
 const MAX_SEPARATE: usize = 64;
-/// A member may shorten the lifetime of the others by this much.
+/// A member whose deadline is at most this much earlier than the latest one is not overdue, and may shorten the
+/// lifetime of the others.
 const TOLERANCE: Duration = Duration::from_millis(200);
-/// How long before its deadline a member no longer has room for a lifetime of one second.
+/// Lifetimes are whole seconds and end [`LATE`] before the deadline. From this long before its deadline, a member
+/// therefore cannot be renewed.
 const LAST_SECOND: Duration = LATE.saturating_add(Duration::from_millis(999));
 
 /// A range of addresses.
@@ -26,16 +28,16 @@ pub(super) type VipRange = (Bound<Vip>, Bound<Vip>);
 
 /// What determines a member's deadline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Basis {
+enum DeadlineSource {
     /// The VIP is wanted, and has the deadline of its grant.
-    Wanted(Deadline),
+    Grant(Deadline),
     /// The VIP is claimed but not wanted. It keeps its last deadline, because another node may take it over then.
-    Kept(Instant),
+    Frozen(Instant),
     /// Nothing claims the VIP. It has no next owner, so it does not hold up the others.
     Unclaimed,
 }
 
-/// The members with one [`Basis`]. A renewal changes their deadline in one step.
+/// The members with one [`DeadlineSource`]. A renewal changes their deadline in one step.
 #[derive(Debug)]
 struct Cohort {
     deadline: Instant,
@@ -46,14 +48,15 @@ struct Cohort {
 #[derive(Debug, Default)]
 pub(super) struct Sharing {
     /// The VIPs that may have the shared lifetime in the kernel.
-    members: BTreeMap<Vip, Basis>,
-    cohorts: BTreeMap<Basis, Cohort>,
+    members: BTreeMap<Vip, DeadlineSource>,
+    /// The members, grouped by what determines their deadline.
+    cohorts: BTreeMap<DeadlineSource, Cohort>,
     /// The cohorts, ordered by their deadline.
-    by_deadline: BTreeMap<Instant, BTreeSet<Basis>>,
+    by_deadline: BTreeMap<Instant, BTreeSet<DeadlineSource>>,
     /// The wanted Service addresses that expire.
     eligible: BTreeSet<Vip>,
     /// Bound VIPs that the kernel could not give the shared lifetime.
-    refused: BTreeSet<Vip>,
+    unshareable: BTreeSet<Vip>,
 }
 
 impl Sharing {
@@ -78,7 +81,7 @@ impl Sharing {
 
     /// Whether the VIP should have the shared lifetime.
     pub(super) fn should_share(&self, vip: &Vip) -> bool {
-        self.is_above_threshold() && self.eligible.contains(vip) && !self.refused.contains(vip)
+        self.is_above_threshold() && self.eligible.contains(vip) && !self.unshareable.contains(vip)
     }
 
     pub(super) fn contains(&self, vip: &Vip) -> bool {
@@ -97,16 +100,19 @@ impl Sharing {
     /// Follows a change of one VIP. It must precede [`Self::renew`], so that a VIP that is no longer wanted does not
     /// gain from the renewal of its former grant.
     pub(super) fn follow(&mut self, vip: Vip, desired: Option<&DesiredVip>, is_claimed: bool, deadlines: &Deadlines) {
-        let Some(cohort) = self.members.get(&vip).and_then(|basis| self.cohorts.get(basis)) else { return };
-        let last = cohort.deadline;
+        let Some(cohort) = self.members.get(&vip).and_then(|source| self.cohorts.get(source)) else { return };
+        let last_deadline = cohort.deadline;
         match desired {
             Some(desired) if desired.until(deadlines) != Until::Forever => self.join(vip, desired, deadlines),
-            Some(_) | None if is_claimed => self.insert(vip, Basis::Kept(last), last),
+            Some(_) | None if is_claimed => self.insert(vip, DeadlineSource::Frozen(last_deadline), last_deadline),
             Some(_) | None => {
                 // All unclaimed members have one deadline, which is the earliest of theirs until `renew` moves it.
-                let deadline = self.cohorts.get(&Basis::Unclaimed).map_or(last, |others| others.deadline.min(last));
-                self.insert(vip, Basis::Unclaimed, deadline);
-                self.set_deadline(&Basis::Unclaimed, deadline);
+                let deadline = self
+                    .cohorts
+                    .get(&DeadlineSource::Unclaimed)
+                    .map_or(last_deadline, |others| others.deadline.min(last_deadline));
+                self.insert(vip, DeadlineSource::Unclaimed, deadline);
+                self.set_deadline(&DeadlineSource::Unclaimed, deadline);
             }
         }
     }
@@ -115,44 +121,44 @@ impl Sharing {
     pub(super) fn renew(&mut self, grants: Vec<GrantKey>, deadlines: &Deadlines) {
         for deadline in grants.into_iter().map(Deadline::Shared) {
             if let Some(end) = deadlines.resolve(&deadline).end() {
-                self.set_deadline(&Basis::Wanted(deadline), end);
+                self.set_deadline(&DeadlineSource::Grant(deadline), end);
             }
         }
 
         // Unclaimed members have no next owner, so they follow the latest wanted deadline and hold up no renewal.
-        let is_wanted = |basis: &Basis| matches!(basis, Basis::Wanted(_));
-        if let Some((&latest, _)) = self.by_deadline.iter().rfind(|(_, bases)| bases.iter().any(is_wanted)) {
-            self.set_deadline(&Basis::Unclaimed, latest);
+        let follows_grant = |source: &DeadlineSource| matches!(source, DeadlineSource::Grant(_));
+        if let Some((&latest, _)) = self.by_deadline.iter().rfind(|(_, sources)| sources.iter().any(follows_grant)) {
+            self.set_deadline(&DeadlineSource::Unclaimed, latest);
         }
     }
 
     /// Records that the VIP is being given the shared lifetime.
     pub(super) fn join(&mut self, vip: Vip, desired: &DesiredVip, deadlines: &Deadlines) {
         if let Some(end) = desired.until(deadlines).end() {
-            self.insert(vip, Basis::Wanted(deadline_of(desired)), end);
+            self.insert(vip, DeadlineSource::Grant(deadline_of(desired)), end);
         }
     }
 
     /// Records that the VIP does not have the shared lifetime.
     pub(super) fn leave(&mut self, vip: &Vip) {
-        let Some(basis) = self.members.remove(vip) else { return };
-        let Some(cohort) = self.cohorts.get_mut(&basis) else { return };
+        let Some(source) = self.members.remove(vip) else { return };
+        let Some(cohort) = self.cohorts.get_mut(&source) else { return };
         cohort.vips.remove(vip);
         if cohort.vips.is_empty() {
             let deadline = cohort.deadline;
-            self.cohorts.remove(&basis);
-            self.remove_from_index(deadline, &basis);
+            self.cohorts.remove(&source);
+            self.remove_from_index(deadline, &source);
         }
     }
 
     /// Records that the kernel could not give the VIP the shared lifetime. It is not offered again while it is bound.
     pub(super) fn refuse(&mut self, vip: Vip) {
-        self.refused.insert(vip);
+        self.unshareable.insert(vip);
     }
 
     /// Forgets the refusal of a VIP that was unbound.
     pub(super) fn forget_refusal(&mut self, vip: &Vip) {
-        self.refused.remove(vip);
+        self.unshareable.remove(vip);
     }
 
     /// When the shared lifetime must end.
@@ -168,7 +174,7 @@ impl Sharing {
             let blocks_renewal = deadline + TOLERANCE < latest && lifetime(Until::At(deadline), now).is_none();
             blocks_renewal || deadline <= now + LATE
         });
-        let cohorts = overdue.flat_map(|(_, bases)| bases).filter_map(|basis| self.cohorts.get(basis));
+        let cohorts = overdue.flat_map(|(_, sources)| sources).filter_map(|source| self.cohorts.get(source));
         cohorts.flat_map(|cohort| cohort.vips.iter().copied()).collect()
     }
 
@@ -185,29 +191,29 @@ impl Sharing {
         Some(deadline.saturating_sub(lead))
     }
 
-    /// Moves a VIP to the cohort of `basis`. `deadline` applies only if that cohort is new.
-    fn insert(&mut self, vip: Vip, basis: Basis, deadline: Instant) {
-        if self.members.get(&vip) == Some(&basis) {
+    /// Moves a VIP to the cohort of `source`. `deadline` applies only if that cohort is new.
+    fn insert(&mut self, vip: Vip, source: DeadlineSource, deadline: Instant) {
+        if self.members.get(&vip) == Some(&source) {
             return;
         }
         self.leave(&vip);
-        let cohort = self.cohorts.entry(basis.clone()).or_insert(Cohort { deadline, vips: BTreeSet::new() });
+        let cohort = self.cohorts.entry(source.clone()).or_insert(Cohort { deadline, vips: BTreeSet::new() });
         cohort.vips.insert(vip);
-        self.by_deadline.entry(cohort.deadline).or_default().insert(basis.clone());
-        self.members.insert(vip, basis);
+        self.by_deadline.entry(cohort.deadline).or_default().insert(source.clone());
+        self.members.insert(vip, source);
     }
 
-    fn set_deadline(&mut self, basis: &Basis, deadline: Instant) {
-        let Some(cohort) = self.cohorts.get_mut(basis) else { return };
+    fn set_deadline(&mut self, source: &DeadlineSource, deadline: Instant) {
+        let Some(cohort) = self.cohorts.get_mut(source) else { return };
         let previous = std::mem::replace(&mut cohort.deadline, deadline);
-        self.remove_from_index(previous, basis);
-        self.by_deadline.entry(deadline).or_default().insert(basis.clone());
+        self.remove_from_index(previous, source);
+        self.by_deadline.entry(deadline).or_default().insert(source.clone());
     }
 
-    fn remove_from_index(&mut self, deadline: Instant, basis: &Basis) {
-        let Some(bases) = self.by_deadline.get_mut(&deadline) else { return };
-        bases.remove(basis);
-        if bases.is_empty() {
+    fn remove_from_index(&mut self, deadline: Instant, source: &DeadlineSource) {
+        let Some(sources) = self.by_deadline.get_mut(&deadline) else { return };
+        sources.remove(source);
+        if sources.is_empty() {
             self.by_deadline.remove(&deadline);
         }
     }

@@ -10,20 +10,23 @@ pub(crate) use self::hold_time::warn_of_long_holds;
 pub(crate) use self::links::watch_links;
 use crate::base::peer::DeclaredPeer;
 use crate::base::publish;
-use crate::protocols::bgp::{PeerSettings, SpeakerConfig, SpeakerHandle};
+use crate::protocols::bgp::{SpeakerConfig, SpeakerHandle};
 use crate::settings::Config;
 
 /// The speaker's configuration. No session may use a VIP as its source, because the VIP can move to another node.
 pub(crate) fn settings(config: &Config, router_id: Ipv4Addr) -> SpeakerConfig {
     let vips = config.vip_addresses();
-    let peer = |peer: &PeerSettings| PeerSettings { avoid_source: vips.clone(), ..peer.clone() };
+    let mut peers = config.bgp.peers.clone();
+    for peer in &mut peers {
+        peer.avoid_source.clone_from(&vips);
+    }
     SpeakerConfig {
         local_as: config.bgp.local_as,
         router_id,
         hold_time: config.bgp.hold_time,
         keepalive: config.bgp.keepalive,
         listen_port: config.bgp.listen_port,
-        peers: config.bgp.peers.iter().map(peer).collect(),
+        peers,
     }
 }
 
@@ -34,10 +37,10 @@ pub(crate) async fn follow_declared_peers(
     speaker: SpeakerHandle,
 ) -> Infallible {
     loop {
-        let vips_now = vips.get_and_update();
+        let current_vips = vips.get_and_update();
         let mut peers = declared.get_and_update().to_vec();
         for peer in &mut peers {
-            peer.settings.avoid_source = vips_now.to_vec();
+            peer.settings.avoid_source = current_vips.to_vec();
         }
         // The speaker stops before the process does.
         if speaker.declare(peers).await.is_err() {

@@ -22,22 +22,23 @@ pub(crate) struct TableBackend {
     /// The name of the table in the status.
     name: String,
     /// The VIPs that should have a route.
-    wanted: publish::Sender<Set<Vip>>,
+    desired: publish::Sender<Set<Vip>>,
     routes: publish::Receiver<InstalledRoutes>,
     /// The directives as last applied.
     applied: Directives,
     /// The routes as last read.
-    known: InstalledRoutes,
+    observed: InstalledRoutes,
     status: BackendStatus,
 }
 
-/// The observed routes.
+/// What the [`RouteInstaller`] reports after each reconciliation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct InstalledRoutes {
     /// The installed routes, each with its installation time.
     installed: Map<Vip, Instant>,
-    /// The wanted routes at the last reconciliation.
-    wanted: Set<Vip>,
+    /// The VIPs that the last reconciliation was asked to install. A VIP for which the directives differ from this set
+    /// may be in flight.
+    desired: Set<Vip>,
     /// The last error.
     failure: Option<String>,
 }
@@ -46,26 +47,26 @@ impl TableBackend {
     /// Creates the backend and its task. Stale routes to `vips` from a previous run are removed.
     pub(crate) fn new(
         table: net::Table,
-        clean: bool,
+        removes_orphans: bool,
         host: Addresses,
         vips: &[Vip],
         facts: publish::Receiver<Facts>,
     ) -> (Self, RouteInstaller) {
-        let (wanted, wanted_rx) = publish::channel(Set::new());
+        let (desired, desired_rx) = publish::channel(Set::new());
         let (routes, routes_rx) = publish::channel(InstalledRoutes::default());
-        let backend = Self::with_channels(table.id, wanted, routes_rx);
+        let backend = Self::with_channels(table.id, desired, routes_rx);
 
-        let installer = RouteInstaller::new(table, clean, host, vips, facts, wanted_rx, routes);
+        let installer = RouteInstaller::new(table, removes_orphans, host, vips, facts, desired_rx, routes);
         (backend, installer)
     }
 
-    fn with_channels(id: u32, wanted: publish::Sender<Set<Vip>>, routes: publish::Receiver<InstalledRoutes>) -> Self {
+    fn with_channels(id: u32, desired: publish::Sender<Set<Vip>>, routes: publish::Receiver<InstalledRoutes>) -> Self {
         Self {
             name: format!("table {id}"),
-            wanted,
+            desired,
             routes,
             applied: Directives::default(),
-            known: InstalledRoutes::default(),
+            observed: InstalledRoutes::default(),
             status: BackendStatus::default(),
         }
     }
@@ -73,11 +74,11 @@ impl TableBackend {
     /// Updates the status of one VIP.
     fn update_status(&mut self, vip: Vip) {
         let announcement = self.applied.announcement(&vip);
-        let since = self.known.installed.get(&vip);
+        let since = self.observed.installed.get(&vip);
         // The task may be adding the route right now.
-        let is_in_flight = announcement.is_some() != self.known.wanted.contains(&vip);
+        let is_in_flight = announcement.is_some() != self.observed.desired.contains(&vip);
         let is_missing = announcement.is_some() && since.is_none();
-        let failure = if is_missing { self.known.failure.as_ref() } else { None };
+        let failure = if is_missing { self.observed.failure.as_ref() } else { None };
 
         let term = if since.is_some() { announcement.and_then(|announcement| announcement.term) } else { None };
         let recipients = since.map(|since| vec![Recipient { name: self.name.clone(), since: *since }]);
@@ -92,19 +93,19 @@ impl TableBackend {
 impl Backend for TableBackend {
     fn apply(&mut self, directives: &Directives) {
         let previous = std::mem::replace(&mut self.applied, directives.clone());
-        let mut wanted = Set::clone(&self.wanted.get());
+        let mut desired = Set::clone(&self.desired.get());
         for &vip in directives.vips.changed_keys(&previous.vips) {
-            wanted.put(vip, directives.announcement(&vip).is_some());
+            desired.put(vip, directives.announcement(&vip).is_some());
             self.update_status(vip);
         }
-        self.wanted.set(wanted);
+        self.desired.set(desired);
     }
 
     fn status(&mut self) -> Option<BackendStatus> {
         let routes = self.routes.get_and_update();
-        let previous = std::mem::replace(&mut self.known, InstalledRoutes::clone(&routes));
+        let previous = std::mem::replace(&mut self.observed, InstalledRoutes::clone(&routes));
         let mut changed: BTreeSet<Vip> = routes.installed.changed_keys(&previous.installed).copied().collect();
-        changed.extend(routes.wanted.changed_keys(&previous.wanted));
+        changed.extend(routes.desired.changed_keys(&previous.desired));
         if routes.failure != previous.failure {
             changed.extend(self.applied.vips.keys());
         }
@@ -153,7 +154,7 @@ mod tests {
                         .installed
                         .put(vip, random.random_bool(0.5).then_some(Instant::from_boot(Duration::ZERO)))
                 }
-                2 => observed.wanted = Set::clone(&backend.wanted.get()),
+                2 => observed.desired = Set::clone(&backend.desired.get()),
                 _ => observed.failure = random.random_bool(0.3).then(|| "add".to_owned()),
             }
             routes.set(observed);
@@ -162,7 +163,7 @@ mod tests {
             fresh.apply(&directives);
             backend.apply(&directives);
             assert_eq!(backend.status(), fresh.status(), "step {step}");
-            assert_eq!(backend.wanted.get(), fresh.wanted.get(), "step {step}");
+            assert_eq!(backend.desired.get(), fresh.desired.get(), "step {step}");
         }
     }
 }

@@ -25,12 +25,15 @@ use crate::base::vip::{Facts, Vip};
 #[derive(Debug)]
 pub(crate) struct Announcer<B, M, R> {
     reconciler: Reconciler,
+    /// Performs the kernel requests.
     binder: Arc<B>,
     facts: publish::Receiver<Facts>,
+    /// All enabled backends, combined into one.
     backend: M,
     /// Addresses removed from this host. `None` requests verification of all VIPs.
     removals: R,
     state: publish::Sender<AnnouncerState>,
+    /// The running kernel job.
     job: Option<Job>,
     /// A renewal of the shared lifetime that runs beside `job`, so that one slow job does not cost all addresses.
     anchor_job: Option<Job>,

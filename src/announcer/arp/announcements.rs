@@ -49,11 +49,14 @@ enum LinkState {
 struct AnnouncedVip {
     /// The leadership term in which this node owns the VIP.
     term: Option<u64>,
+    /// When the ownership ends. No announcement is sent after it.
     deadline: Deadline,
+    /// Whether the ownership is settled, is being handed over, or is in holdover.
     tenure: Tenure,
     /// When announcements began.
     since: Instant,
     is_service: bool,
+    /// When the next announcements are due.
     cadence: Cadence,
     /// Whether another host claimed the address since the last announcement.
     is_contested: bool,
@@ -96,7 +99,10 @@ impl AnnouncedVip {
     }
 }
 
-/// The VIPs that are announced on one interface.
+/// The state machine of the VIPs that are announced on one interface.
+///
+/// The caller reports VIPs, link changes and claims of other hosts, takes each [`Turn`] from [`Self::due`], and reports
+/// whether it was sent.
 #[derive(Debug)]
 pub(crate) struct Announcements {
     /// The name of the LAN in the status.
@@ -107,7 +113,9 @@ pub(crate) struct Announcements {
     lease: Duration,
     link: LinkState,
     announced: BTreeMap<Vip, AnnouncedVip>,
+    /// The current deadlines of the grants, against which each VIP's `deadline` is resolved.
     deadlines: Deadlines,
+    /// The scheduled announcements of all VIPs.
     queue: Queue,
     /// VIPs whose turn came after their deadline. They return to the queue on a renewal.
     expired: BTreeSet<Vip>,
@@ -234,8 +242,8 @@ impl Announcements {
         let announced = self.announced.get_mut(&vip)?;
         // The previous leader's address has not expired yet, or the successor has bound it.
         let is_expected = now < announced.since + self.lease || announced.tenure.yields();
-        if let Some(known) = &mut announced.conflict
-            && known.absorb(observed, is_expected, now)
+        if let Some(reported) = &mut announced.conflict
+            && reported.absorb(observed, is_expected, now)
         {
             return None;
         }
@@ -319,7 +327,8 @@ impl Announcements {
             LinkState::Up => None,
             LinkState::Down { flap_until, .. } => flap_until,
         };
-        self.timers.first().map(|(at, _)| *at).into_iter().chain(flap_until).min()
+        let first_timer = self.timers.first().map(|(at, _)| *at);
+        first_timer.into_iter().chain(flap_until).min()
     }
 
     /// Ends the grace periods, the conflicts and the tolerance of a flap. Returns whether the status may have changed.
@@ -434,7 +443,9 @@ impl Announcements {
         self.status.warnings.put(vip, warning);
     }
 
-    /// Whether this node may have missed a successor's announcement, or need not wait for one that it cannot receive.
+    /// Whether a fault of the link makes a VIP count as contested.
+    ///
+    /// A successor's announcement cannot be relied on to arrive then, so the node acts as if it had.
     fn is_cut_off(&self, announced: &AnnouncedVip) -> bool {
         let is_held_over = announced.tenure == Tenure::Holdover;
         match self.link {
@@ -449,6 +460,7 @@ impl Announcements {
 /// What an announcement has changed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sent {
+    /// Whether it was the first announcement of the VIP in this term and on this link.
     pub(super) is_first: bool,
     /// Whether the VIP was contested or could not be announced before.
     pub(super) ends_problem: bool,

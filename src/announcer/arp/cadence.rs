@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// ARP Inspection, Cisco switches disable a port above 15 packets per second by default.
 const PERIODIC_PAUSE: Duration = Duration::from_millis(167);
 
-/// Why a VIP is announced, from most to least urgent.
+/// Why a VIP is announced. The derived order is the urgency: the first variant is sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     /// The term or the link is new.
@@ -71,22 +71,24 @@ struct Priority {
 #[derive(Clone, Debug)]
 pub(crate) struct Cadence {
     /// Announcements sent since the last change of term or link.
-    count: usize,
+    sent_count: usize,
+    /// The reason and the time of the next announcement that is not a defense.
     next_reason: Reason,
     next_at: Instant,
-    /// When the next defense is due, and when the last one was sent.
+    /// When the next defense is due, if one is scheduled.
     defend_at: Option<Instant>,
+    /// When the last defense was sent.
     defended_at: Option<Instant>,
 }
 
 impl Cadence {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { count: 0, next_reason: Reason::First, next_at: now, defend_at: None, defended_at: None }
+        Self { sent_count: 0, next_reason: Reason::First, next_at: now, defend_at: None, defended_at: None }
     }
 
     /// Whether the first announcement has been sent.
     pub(crate) const fn has_begun(&self) -> bool {
-        self.count > 0
+        self.sent_count > 0
     }
 
     /// The next regular announcement, and the defense if one is scheduled.
@@ -104,14 +106,14 @@ impl Cadence {
 
     /// Records an announcement. `interval` is the interval of periodic announcements.
     pub(crate) fn sent(&mut self, now: Instant, interval: Duration) {
-        if let Some(delay) = INITIAL_INTERVALS.get(self.count) {
+        if let Some(delay) = INITIAL_INTERVALS.get(self.sent_count) {
             self.next_reason = Reason::Repeat;
             self.next_at = now + *delay;
         } else {
             self.next_reason = Reason::Periodic;
             self.next_at = now + interval;
         }
-        self.count = self.count.saturating_add(1);
+        self.sent_count = self.sent_count.saturating_add(1);
 
         // Any announcement defends the address, but only a defense that was due counts towards the rate limit.
         let was_defense_due = self.defend_at.is_some_and(|at| at <= now);
@@ -132,17 +134,18 @@ impl Cadence {
 /// Orders the announcements of one interface, and spaces the periodic ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
+    /// The waiting turns. Only the earliest of each lane can be the next one.
     lanes: BTreeMap<Lane, BTreeSet<Turn>>,
     /// The earliest time for the next periodic announcement.
     periodic_at: Instant,
     /// Whether the last periodic announcement was for a Service. Control-plane VIPs take at most every other turn
     /// while a Service is waiting.
-    was_service: bool,
+    was_last_periodic_for_service: bool,
 }
 
 impl Queue {
     pub(crate) const fn new(now: Instant) -> Self {
-        Self { lanes: BTreeMap::new(), periodic_at: now, was_service: true }
+        Self { lanes: BTreeMap::new(), periodic_at: now, was_last_periodic_for_service: true }
     }
 
     pub(crate) fn insert(&mut self, turn: Turn) {
@@ -161,21 +164,21 @@ impl Queue {
 
     /// The most urgent turn that is due.
     pub(crate) fn due(&self, now: Instant) -> Option<Turn> {
-        self.heads().filter(|turn| self.due_at(turn) <= now).min_by_key(|turn| self.priority(turn))
+        self.lane_heads().filter(|turn| self.due_at(turn) <= now).min_by_key(|turn| self.priority(turn))
     }
 
     fn priority(&self, turn: &Turn) -> Priority {
-        let had_last_turn = turn.reason == Reason::Periodic && turn.is_service == self.was_service;
+        let had_last_turn = turn.reason == Reason::Periodic && turn.is_service == self.was_last_periodic_for_service;
         Priority { reason: turn.reason, had_last_turn, is_service: turn.is_service }
     }
 
     /// When the earliest turn is due.
     pub(crate) fn next(&self) -> Option<Instant> {
-        self.heads().map(|turn| self.due_at(&turn)).min()
+        self.lane_heads().map(|turn| self.due_at(&turn)).min()
     }
 
     /// The earliest turn of each lane.
-    fn heads(&self) -> impl Iterator<Item = Turn> {
+    fn lane_heads(&self) -> impl Iterator<Item = Turn> {
         self.lanes.values().filter_map(|lane| lane.first().copied())
     }
 
@@ -183,7 +186,7 @@ impl Queue {
     pub(crate) fn sent(&mut self, turn: Turn, packets: u32, now: Instant) {
         self.periodic_at = self.periodic_at.max(now + PERIODIC_PAUSE * packets);
         if turn.reason == Reason::Periodic {
-            self.was_service = turn.is_service;
+            self.was_last_periodic_for_service = turn.is_service;
         }
     }
 

@@ -16,14 +16,16 @@ pub(super) struct Conflict {
     pub(super) claim: ClaimKind,
     /// Whether the host is probably the previous or next leader.
     pub(super) is_expected: bool,
+    /// When the last packet of that host arrived.
     seen_at: Instant,
+    /// Names the host, what it does, and the remedy.
     pub(super) text: String,
 }
 
 impl Conflict {
     /// `host` names the other host.
     pub(super) fn new(observed: &ObservedClaim, host: &str, is_expected: bool, now: Instant) -> Self {
-        let text = format!("{host} {}", explain(observed.claim, is_expected));
+        let text = format!("{host} {}", describe_claim(observed.claim, is_expected));
         Self { mac: observed.mac, claim: observed.claim, is_expected, seen_at: now, text }
     }
 
@@ -33,6 +35,7 @@ impl Conflict {
     }
 
     /// Extends the report if a claim adds nothing to it: it comes from the same host, and is no more informative.
+    /// Returns whether it did. [`ClaimKind`] is ordered from the least to the most informative.
     pub(super) fn absorb(&mut self, observed: &ObservedClaim, is_expected: bool, now: Instant) -> bool {
         let is_same = self.mac == observed.mac && self.is_expected == is_expected && self.claim >= observed.claim;
         let is_covered = is_same && now < self.end();
@@ -44,7 +47,7 @@ impl Conflict {
 }
 
 /// What the other host does, and the remedy.
-const fn explain(claim: ClaimKind, is_expected: bool) -> &'static str {
+const fn describe_claim(claim: ClaimKind, is_expected: bool) -> &'static str {
     match claim {
         _ if is_expected => "also has the VIP; this is expected during a leader change",
         ClaimKind::AnnouncedByKubeVip => {

@@ -28,7 +28,8 @@ pub(super) enum SenderFilter {
 impl SenderFilter {
     fn new(announcements: &Announcements) -> Self {
         // IPv6 addresses sort after IPv4 addresses.
-        let ipv4 = || announcements.vips(..=Vip::new(Ipv4Addr::BROADCAST.into())).map(Vip::address);
+        let last_ipv4 = Vip::new(Ipv4Addr::BROADCAST.into());
+        let ipv4 = || announcements.vips(..=last_ipv4).map(Vip::address);
         let listed: Vec<IpAddr> = ipv4().take(MAX_LISTED_SENDERS + 1).collect();
         match (ipv4().next(), ipv4().next_back()) {
             (Some(IpAddr::V4(first)), Some(IpAddr::V4(last))) if listed.len() > MAX_LISTED_SENDERS => {
@@ -76,7 +77,7 @@ impl LinkAnnouncer {
         let link = find_link(&self.settings.links.get_and_update(), &self.interface, &mut self.link_name);
         match (link, &self.lan) {
             (Ok((index, mac)), Ok(lan)) if lan.is_on_link(index, mac) => return false,
-            (Err(error), Err(known)) if error == *known => return false,
+            (Err(error), Err(current_error)) if error == *current_error => return false,
             (Ok((index, mac)), _) => self.open(index, mac),
             (Err(error), _) => self.close(error, None),
         }
@@ -161,9 +162,10 @@ impl LinkAnnouncer {
         self.close(error, Some(now() + RETRY_INTERVAL));
     }
 
+    /// Closes all sockets. Without `retry_at` the link itself is unusable, and they are reopened when it changes.
     fn close(&mut self, error: LinkError, retry_at: Option<Instant>) {
         // The health check already reports carrier loss on a watched interface.
-        let is_covered_by_health = self.is_watched && retry_at.is_none();
+        let is_covered_by_health = self.has_health_check && retry_at.is_none();
         self.announcements.link_down(now(), LinkFault { reason: error.to_string(), is_covered_by_health });
         self.responders = Responders::default();
         self.lan = Err(error);

@@ -24,7 +24,9 @@ pub(super) struct Delivery {
     delivered_terms: BTreeMap<u64, usize>,
     /// The routes that none of their recipients can receive, by term.
     undeliverable: BTreeMap<u64, BTreeSet<IpNetwork>>,
+    /// The VIPs whose route any peer may still have.
     outstanding: Set<Vip>,
+    /// The advertised VIPs, each with its term.
     advertised: Map<Vip, u64>,
 }
 
@@ -32,9 +34,11 @@ pub(super) struct Delivery {
 #[derive(Debug, Default)]
 struct PeerRoutes {
     is_established: bool,
+    /// The prefixes that the peer may have.
     outstanding: Set<IpNetwork>,
     /// Empty unless the session is established.
     announced: Map<IpNetwork, Advertised>,
+    /// The prefixes that this session cannot carry, with the reason.
     unsendable: Map<IpNetwork, Unsendable>,
 }
 

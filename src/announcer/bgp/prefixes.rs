@@ -14,13 +14,14 @@ use crate::base::vip::{Announcement, Claim, Interface, Route, Via, Vip};
 /// The prefixes that claims yield.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
+    /// The claims as of the last update.
     claims: Map<Vip, Arc<[Claim]>>,
-    sources: BTreeMap<IpNetwork, Sources>,
+    contributions: BTreeMap<IpNetwork, Contributions>,
 }
 
 /// What the claims contribute to one prefix.
 #[derive(Debug, Default)]
-struct Sources {
+struct Contributions {
     /// Each distinct route, and how often it is yielded. There is at most one per advertisement.
     routes: Vec<(Route, usize)>,
     /// The sum of the claims' weights.
@@ -45,43 +46,46 @@ impl Prefixes {
 
     /// The advertisement of a prefix, if any claim yields it.
     pub(super) fn get(&self, prefix: IpNetwork) -> Option<Announcement> {
-        let sources = self.sources.get(&prefix)?;
-        let via = Via::Routes(sources.routes.iter().map(|(route, _)| route.clone()).collect());
-        let weight = NonZeroU32::new(u32::try_from(sources.weight).unwrap_or(u32::MAX));
+        let contributions = self.contributions.get(&prefix)?;
+        let via = Via::Routes(contributions.routes.iter().map(|(route, _)| route.clone()).collect());
+        // A sum of zero means that no claim is weighted.
+        let weight = NonZeroU32::new(u32::try_from(contributions.weight).unwrap_or(u32::MAX));
         Some(Announcement { interface: Interface::None, via, weight, ..Announcement::new(Until::Forever) })
     }
 
+    /// Counts the routes of a claim, and adds their prefixes to `affected`.
     fn add(&mut self, claim: &Claim, affected: &mut BTreeSet<IpNetwork>) {
-        for (prefix, routes) in by_prefix(claim) {
-            let sources = self.sources.entry(prefix).or_default();
-            sources.weight += weight(claim);
+        for (prefix, routes) in routes_by_prefix(claim) {
+            let contributions = self.contributions.entry(prefix).or_default();
+            contributions.weight += weight_of(claim);
             for route in routes {
-                match sources.routes.iter_mut().find(|(known, _)| known == route) {
+                match contributions.routes.iter_mut().find(|(counted, _)| counted == route) {
                     Some((_, count)) => *count += 1,
-                    None => sources.routes.push((route.clone(), 1)),
+                    None => contributions.routes.push((route.clone(), 1)),
                 }
             }
             affected.insert(prefix);
         }
     }
 
+    /// Undoes [`Self::add`].
     fn remove(&mut self, claim: &Claim, affected: &mut BTreeSet<IpNetwork>) {
-        for (prefix, routes) in by_prefix(claim) {
-            let Some(sources) = self.sources.get_mut(&prefix) else { continue };
-            sources.weight -= weight(claim);
-            for (known, count) in &mut sources.routes {
-                *count -= routes.iter().filter(|route| ***route == *known).count();
+        for (prefix, routes) in routes_by_prefix(claim) {
+            let Some(contributions) = self.contributions.get_mut(&prefix) else { continue };
+            contributions.weight -= weight_of(claim);
+            for (counted, count) in &mut contributions.routes {
+                *count -= routes.iter().filter(|route| ***route == *counted).count();
             }
-            sources.routes.retain(|(_, count)| *count > 0);
-            if sources.routes.is_empty() {
-                self.sources.remove(&prefix);
+            contributions.routes.retain(|(_, count)| *count > 0);
+            if contributions.routes.is_empty() {
+                self.contributions.remove(&prefix);
             }
             affected.insert(prefix);
         }
     }
 }
 
-fn by_prefix(claim: &Claim) -> BTreeMap<IpNetwork, Vec<&Route>> {
+fn routes_by_prefix(claim: &Claim) -> BTreeMap<IpNetwork, Vec<&Route>> {
     let mut routes: BTreeMap<IpNetwork, Vec<&Route>> = BTreeMap::new();
     for route in claim.via.routes() {
         routes.entry(route.prefix(claim.vip)).or_default().push(route);
@@ -89,6 +93,6 @@ fn by_prefix(claim: &Claim) -> BTreeMap<IpNetwork, Vec<&Route>> {
     routes
 }
 
-fn weight(claim: &Claim) -> u64 {
+fn weight_of(claim: &Claim) -> u64 {
     claim.weight.map_or(0, |weight| weight.get().into())
 }

@@ -15,7 +15,7 @@ use crate::base::vip::{Assignment, Deadlines, Facts, Grant, GrantKey, Nodes, Rol
 pub(super) struct GrantIndex {
     groups: BTreeMap<GrantKey, GrantGroup>,
     /// The groups whose grant or members have changed since the last refresh.
-    stale: BTreeSet<GrantKey>,
+    stale_grants: BTreeSet<GrantKey>,
     /// When each active grant ends.
     ends: BTreeSet<(Instant, GrantKey)>,
     deadlines: Deadlines,
@@ -29,7 +29,7 @@ struct GrantGroup {
     contended: BTreeSet<Vip>,
     /// `None` until the first refresh.
     summary: Option<GrantSummary>,
-    /// The entry in `ends`.
+    /// When the grant ends, as recorded in [`GrantIndex::ends`].
     end: Option<Instant>,
 }
 
@@ -70,20 +70,20 @@ impl GrantIndex {
     /// Follows new facts. `changed` holds the VIPs whose claims differ.
     pub(super) fn follow(&mut self, old: &Facts, new: &Facts, changed: &BTreeSet<Vip>) {
         for &vip in changed {
-            for key in keys_of(old, vip) {
+            for key in grant_keys_of(old, vip) {
                 if let Some(group) = self.groups.get_mut(&key) {
                     group.vips.remove(&vip);
                     group.contended.remove(&vip);
                     if group.vips.is_empty() {
-                        self.stale.insert(key);
+                        self.stale_grants.insert(key);
                     }
                 }
             }
-            self.insert(vip, keys_of(new, vip), is_contended(new, vip));
+            self.insert(vip, grant_keys_of(new, vip), is_contended(new, vip));
         }
 
-        self.stale.extend(new.grants.changed_keys(&old.grants).map(Nodes::grant_key));
-        self.stale.extend(new.roles.changed_keys(&old.roles).copied().map(GrantKey::Role));
+        self.stale_grants.extend(new.grants.changed_keys(&old.grants).map(Nodes::grant_key));
+        self.stale_grants.extend(new.roles.changed_keys(&old.roles).copied().map(GrantKey::Role));
     }
 
     fn insert(&mut self, vip: Vip, keys: BTreeSet<GrantKey>, is_contended: bool) {
@@ -94,7 +94,7 @@ impl GrantIndex {
                 group.contended.insert(vip);
             }
             if group.summary.is_none() {
-                self.stale.insert(key);
+                self.stale_grants.insert(key);
             }
         }
     }
@@ -102,12 +102,12 @@ impl GrantIndex {
     /// Adds to `affected` the VIPs of the grants that have changed, or have ended by `now`. Returns the grants whose
     /// deadline has changed.
     pub(super) fn refresh(&mut self, facts: &Facts, now: Instant, affected: &mut BTreeSet<Vip>) -> Vec<GrantKey> {
-        let mut stale = std::mem::take(&mut self.stale);
+        let mut stale_grants = std::mem::take(&mut self.stale_grants);
         let ended = self.ends.iter().take_while(|(end, _)| *end <= now);
-        stale.extend(ended.map(|(_, key)| key.clone()));
+        stale_grants.extend(ended.map(|(_, key)| key.clone()));
 
         let mut renewed = Vec::new();
-        for key in stale {
+        for key in stale_grants {
             let until = self.refresh_group(&key, facts, now, affected);
             if self.deadlines.put(key.clone(), until) {
                 renewed.push(key);
@@ -116,7 +116,8 @@ impl GrantIndex {
         renewed
     }
 
-    /// Returns the deadline of the group's advertisements.
+    /// Brings one group up to date with its grant, and adds the VIPs that this affects to `affected`. Returns the
+    /// deadline of the group's advertisements, if it has any.
     fn refresh_group(
         &mut self,
         key: &GrantKey,
@@ -154,7 +155,7 @@ impl GrantIndex {
     }
 }
 
-fn keys_of(facts: &Facts, vip: Vip) -> BTreeSet<GrantKey> {
+fn grant_keys_of(facts: &Facts, vip: Vip) -> BTreeSet<GrantKey> {
     facts.claims_of(vip).map(|claim| claim.nodes.grant_key()).collect()
 }
 

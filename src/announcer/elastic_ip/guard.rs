@@ -29,15 +29,20 @@ pub(super) struct RequestGuard {
     /// The desired assignments at the start of the round.
     pub(super) desired: DesiredAssignments,
     /// The addresses that this process may have assigned.
-    pub(super) touched: BTreeSet<Vip>,
+    pub(super) maybe_assigned: BTreeSet<Vip>,
 }
 
 impl RequestGuard {
-    /// The current desired assignment, including the latest renewal.
-    pub(super) fn desired(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
+    /// The current desired assignment, including the latest renewal. Fails if it has changed in any other way since the
+    /// round began.
+    pub(super) fn current_assignment(&mut self, vip: Vip) -> Result<DesiredAssignment, RoundError> {
         let directives = self.directives.get_and_update();
-        let desired =
-            DesiredAssignment::of(directives.vips.get(&vip), &directives.deadlines, now(), self.touched.contains(&vip));
+        let desired = DesiredAssignment::of(
+            directives.vips.get(&vip),
+            &directives.deadlines,
+            now(),
+            self.maybe_assigned.contains(&vip),
+        );
         if desired.differs_from(self.desired.get(&vip)) { Err(RoundError::Changed) } else { Ok(desired) }
     }
 
@@ -49,23 +54,23 @@ impl RequestGuard {
     ) -> Result<T, RoundError> {
         tokio::pin!(call);
         loop {
-            let mut end = None;
+            let mut earliest_end = None;
             for vip in vips {
-                let desired = self.desired(*vip)?;
-                end = desired.end().into_iter().chain(end).min();
+                let desired = self.current_assignment(*vip)?;
+                earliest_end = desired.end().into_iter().chain(earliest_end).min();
             }
 
             // After a change or an expiry, the next iteration cancels the request unless the lease was just renewed.
             tokio::select! {
                 result = &mut call => return result.map_err(RoundError::Failed),
                 Ok(()) = self.directives.changed() => {}
-                () = expiry(end) => {}
+                () = wait_for_expiry(earliest_end) => {}
             }
         }
     }
 }
 
-async fn expiry(until: Option<Instant>) {
+async fn wait_for_expiry(until: Option<Instant>) {
     match until {
         Some(until) => sleep_until(until).await,
         None => std::future::pending().await,

@@ -13,9 +13,9 @@ impl Reconciler {
         self.track_added(facts, &changed);
         for &vip in &changed {
             if facts.claims_of(vip).next().is_some() {
-                self.departed.remove(&vip);
+                self.unclaimed_unchecked.remove(&vip);
             } else if self.facts.services.contains_key(&vip) && self.is_unchecked(&vip) {
-                self.departed.insert(vip);
+                self.unclaimed_unchecked.insert(vip);
             }
         }
         self.dirty.extend(changed);
@@ -27,14 +27,14 @@ impl Reconciler {
         self.facts = facts.clone();
     }
 
-    /// A control-plane VIP that is added while this node serves its lease cannot have a previous leader, so it may be
-    /// probed for an address conflict.
+    /// Records the control-plane VIPs that are added while this node serves their lease. Such a VIP cannot have a
+    /// previous leader, so it may be probed for an address conflict.
     fn track_added(&mut self, facts: &Facts, changed: &BTreeSet<Vip>) {
         // `served_term` visits the VIPs of a lease, so it is called once per lease.
         let mut served_terms = BTreeMap::new();
         for &vip in changed {
             if !facts.control_plane.has(&vip) {
-                self.added.remove(&vip);
+                self.added_in_term.remove(&vip);
                 continue;
             }
             if self.facts.control_plane.has(&vip) {
@@ -44,7 +44,7 @@ impl Reconciler {
             let Some(claim) = facts.claims_of(vip).next() else { continue };
             let served_term = *served_terms.entry(&claim.nodes).or_insert_with(|| self.served_term(claim));
             if let Some(term) = served_term {
-                self.added.insert(vip, term);
+                self.added_in_term.insert(vip, term);
             }
         }
     }
@@ -54,7 +54,7 @@ impl Reconciler {
         let term = self.facts.grant(&claim.nodes).term()?;
         let mut vips = self.desired.claimed_under(&claim.nodes.grant_key());
         let is_served = vips.any(|vip| self.state.backend.advertised.get(&vip) == Some(&term));
-        is_served.then_some(term)
+        if is_served { Some(term) } else { None }
     }
 
     /// Handles the kernel's report that an address was removed. `None` means that any may have been. Returns `false`

@@ -31,7 +31,7 @@ struct NextJob {
 impl NextJob {
     /// `None` if there are no VIPs.
     fn new(operation: Operation, vips: Vec<Vip>) -> Option<Self> {
-        (!vips.is_empty()).then_some(Self { operation, vips })
+        if vips.is_empty() { None } else { Some(Self { operation, vips }) }
     }
 }
 
@@ -60,7 +60,7 @@ impl Reconciler {
                 }
                 Operation::Check => {
                     self.checked.insert(vip);
-                    self.departed.remove(&vip);
+                    self.unclaimed_unchecked.remove(&vip);
                 }
             }
         }
@@ -72,7 +72,8 @@ impl Reconciler {
         Some(Request { operation, vips, bindings })
     }
 
-    /// A VIP joins before the kernel has its route, so that no renewal of the anchor can outlast it.
+    /// Makes a VIP a member of the shared lifetime. That happens before the kernel has its route, so that no renewal of
+    /// the anchor can outlast the VIP's own deadline.
     fn join_shared_lifetime(&mut self, vip: Vip) {
         if let Some(desired) = self.desired.vips().get(&vip) {
             self.sharing.join(vip, desired, self.desired.deadlines());
@@ -85,7 +86,7 @@ impl Reconciler {
         if self.job.is_none() || self.is_renewing_anchor {
             return None;
         }
-        if !self.lifetimes.due(&self.renewable(), now).contains(&ANCHOR) {
+        if !self.lifetimes.due(&self.renewable_addresses(), now).contains(&ANCHOR) {
             return None;
         }
         let binding = self.start_binding(now, ANCHOR)?;
@@ -94,7 +95,7 @@ impl Reconciler {
     }
 
     /// The addresses to renew, with their deadlines: the VIPs with their own lifetime, and the anchor for all others.
-    pub(super) fn renewable(&self) -> BTreeMap<Vip, Until> {
+    pub(super) fn renewable_addresses(&self) -> BTreeMap<Vip, Until> {
         let addresses = self.expiring.iter().copied().chain([ANCHOR]);
         addresses.filter_map(|vip| Some((vip, self.bound_until(&vip)?))).collect()
     }
@@ -104,13 +105,15 @@ impl Reconciler {
         let may_retry = now >= self.retry_at;
 
         // The binder expects the anchor first.
-        let mut renewals = self.lifetimes.due(&self.renewable(), now);
+        let mut renewals = self.lifetimes.due(&self.renewable_addresses(), now);
         renewals.sort_by_key(|vip| *vip != ANCHOR);
         let is_anchor_due = renewals.first() == Some(&ANCHOR);
         // Every VIP with the shared lifetime depends on the anchor, so its renewal precedes even an unbind.
         if !is_anchor_due {
-            let unbind = self.pending.ready(Step::Evict, may_retry).chain(self.pending.ready(Step::Unbind, may_retry));
-            if let Some(job) = NextJob::new(Operation::Unbind, unbind.take(BATCH_SIZE).collect()) {
+            let evictions = self.pending.ready(Step::Evict, may_retry);
+            let unbinds = self.pending.ready(Step::Unbind, may_retry);
+            let batch = evictions.chain(unbinds).take(BATCH_SIZE).collect();
+            if let Some(job) = NextJob::new(Operation::Unbind, batch) {
                 return Some(job);
             }
         }
@@ -119,18 +122,19 @@ impl Reconciler {
         }
 
         // Verification restores lost routes and refreshes IPv6 routes, so a series of binds must not postpone it.
-        let is_late = !self.sharing.is_empty() && now >= self.verification.began_at() + RETRY_INTERVAL;
-        let has_binds = self.bindable(now, Step::Bind).chain(self.bindable(now, Step::Share)).next().is_some();
-        let may_verify = !has_binds || is_late;
+        let is_verification_overdue = !self.sharing.is_empty() && now >= self.verification.began_at() + RETRY_INTERVAL;
+        let has_binds =
+            self.bindable_vips(now, Step::Bind).chain(self.bindable_vips(now, Step::Share)).next().is_some();
+        let may_verify = !has_binds || is_verification_overdue;
         if let Some(job) = self.next_verification(now, may_verify) {
             return Some(job);
         }
 
-        let separate = self.bind_batch(now, Step::Bind, max_probes);
+        let separate = self.select_bind_batch(now, Step::Bind, max_probes);
         if let Some(job) = NextJob::new(Operation::Bind, separate) {
             return Some(job);
         }
-        let shared = self.bind_batch(now, Step::Share, max_probes);
+        let shared = self.select_bind_batch(now, Step::Share, max_probes);
         if let Some(job) = self.share_job(now, shared) {
             return Some(job);
         }
@@ -144,22 +148,22 @@ impl Reconciler {
     /// A verification takes two jobs: first the VIPs with their own lifetime, then those that share one.
     fn next_verification(&mut self, now: Instant, may_begin: bool) -> Option<NextJob> {
         if may_begin && let Some(scope) = self.verification.begin(now) {
-            let separate = self.bound_in(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
+            let separate = self.bound_in_scope(scope, |vip| !self.sharing.contains(vip) && self.can_bind(now, vip));
             if let Some(job) = NextJob::new(Operation::Bind, separate) {
                 return Some(job);
             }
         }
 
         let mut shared = match self.verification.take_unfinished()? {
-            Scope::Periodic => self.periodic_routes(),
-            scope @ (Scope::All | Scope::Missing) => self.bound_in(scope, |vip| self.sharing.contains(vip)),
+            Scope::Periodic => self.select_periodic_routes(),
+            scope @ (Scope::All | Scope::Missing) => self.bound_in_scope(scope, |vip| self.sharing.contains(vip)),
         };
         shared.retain(|vip| self.can_bind(now, vip));
         self.share_job(now, shared)
     }
 
-    /// The selected ones of the bound VIPs that a verification considers, in ascending order.
-    fn bound_in(&self, scope: Scope, is_selected: impl Fn(&Vip) -> bool) -> Vec<Vip> {
+    /// The bound VIPs that a verification of this scope covers and `is_selected` accepts, in ascending order.
+    fn bound_in_scope(&self, scope: Scope, is_selected: impl Fn(&Vip) -> bool) -> Vec<Vip> {
         let bound = &self.state.bound;
         match scope {
             Scope::All | Scope::Periodic => bound.iter().copied().filter(is_selected).collect(),
@@ -170,9 +174,9 @@ impl Reconciler {
     }
 
     /// The routes with the shared lifetime that a periodic verification covers.
-    fn periodic_routes(&mut self) -> Vec<Vip> {
+    fn select_periodic_routes(&mut self) -> Vec<Vip> {
         let is_ipv4 = |vip: &Vip| vip.address().is_ipv4();
-        let mut routes = self.bound_in(Scope::Missing, |vip| is_ipv4(vip) && self.sharing.contains(vip));
+        let mut routes = self.bound_in_scope(Scope::Missing, |vip| is_ipv4(vip) && self.sharing.contains(vip));
 
         // An IPv6 route expires unless it is verified.
         let ipv6 = self.sharing.members((Bound::Included(FIRST_IPV6), Bound::Unbounded));
@@ -195,18 +199,20 @@ impl Reconciler {
     }
 
     /// The VIPs that wait for this step, except those that failed a moment ago or are about to expire.
-    fn bindable(&self, now: Instant, step: Step) -> impl Iterator<Item = Vip> {
+    fn bindable_vips(&self, now: Instant, step: Step) -> impl Iterator<Item = Vip> {
         self.pending.ready(step, now >= self.retry_at).filter(move |vip| self.can_bind(now, vip))
     }
 
     /// Selects the VIPs of the next bind job. To limit the packet rate, only some may need a probe, and VIPs with a
     /// known address conflict take turns.
-    fn bind_batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
-        let turn = self.next_conflict(now, step);
+    fn select_bind_batch(&mut self, now: Instant, step: Step, max_probes: usize) -> Vec<Vip> {
+        let conflict_to_probe = self.next_conflict(now, step);
 
         let mut probes_left = max_probes;
         let mut batch = Vec::new();
-        for vip in self.bindable(now, step).filter(|vip| !self.has_conflict(vip) || Some(*vip) == turn) {
+        for vip in
+            self.bindable_vips(now, step).filter(|vip| !self.has_conflict(vip) || Some(*vip) == conflict_to_probe)
+        {
             if self.needs_probe(&vip) {
                 if probes_left == 0 {
                     continue;
@@ -263,7 +269,7 @@ impl Reconciler {
             // conflict is checked again.
             Some(DesiredVip::Announce(announcement)) => {
                 let Announcement { tenure, term, .. } = announcement.as_ref();
-                let was_added_in_term = term.is_some() && self.added.get(vip) == term.as_ref();
+                let was_added_in_term = term.is_some() && self.added_in_term.get(vip) == term.as_ref();
                 *tenure == Tenure::First || was_added_in_term || self.has_conflict(vip)
             }
             // Other nodes may be bootstrapping too.

@@ -55,7 +55,8 @@ impl Reconciler {
     }
 
     fn record_anchor(&mut self, outcome: &Result<bool, JobError>) {
-        // Verification restores the anchor, or reports the failure for each VIP.
+        // A failed renewal may have cost any address. A verification of all of them restores the anchor, or reports the
+        // failure for each VIP.
         if outcome.is_err() {
             self.handle_removal(None);
         }
@@ -63,9 +64,10 @@ impl Reconciler {
 
     /// Whether this process has bound the VIP, its last job succeeded, and it waits for no other.
     fn is_settled(&self, vip: &Vip) -> bool {
-        self.address(vip).is_ours() && !self.state.failures.contains_key(vip) && !self.pending.contains(vip)
+        self.address_state(vip).is_ours() && !self.state.failures.contains_key(vip) && !self.pending.contains(vip)
     }
 
+    /// Updates the state and the reported failure of one VIP.
     fn record_outcome(&mut self, now: Instant, operation: Operation, vip: Vip, outcome: Result<bool, JobError>) {
         let mut failure = None;
         match outcome {

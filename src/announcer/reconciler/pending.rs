@@ -18,7 +18,8 @@ pub(super) enum Step {
     Check,
 }
 
-/// Identifies a queue. The queues of one step sort by urgency.
+/// Identifies a queue. The derived order compares the fields from first to last, so within one step the control plane
+/// precedes the Services, and first attempts precede retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Queue {
     pub(super) step: Step,
@@ -35,6 +36,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
+    /// Moves a VIP to a queue, or takes it out of all of them.
     pub(super) fn put(&mut self, vip: Vip, queue: Option<Queue>) {
         if let Some(previous) = self.by_vip.remove(&vip) {
             self.queues.entry(previous).or_default().remove(&vip);
@@ -49,7 +51,8 @@ impl Pending {
         self.by_vip.contains_key(vip)
     }
 
-    /// The VIPs that wait for this step, the control plane's first.
+    /// The VIPs that wait for this step, the control plane's first. Those whose last job failed are included only if
+    /// `may_retry`.
     pub(super) fn ready(&self, step: Step, may_retry: bool) -> impl Iterator<Item = Vip> {
         self.select(move |queue| queue.step == step && (may_retry || !queue.has_failed))
     }

@@ -181,9 +181,9 @@ impl Node {
     fn assert_agrees_with_a_full_pass(&self, context: &str) {
         let reconciler = &self.reconciler;
         let (mut wanted, _) = desired_of(&self.facts, |_| true, self.now + reconciler.unbind_lead());
-        assert!(reconciler.taken_over.iter().all(|vip| wanted.get(vip).is_some_and(yields)), "{context}");
+        assert!(reconciler.taken_over.iter().all(|vip| wanted.get(vip).is_some_and(yields_to_successor)), "{context}");
         wanted.retain(|vip, _| !reconciler.taken_over.contains(vip) && !reconciler.overdue.contains(vip));
-        assert!(!self.status.contested.iter().any(|vip| wanted.get(vip).is_some_and(yields)), "{context}");
+        assert!(!self.status.contested.iter().any(|vip| wanted.get(vip).is_some_and(yields_to_successor)), "{context}");
 
         let mut bound = reconciler.state.bound.clone();
         if let Some(Request { operation: Operation::Unbind, vips, .. }) = &self.job {
@@ -214,7 +214,7 @@ impl Node {
 
         // The VIPs of a running job are evaluated when it ends.
         if self.job.is_none() {
-            let movable = wanted.iter().filter(|(_, desired)| !yields(desired)).map(|(vip, _)| *vip);
+            let movable = wanted.iter().filter(|(_, desired)| !yields_to_successor(desired)).map(|(vip, _)| *vip);
             let misplaced = movable.filter(|vip| sharing.should_share(vip) != sharing.contains(vip));
             assert_eq!(pending([Step::Bind, Step::Share]), misplaced.chain(steps.bind).collect(), "{context}");
         }

@@ -29,11 +29,11 @@ pub(super) struct Router {
 /// The peers, those with an established session first.
 pub(super) fn routers(peers: &BTreeMap<PeerKey, PeerStatus>) -> Vec<Router> {
     let (established, down): (Vec<_>, Vec<_>) = peers.iter().partition(|(_, status)| status.established());
-    established.into_iter().chain(down).filter_map(|(key, status)| router(key, status)).collect()
+    established.into_iter().chain(down).filter_map(|(key, status)| router_of(key, status)).collect()
 }
 
 /// `None` for an unnumbered peer whose link-local address has not been discovered.
-fn router(key: &PeerKey, status: &PeerStatus) -> Option<Router> {
+fn router_of(key: &PeerKey, status: &PeerStatus) -> Option<Router> {
     match &key.host {
         PeerHost::Address(address) => Some(Router { address: *address, interface: None }),
         PeerHost::Interface(name) => Some(Router { address: status.found?.into(), interface: Some(name.clone()) }),
@@ -53,7 +53,8 @@ pub(super) struct Topology {
 #[derive(Debug, PartialEq, Eq)]
 struct Uplink {
     name: String,
-    /// A change can mean that the kernel has removed the routes through this interface.
+    /// The subnets of the interface. They are part of the topology also because the kernel may have removed the routes
+    /// through this interface when they change.
     subnets: Vec<IpNetwork>,
     /// The IP versions in which requests for a VIP are expected on this link.
     request_versions: BTreeSet<IpVersion>,
@@ -73,6 +74,7 @@ impl Uplink {
         Self { name: link.name.clone(), subnets, request_versions: BTreeSet::new(), routers: BTreeMap::new() }
     }
 
+    /// Expects requests in the IP version of each subnet that contains a VIP.
     fn expect_vips_in_subnets(&mut self, vips: &Set<IpAddr>) {
         for subnet in &self.subnets {
             let lowest = vips.range(subnet.network()..).next();
@@ -108,13 +110,16 @@ pub(super) struct MissingGateway {
 
 impl Topology {
     pub(super) fn new(vips: &Vips, routers: &[Router], links: &Links) -> Self {
-        let versions = versions(vips.addresses());
+        let versions = ip_versions(vips.addresses());
         let mut uplinks = BTreeMap::new();
         for (index, link) in links.iter().filter(|(index, link)| **index != LOOPBACK && link.has_carrier) {
             let mut uplink = Uplink::new(link);
             uplink.expect_vips_in_subnets(vips.addresses());
-            let of_link = vips.interfaces().filter(|(name, _)| link.is_named(name));
-            uplink.request_versions.extend(of_link.map(|(_, version)| *version));
+            for (name, version) in vips.interfaces() {
+                if link.is_named(name) {
+                    uplink.request_versions.insert(*version);
+                }
+            }
             for router in routers {
                 // A peer on this link receives the routes of all VIPs, so requests of any version may arrive here.
                 let is_on_link = uplink.add_router(link, router);
@@ -131,7 +136,7 @@ impl Topology {
 
     /// The networks that need policy routing, and those that lack a gateway for it.
     pub(super) fn plan(&self, defaults: &[DefaultRoute]) -> (Vec<Network>, Vec<MissingGateway>) {
-        let versions = versions(&self.vips);
+        let versions = ip_versions(&self.vips);
         let mut networks = Vec::new();
         let mut missing = Vec::new();
         for (&index, uplink) in &self.uplinks {
@@ -171,7 +176,7 @@ fn best_default_route(
 }
 
 /// The IP versions of these addresses, of which the IPv4 ones sort first.
-fn versions(vips: &Set<IpAddr>) -> BTreeSet<IpVersion> {
+fn ip_versions(vips: &Set<IpAddr>) -> BTreeSet<IpVersion> {
     vips.get_min().into_iter().chain(vips.get_max()).copied().map(IpVersion::of).collect()
 }
 

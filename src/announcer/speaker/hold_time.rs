@@ -32,6 +32,7 @@ pub(crate) fn warn_of_long_holds(
     })
 }
 
+/// Logs the text that `warning` returns, once per peer. A hold time of `None` stands for 0, which never expires.
 async fn warn_of_holds(
     mut status: publish::Receiver<BTreeMap<PeerKey, PeerStatus>>,
     warning: impl Fn(Option<Duration>) -> Option<String> + Send,
@@ -65,7 +66,7 @@ fn hold_times(statuses: &BTreeMap<PeerKey, PeerStatus>) -> BTreeMap<PeerKey, Opt
 
 /// Explains why routes can outlast the lease with this hold time, if they can.
 fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option<String> {
-    let takeover = lease.duration.saturating_sub(lease.retry_period);
+    let earliest_takeover = lease.duration.saturating_sub(lease.retry_period);
     let Some(hold) = hold_time else {
         return Some(
             "hold time 0 was negotiated, so this router never removes the route of an unreachable leader and \
@@ -73,12 +74,12 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
                 .to_owned(),
         );
     };
-    let bound = hold * ROUTER_SLACK;
-    if bound <= takeover {
+    let max_route_lifetime = hold * ROUTER_SLACK;
+    if max_route_lifetime <= earliest_takeover {
         return None;
     }
 
-    let max_hold_seconds = (takeover / ROUTER_SLACK).as_secs();
+    let max_hold_seconds = (earliest_takeover / ROUTER_SLACK).as_secs();
     let remedy = if max_hold_seconds < MIN_HOLD_TIME {
         "increase --leaseDuration (vip_leaseduration)".to_owned()
     } else {
@@ -88,9 +89,9 @@ fn hold_time_warning(hold_time: Option<Duration>, lease: &LeaseConfig) -> Option
         "this router keeps the route of an unreachable leader for {} to {} s (hold time {} s), but another node \
              can take the lease after {} s, so failover depends on MED; {remedy} if this router does not compare MED",
         hold.as_secs(),
-        bound.as_secs(),
+        max_route_lifetime.as_secs(),
         hold.as_secs(),
-        takeover.as_secs(),
+        earliest_takeover.as_secs(),
     ))
 }
 

@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts the link watch, retrying until it succeeds, and publishes the host's addresses for the speaker.
 pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>, publish::Receiver<HostAddresses>) {
     let mut log_throttle = LogThrottle::default();
-    let (watch, all) = loop {
+    let (watch, links_rx) = loop {
         match LinkWatch::new().await {
             Ok(started) => break started,
             Err(error) if log_throttle.should_log(now(), &error.to_string()) => {
@@ -33,7 +33,7 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>,
     };
     tasks.spawn("link watch", watch.run());
 
-    let mut links = all.clone();
+    let mut links = links_rx.clone();
     let (sender, addresses) = publish::channel(host_addresses(&links.get_and_update()));
     tasks.spawn("address watch", async move {
         while links.changed().await.is_ok() {
@@ -41,7 +41,7 @@ pub(crate) async fn watch_links(tasks: &mut Tasks) -> (publish::Receiver<Links>,
             sender.set(current);
         }
     });
-    (all, addresses)
+    (links_rx, addresses)
 }
 
 /// The addresses that may be next hops. `links` does not list this node's VIPs. In IPVS mode, kube-proxy binds every

@@ -1,7 +1,7 @@
 //! The task that adds and removes the routes.
 //!
 //! A change of the VIPs touches only their routes. The whole table is listed periodically, after a failure, and when
-//! another program changes one of the routes.
+//! another program removes a route with our protocol number.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -32,26 +32,31 @@ enum Scope {
     All,
 }
 
-/// The VIPs in a [`Scope`].
+/// The input of one reconciliation.
 struct Survey {
+    /// The VIPs in its [`Scope`].
     vips: BTreeSet<Vip>,
     /// Those that have a route.
     present: BTreeSet<Vip>,
 }
 
-/// The task that adds and removes routes.
+/// The task that keeps the routes in one kernel routing table in line with the announced VIPs.
 #[derive(Debug)]
 pub(crate) struct RouteInstaller {
     table: net::Table,
+    /// Provides the interface and the netlink connection for the routes.
     host: Addresses,
     /// Whether every route with our protocol number counts as ours (`--cleanRoutingTable`).
-    clean: bool,
+    removes_orphans: bool,
     /// Used to postpone cleaning until all claims are known.
     facts: publish::Receiver<Facts>,
+    /// The routes that this process may have added, and therefore removes.
     managed: ManagedRoutes,
-    /// VIPs that have a route with our protocol, but are not wanted and were left in place.
+    /// VIPs that have a route with our protocol, but are not desired and were left in place.
     strays: BTreeSet<Vip>,
-    wanted: publish::Receiver<Set<Vip>>,
+    /// The VIPs that should have a route.
+    desired: publish::Receiver<Set<Vip>>,
+    /// Reports the result of each reconciliation to the backend.
     routes: publish::Sender<InstalledRoutes>,
     log_throttle: LogThrottle,
 }
@@ -59,21 +64,21 @@ pub(crate) struct RouteInstaller {
 impl RouteInstaller {
     pub(super) fn new(
         table: net::Table,
-        clean: bool,
+        removes_orphans: bool,
         host: Addresses,
         vips: &[Vip],
         facts: publish::Receiver<Facts>,
-        wanted: publish::Receiver<Set<Vip>>,
+        desired: publish::Receiver<Set<Vip>>,
         routes: publish::Sender<InstalledRoutes>,
     ) -> Self {
         Self {
             table,
             host,
-            clean,
+            removes_orphans,
             facts,
             managed: ManagedRoutes::new(vips),
             strays: BTreeSet::new(),
-            wanted,
+            desired,
             routes,
             log_throttle: LogThrottle::default(),
         }
@@ -88,16 +93,16 @@ impl RouteInstaller {
         let mut monitor = Monitor::open(Subject::Routes { protocol: self.table.protocol });
         let mut verify_at = now();
         loop {
-            let wanted = Set::clone(&self.wanted.get_and_update());
-            self.managed.extend(wanted.changed_keys(&self.routes.get().wanted));
+            let desired = Set::clone(&self.desired.get_and_update());
+            self.managed.extend(desired.changed_keys(&self.routes.get().desired));
 
             let is_verified = now() < verify_at && self.routes.get().failure.is_none();
             let mut scope = if is_verified { Scope::Changed } else { Scope::All };
-            let mut failure = self.attempt(&wanted, scope).await;
+            let mut failure = self.try_reconcile(&desired, scope).await;
             // Another program may have changed the table since it was listed.
             if failure.is_some() && scope == Scope::Changed {
                 scope = Scope::All;
-                failure = self.attempt(&wanted, scope).await;
+                failure = self.try_reconcile(&desired, scope).await;
             }
 
             if let Some(reason) = &failure
@@ -116,12 +121,12 @@ impl RouteInstaller {
                 verify_at = now() + interval;
             }
             self.routes.update(|routes| {
-                routes.wanted = wanted;
+                routes.desired = desired;
                 routes.failure = failure;
             });
 
             tokio::select! {
-                changed = self.wanted.changed() => if changed.is_err() { return Ok(()) },
+                changed = self.desired.changed() => if changed.is_err() { return Ok(()) },
                 () = monitor.changed() => verify_at = now(),
                 () = timer.until(Some(verify_at)) => {}
             }
@@ -129,8 +134,8 @@ impl RouteInstaller {
     }
 
     /// Reconciles with a timeout. Returns the failure, as a fragment that fits after "failed to ".
-    async fn attempt(&mut self, wanted: &Set<Vip>, scope: Scope) -> Option<String> {
-        match with_timeout(KERNEL_TIMEOUT, self.reconcile(wanted, scope)).await {
+    async fn try_reconcile(&mut self, desired: &Set<Vip>, scope: Scope) -> Option<String> {
+        match with_timeout(KERNEL_TIMEOUT, self.reconcile(desired, scope)).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(timeout) => {
@@ -145,37 +150,37 @@ impl RouteInstaller {
     fn is_orphan(&self, vip: Vip) -> bool {
         let facts = self.facts.get();
         // Until all claims are known, any route may belong to a Service that is not listed yet.
-        self.clean && !facts.is_incomplete && facts.desired(vip, now()).is_none()
+        self.removes_orphans && !facts.is_incomplete && facts.desired(vip, now()).is_none()
     }
 
     /// The VIPs in this scope, and those of them that have a route.
-    async fn survey(&self, wanted: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
-        let last = self.routes.get();
+    async fn survey_routes(&self, desired: &Set<Vip>, scope: Scope) -> Result<Survey, net::Error> {
+        let published = self.routes.get();
         if scope == Scope::All {
-            let present = self.installed().await?;
-            let vips = present.iter().chain(wanted).chain(last.installed.keys()).copied().collect();
+            let present = self.list_routes().await?;
+            let vips = present.iter().chain(desired).chain(published.installed.keys()).copied().collect();
             return Ok(Survey { vips, present });
         }
 
-        let vips: BTreeSet<Vip> = wanted.changed_keys(&last.wanted).chain(&self.strays).copied().collect();
-        let has_route = |vip: &Vip| last.installed.contains_key(vip) || self.strays.contains(vip);
+        let vips: BTreeSet<Vip> = desired.changed_keys(&published.desired).chain(&self.strays).copied().collect();
+        let has_route = |vip: &Vip| published.installed.contains_key(vip) || self.strays.contains(vip);
         let present = vips.iter().copied().filter(has_route).collect();
         Ok(Survey { vips, present })
     }
 
     /// Adds and removes the routes in `scope`, and publishes which are installed.
-    async fn reconcile(&mut self, wanted: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
-        let Survey { vips, present } = self.survey(wanted, scope).await?;
+    async fn reconcile(&mut self, desired: &Set<Vip>, scope: Scope) -> Result<(), net::Error> {
+        let Survey { vips, present } = self.survey_routes(desired, scope).await?;
         if scope == Scope::All {
-            self.managed.forget_finished(wanted, &present);
+            self.managed.forget_finished(desired, &present);
         }
 
-        // The wanted routes count as installed unless adding them fails below.
-        let (mut installed, unwanted): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            vips.iter().partition(|vip| wanted.contains(*vip));
+        // The desired routes count as installed unless adding them fails below.
+        let (mut installed, undesired): (BTreeSet<Vip>, BTreeSet<Vip>) =
+            vips.iter().partition(|vip| desired.contains(*vip));
         // Another program may use the same protocol number, so not every unwanted route is removed.
         let (removed, strays): (BTreeSet<Vip>, BTreeSet<Vip>) =
-            unwanted.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
+            undesired.intersection(&present).partition(|vip| self.managed.contains(vip) || self.is_orphan(**vip));
         self.strays = strays;
         let removed = addresses(removed.iter());
         let mut added = addresses(installed.difference(&present));
@@ -184,7 +189,7 @@ impl RouteInstaller {
         let outcome = self.table.add(&self.host, &added).await;
         // After an error, only the kernel knows which routes were added.
         if outcome.is_err() {
-            let in_kernel = self.installed().await?;
+            let in_kernel = self.list_routes().await?;
             installed.retain(|vip| in_kernel.contains(vip));
         }
         added.retain(|address| installed.contains(&Vip::new(*address)));
@@ -199,15 +204,19 @@ impl RouteInstaller {
         let now = now();
         self.routes.update(|routes| {
             for vip in vips {
-                let since = routes.installed.get(&vip).copied().unwrap_or(now);
-                routes.installed.put(vip, installed.contains(&vip).then_some(since));
+                if installed.contains(&vip) {
+                    let since = routes.installed.get(&vip).copied().unwrap_or(now);
+                    routes.installed.put(vip, Some(since));
+                } else {
+                    routes.installed.put(vip, None);
+                }
             }
         });
         outcome
     }
 
     /// The VIPs that have a route with our protocol.
-    async fn installed(&self) -> Result<BTreeSet<Vip>, net::Error> {
+    async fn list_routes(&self) -> Result<BTreeSet<Vip>, net::Error> {
         Ok(self.table.list(&self.host).await?.into_iter().map(Vip::new).collect())
     }
 }

@@ -33,8 +33,8 @@ impl ManagedRoutes {
 
     /// Forgets the VIPs that are neither wanted nor in a complete listing of the table. A later route to one of them is
     /// another program's.
-    pub(super) fn forget_finished(&mut self, wanted: &Set<Vip>, in_table: &BTreeSet<Vip>) {
-        self.requested.retain(|vip| wanted.contains(vip) || in_table.contains(vip));
+    pub(super) fn forget_finished(&mut self, desired: &Set<Vip>, in_table: &BTreeSet<Vip>) {
+        self.requested.retain(|vip| desired.contains(vip) || in_table.contains(vip));
     }
 
     /// Exempts the current VIPs from [`Self::forget_finished`].
@@ -53,10 +53,10 @@ mod tests {
 
     #[test]
     fn a_vip_is_forgotten_once_it_is_unwanted_and_its_route_is_gone() {
-        let all @ [configured, wanted, installed, _finished] = [1, 2, 3, 4].map(vip);
+        let all @ [configured, desired, installed, _finished] = [1, 2, 3, 4].map(vip);
         let mut managed = ManagedRoutes::new(&[configured]);
         managed.extend(&all);
-        managed.forget_finished(&[wanted].into(), &[installed].into());
+        managed.forget_finished(&[desired].into(), &[installed].into());
         assert_eq!(all.map(|vip| managed.contains(&vip)), [true, true, true, false]);
 
         managed.forget_finished(&Set::new(), &BTreeSet::new());
