@@ -32,31 +32,31 @@ pub(super) struct Admission {
     pub(super) pool: Pool,
     /// Whether the first read of the pool is still outstanding.
     pub(super) awaits_pool: bool,
-    /// The [`SHARE_WITH`] annotations.
-    consents: BTreeMap<ObjectName, String>,
+    /// The value of the [`SHARE_WITH`] annotation of each Service that has one.
+    share_annotations: BTreeMap<ObjectName, String>,
     /// The status addresses of Services that vipcast does not manage.
-    foreign: AddressIndex,
+    foreign_addresses: AddressIndex,
 }
 
 impl Admission {
     /// Adds or updates a Service. Returns the addresses that another load balancer has gained or lost.
     pub(super) fn apply(&mut self, name: &ObjectName, object: &ServiceObject, is_managed: bool) -> Vec<IpAddr> {
         match object.annotations.get(SHARE_WITH) {
-            Some(namespaces) => self.consents.insert(name.clone(), namespaces.clone()),
-            None => self.consents.remove(name),
+            Some(namespaces) => self.share_annotations.insert(name.clone(), namespaces.clone()),
+            None => self.share_annotations.remove(name),
         };
-        self.foreign.put(name, if is_managed { Vec::new() } else { object.ingress() })
+        self.foreign_addresses.put(name, if is_managed { Vec::new() } else { object.ingress() })
     }
 
     /// Removes a Service. Returns the addresses that another load balancer has lost.
     pub(super) fn remove(&mut self, name: &ObjectName) -> Vec<IpAddr> {
-        self.consents.remove(name);
-        self.foreign.put(name, Vec::new())
+        self.share_annotations.remove(name);
+        self.foreign_addresses.put(name, Vec::new())
     }
 
     /// The subnets that have a network and a broadcast address. Point-to-point subnets have neither (RFC 3021,
     /// RFC 6164).
-    fn lans(&self) -> impl Iterator<Item = &IpNetwork> {
+    fn broadcast_subnets(&self) -> impl Iterator<Item = &IpNetwork> {
         self.subnets.iter().filter(|subnet| {
             let point_to_point_prefix = if subnet.is_ipv4() { 31 } else { 127 };
             subnet.prefix() < point_to_point_prefix
@@ -65,17 +65,18 @@ impl Admission {
 
     /// The broadcast addresses of this host's subnets.
     pub(super) fn broadcasts(&self) -> impl Iterator<Item = IpAddr> {
-        self.lans().filter(|subnet| subnet.is_ipv4()).map(|subnet| subnet.broadcast())
+        self.broadcast_subnets().filter(|subnet| subnet.is_ipv4()).map(|subnet| subnet.broadcast())
     }
 
     /// The addresses that are not assigned to any further Service.
     pub(super) fn unavailable(&self) -> impl Iterator<Item = IpAddr> {
-        self.lans().map(|subnet| subnet.network()).chain(self.foreign.by_address.keys().copied())
+        self.broadcast_subnets().map(|subnet| subnet.network()).chain(self.foreign_addresses.by_address.keys().copied())
     }
 
     /// Whether an address is among [`Self::unavailable`].
     pub(super) fn is_unavailable(&self, address: IpAddr) -> bool {
-        self.lans().any(|subnet| subnet.network() == address) || self.foreign.by_address.contains(&address)
+        self.broadcast_subnets().any(|subnet| subnet.network() == address)
+            || self.foreign_addresses.by_address.contains(&address)
     }
 
     /// Why strict mode denies a Service a new address that `users` have, as a phrase that follows the address.
@@ -104,7 +105,7 @@ impl Admission {
 
     /// Whether `service` lets the Services in `namespace` share its addresses.
     fn shares_with(&self, service: &ObjectName, namespace: &str) -> bool {
-        let allowed = self.consents.get(service).map_or("", String::as_str);
+        let allowed = self.share_annotations.get(service).map_or("", String::as_str);
         let (own_namespace, _) = service.parts();
         own_namespace == namespace || listed(allowed).any(|entry| entry == namespace || entry == "*")
     }
@@ -124,13 +125,13 @@ impl Admission {
 
     /// Why a Service cannot share a control-plane VIP, as a phrase that follows the address.
     pub(super) fn control_plane_refusal(&self, request: &ServiceRequest) -> Option<String> {
-        let Some(taken) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
+        let Some(used_ports) = &self.control_plane_ports else { return Some("is a control-plane VIP".to_owned()) };
         if request.is_local {
             return Some(
                 "is a control-plane VIP, which cannot follow the pods of externalTrafficPolicy Local".to_owned(),
             );
         }
-        let port = request.ports.iter().find(|port| port.protocol == "TCP" && taken.contains(&port.port))?;
+        let port = request.ports.iter().find(|port| port.protocol == "TCP" && used_ports.contains(&port.port))?;
         Some(format!("is a control-plane VIP that already uses port {}/TCP", port.port))
     }
 
@@ -144,10 +145,10 @@ impl Admission {
         if request.ingress.contains(&address) {
             return None;
         }
-        if self.lans().any(|subnet| subnet.network() == address) {
+        if self.broadcast_subnets().any(|subnet| subnet.network() == address) {
             return Some("is the network address of a node's subnet".to_owned());
         }
-        let other = self.foreign.by_address.get(&address).first()?;
+        let other = self.foreign_addresses.by_address.get(&address).first()?;
         Some(format!("is assigned to {other} by another load balancer"))
     }
 }

@@ -18,6 +18,7 @@ pub(super) type Ports = BTreeSet<(u8, u16)>;
 /// The annotations of one Service. Each method returns `None` after it has recorded an error.
 pub(super) struct Annotations<'a> {
     pub(super) object: &'a ServiceObject,
+    /// Collects the messages for the Service's Events.
     pub(super) errors: &'a mut Vec<String>,
 }
 
@@ -27,6 +28,7 @@ impl<'a> Annotations<'a> {
         self.object.annotations.get(key).map_or("", |text| text.trim())
     }
 
+    /// Records that `value` is invalid. Always returns `None`, so that a parser can return the call.
     pub(super) fn invalid<T>(&mut self, key: &str, value: &str, expected: &str) -> Option<T> {
         let error = format!("{key}: {} is invalid and has no effect; expected {expected}", shortened(value));
         if !self.errors.contains(&error) {
@@ -35,6 +37,7 @@ impl<'a> Annotations<'a> {
         None
     }
 
+    /// Parses `true` or `false`. A missing annotation is `false`.
     pub(super) fn switch(&mut self, key: &str) -> Option<bool> {
         match self.text(key) {
             "true" => Some(true),
@@ -47,7 +50,8 @@ impl<'a> Annotations<'a> {
         self.list(key, "ports such as tcp:443,udp:5060,sctp:2905", |item| {
             let (protocol, port) = item.split_once(':')?;
             let (_, number) = PROTOCOLS.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(protocol))?;
-            Some((number, port.parse().ok().filter(|port| *port != 0)?))
+            let port: u16 = port.parse().ok()?;
+            if port == 0 { None } else { Some((number, port)) }
         })
     }
 

@@ -36,9 +36,11 @@ pub(super) struct EgressRequest {
     pub(super) covers_all_nodes: bool,
     /// Whether the only translated family is IPv6; `None` for both.
     only_v6: Option<bool>,
-    /// The destination networks and ports that select the connections to translate.
+    /// If not empty, only connections to these networks are translated.
     allowed: BTreeSet<IpNetwork>,
+    /// Connections to these networks are not translated.
     denied: BTreeSet<IpNetwork>,
+    /// If not empty, only connections to these ports are translated.
     ports: Ports,
     /// Whether connections within the cluster are translated too.
     includes_cluster: bool,
@@ -61,12 +63,13 @@ impl EgressRequest {
     pub(super) fn read(annotations: &mut Annotations<'_>, previous: Option<Arc<Self>>) -> Option<Arc<Self>> {
         match annotations.switch(EGRESS) {
             Some(true) => {
-                let known_errors = annotations.errors.len();
+                let earlier_error_count = annotations.errors.len();
                 let request = Self::read_valid_settings(annotations);
-                if annotations.errors.len() == known_errors {
+                if annotations.errors.len() == earlier_error_count {
                     return Some(Arc::new(request));
                 }
-                // Without the valid part, a restart would let forwarded pods leave with their node's address.
+                // After a restart there is no previous request. The valid settings then apply, because forwarded pods
+                // would otherwise leave with their node's address.
                 if previous.is_none() && request.covers_all_nodes {
                     return Some(Arc::new(request));
                 }

@@ -60,7 +60,7 @@ pub(crate) async fn run_reconciler(
 
     services.admission.awaits_pool = pools.is_some();
     let mut pools = pools.unwrap_or_else(|| PoolSource::ConfigMap(publish::constant(Pool::default())));
-    services.set_attachments(attachments(&links.get_and_update()));
+    services.set_attachments(subnet_interfaces(&links.get_and_update()));
 
     loop {
         tokio::select! {
@@ -73,7 +73,7 @@ pub(crate) async fn run_reconciler(
                 if release_at.is_none() && update.is_list() {
                     release_at = Some(now() + RELEASE_DELAY);
                 }
-                apply(&mut services, update);
+                apply_update(&mut services, update);
                 if services.is_dirty() {
                     // Later updates do not postpone a reconciliation that is already scheduled.
                     reconcile_at = reconcile_at.or(Some(published_at + BATCH_INTERVAL));
@@ -85,7 +85,7 @@ pub(crate) async fn run_reconciler(
                 reconcile_at = Some(now());
             }
             Ok(()) = links.changed() => {
-                services.set_attachments(attachments(&links.get_and_update()));
+                services.set_attachments(subnet_interfaces(&links.get_and_update()));
                 reconcile_at = Some(now());
             }
             () = release_timer.until(release_at) => {
@@ -112,7 +112,7 @@ pub(crate) async fn run_reconciler(
 }
 
 /// The interface that is attached to each of this host's subnets.
-fn attachments(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
+fn subnet_interfaces(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
     let mut attachments = BTreeMap::new();
     for link in links.values().filter(|link| link.name != "lo" && !link.is_for_ipvs()) {
         for subnet in link.addresses() {
@@ -127,7 +127,7 @@ fn attachments(links: &Links) -> BTreeMap<IpNetwork, Arc<str>> {
     attachments
 }
 
-fn apply(services: &mut ServiceCache, update: Update) {
+fn apply_update(services: &mut ServiceCache, update: Update) {
     match update {
         Update::Services(update) => match *update {
             WatchUpdate::All { items, .. } => {
@@ -153,7 +153,7 @@ fn apply_pools(services: &mut ServiceCache, source: &mut PoolSource) {
 }
 
 fn apply_endpoints(services: &mut ServiceCache, update: WatchUpdate<Option<EndpointObject>>) {
-    let existing = match update {
+    let upserted = match update {
         WatchUpdate::All { items, .. } => {
             services.clear_pods();
             services.replace_endpoints(std::iter::empty());
@@ -168,7 +168,7 @@ fn apply_endpoints(services: &mut ServiceCache, update: WatchUpdate<Option<Endpo
             return;
         }
     };
-    for EndpointObject { service, summary, pods } in existing.into_iter().flatten() {
+    for EndpointObject { service, summary, pods } in upserted.into_iter().flatten() {
         services.apply_pods(&service, &summary.name, || pods.into_iter().collect());
         services.apply_slice(service, summary);
     }

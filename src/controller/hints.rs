@@ -15,8 +15,8 @@ pub(super) const FAIL_BACK: &str = "vipcast.io/fail-back";
 /// Parses the annotations. An invalid one adds to `errors` and keeps its value from `previous`.
 pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<String>) -> Hints {
     let mut annotations = Annotations { object, errors };
-    let selector = selector(&mut annotations);
-    let preferred = preferred_nodes(&mut annotations);
+    let selector = parse_selector(&mut annotations);
+    let preferred = parse_preferred_nodes(&mut annotations);
     Hints {
         selector: selector.unwrap_or_else(|| previous.selector.clone()),
         preferred: preferred.unwrap_or_else(|| previous.preferred.clone()),
@@ -27,12 +27,12 @@ pub(super) fn read(object: &ServiceObject, previous: &Hints, errors: &mut Vec<St
     }
 }
 
-fn selector(annotations: &mut Annotations<'_>) -> Option<Selector> {
+fn parse_selector(annotations: &mut Annotations<'_>) -> Option<Selector> {
     let text = annotations.text(NODE_SELECTOR);
     Selector::parse(text).or_else(|| annotations.invalid(NODE_SELECTOR, text, "a label selector such as rack=a,edge"))
 }
 
-fn preferred_nodes(annotations: &mut Annotations<'_>) -> Option<Vec<String>> {
+fn parse_preferred_nodes(annotations: &mut Annotations<'_>) -> Option<Vec<String>> {
     let text = annotations.text(PREFERRED_NODES);
     let nodes: Vec<String> = listed(text).map(str::to_lowercase).collect();
     if nodes.len() > MAX_ITEMS || !nodes.iter().all(|node| is_dns_subdomain(node)) {

@@ -39,19 +39,19 @@ impl HostWatch {
     pub(super) async fn run(mut self, node: String, host: publish::Sender<HostState>) {
         let mut state = HostState { node, ..HostState::default() };
         let mut conflicts = Conflicts::default();
-        let mut known_gateways = BTreeSet::new();
+        let mut last_gateways = BTreeSet::new();
         let mut poll_at = now();
         self.read_links(&mut state);
         self.read_nodes(&mut state);
         loop {
             if now() >= poll_at {
                 // If the gateways cannot be read, they are not reserved.
-                known_gateways = gateways().await.unwrap_or_default();
+                last_gateways = gateways().await.unwrap_or_default();
                 poll_at = now() + GATEWAY_POLL_INTERVAL;
             }
 
             state.peers = self.peers.get_and_update().keys().map(|key| key.host.clone()).collect();
-            state.reserved = self.reserved(&state.peers, &known_gateways);
+            state.reserved = self.reserved_addresses(&state.peers, &last_gateways);
             state.bound = self.announcer.get_and_update().bound.clone();
             conflicts.update(now(), &self.announcer.get().failures, &self.placements.get_and_update().conflicts);
             state.answered_elsewhere = conflicts.lasting.clone();
@@ -95,7 +95,11 @@ impl HostWatch {
     }
 
     /// The addresses of the API servers, the routers and the control plane. Of several reasons, the last applies.
-    fn reserved(&mut self, peers: &BTreeSet<PeerHost>, gateways: &BTreeSet<IpAddr>) -> Map<IpAddr, ReservedBy> {
+    fn reserved_addresses(
+        &mut self,
+        peers: &BTreeSet<PeerHost>,
+        gateways: &BTreeSet<IpAddr>,
+    ) -> Map<IpAddr, ReservedBy> {
         let mut reserved = Map::new();
         // A namespaced endpoint watch does not include the API servers.
         let servers = self.api.servers().into_iter().filter_map(|server| server.parse::<SocketAddr>().ok());

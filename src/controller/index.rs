@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use crate::base::vip::ObjectName;
 
-/// The Services for each key. Most keys have one, for which a sorted list is much smaller than a set.
+/// Maps each key to its Services. Most keys have one, for which a sorted list is much smaller than a set.
 #[derive(Clone, Debug)]
 pub(super) struct Index<K>(BTreeMap<K, Vec<ObjectName>>);
 
@@ -61,8 +61,8 @@ pub(super) struct AddressIndex {
 impl AddressIndex {
     /// Replaces the addresses of a Service. If they differ, returns the old and the new ones.
     pub(super) fn put(&mut self, service: &ObjectName, addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-        let known = self.by_service.get(service).map_or(&[][..], |known| known);
-        if known == addresses.as_slice() {
+        let current = self.by_service.get(service).map_or(&[][..], |current| current);
+        if current == addresses.as_slice() {
             return Vec::new();
         }
         let mut affected = self.by_service.remove(service).map(Vec::from).unwrap_or_default();

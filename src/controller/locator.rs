@@ -32,7 +32,7 @@ pub(super) enum Location {
     Nowhere,
 }
 
-/// The subscriptions of one task.
+/// Follows the needs of Services and the owners of their addresses, on behalf of one task.
 #[derive(Clone, Debug)]
 pub(super) struct Locator {
     node: String,
@@ -41,13 +41,16 @@ pub(super) struct Locator {
     facts: publish::Receiver<Facts>,
     announcer: publish::Receiver<AnnouncerState>,
 
-    /// The values that were last read from the channels.
+    /// The needs as last read.
     needs: Arc<Needs>,
+    /// The reserved addresses as last read.
     reserved: Map<IpAddr, ReservedBy>,
+    /// The ownership as last read. Empty while no address is located.
     owners: OwnerState,
+    /// Those of `reserved` that belong to the API servers or the control plane.
     control_plane: BTreeSet<IpAddr>,
     /// The addresses of the last call of [`Self::locate`].
-    located: BTreeSet<IpAddr>,
+    located_addresses: BTreeSet<IpAddr>,
 }
 
 impl Locator {
@@ -70,7 +73,7 @@ impl Locator {
             reserved: Map::new(),
             owners: OwnerState::default(),
             control_plane: BTreeSet::new(),
-            located: BTreeSet::new(),
+            located_addresses: BTreeSet::new(),
         }
     }
 
@@ -90,8 +93,8 @@ impl Locator {
     /// Where each of the addresses is announced.
     pub(super) fn locate<'a>(&mut self, targets: impl Iterator<Item = &'a Target>) -> BTreeMap<IpAddr, Location> {
         let targets: BTreeMap<IpAddr, &Holder> = targets.map(|target| (target.address, &target.holder)).collect();
-        self.located = targets.keys().copied().collect();
-        if self.located.is_empty() {
+        self.located_addresses = targets.keys().copied().collect();
+        if self.located_addresses.is_empty() {
             // A copy that is not followed would keep outdated claims in memory.
             self.owners = OwnerState::default();
         } else {
@@ -110,14 +113,14 @@ impl Locator {
             return Location::Here;
         }
 
-        let named = match holder {
+        let named_owner = match holder {
             Holder::Elected(node) => node.as_deref(),
             Holder::Sole(node) => Some(node.as_str()),
             Holder::Several => None,
         };
         // The plan takes precedence over the annotation, which follows it with a delay.
-        let planned = self.owners.planned.get(&address).map(|node| &**node);
-        match planned.or(named) {
+        let planned_owner = self.owners.planned_owners.get(&address).map(|node| &**node);
+        match planned_owner.or(named_owner) {
             Some(node) if node != self.node => Location::On(node.to_owned()),
             // There is no owner, or it is this node, which does not announce the address.
             Some(_) | None => Location::Nowhere,
@@ -133,7 +136,7 @@ impl Locator {
     /// Neither a renewal nor a change of another address ends the wait. Cancel safe.
     pub(super) async fn changed(&mut self, deadline: Option<Instant>) {
         loop {
-            let follows_owners = !self.located.is_empty();
+            let follows_owners = !self.located_addresses.is_empty();
             let have_needs_changed = self.refresh_reconciled();
             if have_needs_changed {
                 return;
@@ -178,9 +181,9 @@ impl Locator {
             facts: Facts::clone(&self.facts.get_and_update()),
             bound: announcer.bound.clone(),
             outstanding: announcer.backend.outstanding.clone(),
-            planned: self.placements.get_and_update().owners.clone(),
+            planned_owners: self.placements.get_and_update().owners.clone(),
         };
-        let is_changed = current.differs_from(&self.owners, &self.located);
+        let is_changed = current.differs_from(&self.owners, &self.located_addresses);
         self.owners = current;
         is_changed
     }
@@ -194,7 +197,7 @@ struct OwnerState {
     /// The VIPs that may still attract traffic.
     outstanding: Set<Vip>,
     /// The owner of each address in the placement plan.
-    planned: Map<IpAddr, Node>,
+    planned_owners: Map<IpAddr, Node>,
 }
 
 impl OwnerState {
@@ -223,7 +226,8 @@ impl OwnerState {
         let claims = self.facts.services.changed_keys(&earlier.facts.services);
         let bound = self.bound.changed_keys(&earlier.bound);
         let vips = claims.chain(bound).chain(self.outstanding.changed_keys(&earlier.outstanding));
-        let mut changed = vips.map(|vip| vip.address()).chain(self.planned.changed_keys(&earlier.planned).copied());
+        let mut changed =
+            vips.map(|vip| vip.address()).chain(self.planned_owners.changed_keys(&earlier.planned_owners).copied());
         changed.any(|address| addresses.contains(&address))
     }
 }

@@ -16,7 +16,7 @@ use crate::ownership::placement::demand::Age;
 /// Maximum number of Services with their own series, oldest first.
 const MAX_SERIES: usize = 1000;
 /// kube-vip's `reason` label for a misconfigured Service.
-const INVALID: &str = "invalid_config";
+const INVALID_CONFIG: &str = "invalid_config";
 
 /// The registered metrics, and what is needed to remove the series of deleted Services.
 pub(super) struct Metrics {
@@ -26,7 +26,7 @@ pub(super) struct Metrics {
     elections: GaugeVec,
     attempts: CounterVec,
     /// The namespace and arrival time of each event that awaits reconciliation.
-    waiting: Vec<(String, Instant)>,
+    unreconciled_events: Vec<(String, Instant)>,
     /// The number of managed Services in each namespace.
     namespaces: BTreeMap<String, usize>,
     /// The Services beyond [`MAX_SERIES`].
@@ -63,7 +63,7 @@ impl Metrics {
             errors,
             elections,
             attempts,
-            waiting: Vec::new(),
+            unreconciled_events: Vec::new(),
             namespaces: BTreeMap::new(),
             without_series: BTreeSet::new(),
         })
@@ -78,7 +78,7 @@ impl Metrics {
             WatchUpdate::Gone(service) => ("DELETED", service),
         };
         self.events.with_label_values(&[kind]).inc();
-        self.waiting.push((service.object.namespace.clone(), now()));
+        self.unreconciled_events.push((service.object.namespace.clone(), now()));
     }
 
     /// Records a reconciliation that changed the desired state from `before` to `desired`.
@@ -93,16 +93,16 @@ impl Metrics {
                 // Created, deleted or recreated. Adding first keeps the histogram of a recreated Service's namespace.
                 (Some(_) | None, Some(_) | None) => {
                     if let Some(new) = new {
-                        self.add(new);
+                        self.add_service(new);
                     }
                     if let Some(old) = old {
-                        self.remove(old);
+                        self.remove_service(old);
                     }
                 }
             }
         }
 
-        // The oldest Services without series get them, as far as the limit allows.
+        // The oldest Services without series get them, while fewer than `MAX_SERIES` have any.
         while desired.verdicts.len() < MAX_SERIES + self.without_series.len()
             && let Some(oldest) = self.without_series.pop_first()
         {
@@ -112,7 +112,7 @@ impl Metrics {
         }
 
         let now = now();
-        for (namespace, at) in self.waiting.drain(..) {
+        for (namespace, at) in self.unreconciled_events.drain(..) {
             // Skip namespaces without load balancers to bound the cardinality.
             if self.namespaces.contains_key(&namespace) {
                 self.durations.with_label_values(&[namespace]).observe((now - at).as_secs_f64());
@@ -121,17 +121,17 @@ impl Metrics {
     }
 
     /// A new Service has no series until [`Self::record_reconciliation`] finds room for it.
-    fn add(&mut self, verdict: &ServiceVerdict) {
+    fn add_service(&mut self, verdict: &ServiceVerdict) {
         let (namespace, _) = verdict.name.parts();
         *self.namespaces.entry(namespace.to_owned()).or_default() += 1;
         self.without_series.insert(verdict.age());
     }
 
-    fn remove(&mut self, verdict: &ServiceVerdict) {
+    fn remove_service(&mut self, verdict: &ServiceVerdict) {
         self.without_series.remove(&verdict.age());
         let (namespace, name) = verdict.name.parts();
         // The series may not exist.
-        let _ = self.errors.remove_label_values(&[namespace, name, INVALID]);
+        let _ = self.errors.remove_label_values(&[namespace, name, INVALID_CONFIG]);
         let _ = self.elections.remove_label_values(&[namespace, name]);
         let _ = self.attempts.remove_label_values(&[namespace, name]);
 
@@ -146,7 +146,7 @@ impl Metrics {
     fn update_series(&self, before: Option<&ServiceVerdict>, verdict: &ServiceVerdict) {
         let (namespace, name) = verdict.name.parts();
         if !verdict.refusals.is_empty() && before.is_none_or(|before| before.refusals != verdict.refusals) {
-            self.errors.with_label_values(&[namespace, name, INVALID]).inc();
+            self.errors.with_label_values(&[namespace, name, INVALID_CONFIG]).inc();
         }
         let is_elected = matches!(verdict.nodes, Nodes::Holder(_));
         if is_elected && before.is_none_or(|before| before.nodes != verdict.nodes) {

@@ -39,11 +39,13 @@ struct NamedService {
     adoption: Adoption,
 }
 
-/// Whether the status has an address that this node's answers do not have yet.
+/// Whether this node follows the status in place of its own DNS answers.
+///
+/// It does so for [`ADOPTION_TIME`] after another node has written an address that this node's answers lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Adoption {
     None,
-    /// It has one. The next round of lookups starts the time limit.
+    /// The status has such an address. The next round of lookups starts the time limit.
     Started,
     /// The status takes precedence until this time.
     Until(Instant),
@@ -53,7 +55,7 @@ impl Names {
     /// The Service with addresses in place of its names, and warnings. `None` if it has no names.
     pub(super) fn substitute(&mut self, object: &ServiceObject) -> Option<(ServiceObject, Vec<String>)> {
         let previous = self.services.remove(&object.full_name());
-        if names(object).next().is_none() {
+        if dns_names(object).next().is_none() {
             if previous.is_some() {
                 self.prune();
             }
@@ -66,7 +68,7 @@ impl Names {
 
         self.services.insert(object.full_name(), NamedService { object: object.clone(), adoption });
         self.prune();
-        for name in names(object) {
+        for name in dns_names(object) {
             if self.answers.len() < MAX_NAMES {
                 self.answers.entry(name).or_default();
             }
@@ -83,8 +85,8 @@ impl Names {
         if before.ingress() == ingress {
             return current;
         }
-        let are_all_known = ingress.iter().all(|address| self.is_known(object, *address));
-        if are_all_known { Adoption::None } else { Adoption::Started }
+        let are_all_expected = ingress.iter().all(|address| self.is_expected_address(object, *address));
+        if are_all_expected { Adoption::None } else { Adoption::Started }
     }
 
     /// Rewrites the annotation with one address per name and IP family. Returns a warning for each name that fails.
@@ -137,7 +139,7 @@ impl Names {
 
     /// Forgets the answers for names that no Service has any more.
     fn prune(&mut self) {
-        let used: BTreeSet<String> = self.services.values().flat_map(|service| names(&service.object)).collect();
+        let used: BTreeSet<String> = self.services.values().flat_map(|service| dns_names(&service.object)).collect();
         self.answers.retain(|name, _| used.contains(name));
     }
 
@@ -160,7 +162,7 @@ impl Names {
         let mut outdated = Vec::new();
         for NamedService { object, adoption } in self.services.values_mut() {
             let has_ended = adoption.advance(now);
-            if has_ended || names(object).any(|name| changed.contains(&name)) {
+            if has_ended || dns_names(object).any(|name| changed.contains(&name)) {
                 outdated.push(object.clone());
             }
         }
@@ -168,8 +170,8 @@ impl Names {
     }
 
     /// Whether a Service lists an address, or one of its names has it.
-    fn is_known(&self, object: &ServiceObject, address: IpAddr) -> bool {
-        let mut answers = names(object).filter_map(|name| self.answers.get(&name));
+    fn is_expected_address(&self, object: &ServiceObject, address: IpAddr) -> bool {
+        let mut answers = dns_names(object).filter_map(|name| self.answers.get(&name));
         is_listed(object, address) || answers.any(|answer| answer.addresses.contains(&address))
     }
 }
@@ -208,15 +210,17 @@ fn is_listed(object: &ServiceObject, address: IpAddr) -> bool {
     annotation_items(object).any(|item| item.parse() == Ok(address))
 }
 
-fn names(object: &ServiceObject) -> impl Iterator<Item = String> {
+fn dns_names(object: &ServiceObject) -> impl Iterator<Item = String> {
     annotation_items(object).filter_map(parse_dns_name)
 }
 
-/// The last label must start with a letter, so that a mistyped address is reported as one.
+/// The item in lower case, if it is a DNS name. The last label must start with a letter, so that a mistyped address is
+/// reported as one.
 fn parse_dns_name(item: &str) -> Option<String> {
     let name = item.strip_suffix('.').unwrap_or(item);
     let starts_with_letter = name.rsplit('.').next()?.starts_with(|c: char| c.is_ascii_alphabetic());
-    (starts_with_letter && is_dns_subdomain(&name.to_lowercase())).then(|| item.to_lowercase())
+    let is_name = starts_with_letter && is_dns_subdomain(&name.to_lowercase());
+    if is_name { Some(item.to_lowercase()) } else { None }
 }
 
 #[cfg(test)]

@@ -15,13 +15,13 @@ pub(super) fn watch_neighbours(
     mut nodes: publish::Receiver<NodeAddresses>,
 ) -> publish::Receiver<Vec<OtherNode>> {
     let (neighbours, neighbours_rx) = publish::channel(Vec::new());
-    let own = config.node_name.clone();
+    let own_name = config.node_name.clone();
     // A page that listens on loopback cannot be linked from another node.
     let port = config.http.filter(|http| !http.ip().is_loopback()).map(|http| http.port());
     tokio::spawn(async move {
         while nodes.changed().await.is_ok() {
-            let others = Option::clone(&nodes.get_and_update()).unwrap_or_default();
-            let others = others.into_iter().filter(|(node, _)| *node != own);
+            let all_nodes = Option::clone(&nodes.get_and_update()).unwrap_or_default();
+            let others = all_nodes.into_iter().filter(|(node, _)| *node != own_name);
             neighbours.set(others.map(|(node, addresses)| neighbour(node, &addresses, port)).collect());
         }
     });

@@ -25,23 +25,23 @@ pub(super) fn follow(
     let mut node_leases = candidate_leases(config);
     node_leases.push(member);
     async move {
-        let mut all = Owners::new();
+        let mut lease_owners = Owners::new();
         let mut verdicts = Map::new();
         loop {
             let owner = node_reference(inventory.get_and_update().as_deref(), &node);
             for lease in &node_leases {
-                all.put(lease.clone(), owner.clone());
+                lease_owners.put(lease.clone(), owner.clone());
             }
 
             let current = desired.get_and_update().verdicts.clone();
             for change in current.changes_since(&verdicts) {
                 if let Some((lease, _)) = change.old.and_then(|verdict| dedicated_lease(verdict)) {
-                    all.remove(&lease);
+                    lease_owners.remove(&lease);
                 }
-                all.extend(change.new.and_then(|verdict| dedicated_lease(verdict)));
+                lease_owners.extend(change.new.and_then(|verdict| dedicated_lease(verdict)));
             }
             verdicts = current;
-            owners.set(all.clone());
+            owners.set(lease_owners.clone());
 
             tokio::select! {
                 Ok(()) = inventory.changed() => {}
@@ -62,7 +62,7 @@ fn candidate_leases(config: &Config) -> Vec<ObjectName> {
 /// `None` if the Node is unknown.
 fn node_reference(inventory: Option<&Inventory>, node: &str) -> Option<OwnerReference> {
     let info = inventory?.get(node)?;
-    Some(reference("Node", node, &info.uid))
+    Some(owner_reference("Node", node, &info.uid))
 }
 
 /// The lease that is named after a Service, if the Service uses it.
@@ -71,10 +71,13 @@ fn dedicated_lease(verdict: &ServiceVerdict) -> Option<(ObjectName, OwnerReferen
     let (namespace, name) = verdict.name.parts();
     let (lease_namespace, lease_name) = lease.parts();
     let is_own = lease_namespace == namespace && lease_name.strip_prefix("kubevip-") == Some(name);
-    is_own.then(|| (lease.clone(), reference("Service", name, &verdict.request.uid)))
+    if !is_own {
+        return None;
+    }
+    Some((lease.clone(), owner_reference("Service", name, &verdict.request.uid)))
 }
 
-fn reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
+fn owner_reference(kind: &str, name: &str, uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: "v1".to_owned(),
         kind: kind.to_owned(),

@@ -76,17 +76,17 @@ pub(crate) struct HostState {
     pub(crate) answered_elsewhere: Map<IpAddr, String>,
 }
 
-/// The cache of Services and their endpoints.
+/// The cache of Services and their endpoints, together with the result of their last reconciliation.
 #[derive(Clone, Debug)]
 pub struct ServiceCache {
     config: ServicesConfig,
     /// The supported number of Service addresses.
     address_limit: usize,
     /// Every Service, with its request if vipcast manages it.
-    all: BTreeMap<ObjectName, Option<Arc<ServiceRequest>>>,
+    services: BTreeMap<ObjectName, Option<Arc<ServiceRequest>>>,
     /// For each Service, the sequence number of the last observed change to its ports or traffic policy.
-    edits: BTreeMap<ObjectName, u64>,
-    /// The last sequence number in `edits`.
+    last_edits: BTreeMap<ObjectName, u64>,
+    /// The last sequence number in `last_edits`.
     edit_count: u64,
     /// The allocations that follow edits of their Service.
     records: BTreeMap<ObjectName, Record>,
@@ -95,12 +95,14 @@ pub struct ServiceCache {
     /// Shared by the Services without placement annotations.
     no_hints: Arc<Hints>,
     /// The egress, flush and VLAN annotations of the Services that have any.
-    requests: BTreeMap<ObjectName, FeatureRequests>,
+    feature_requests: BTreeMap<ObjectName, FeatureRequests>,
+    /// The Services with egress, for which the addresses of pods are needed.
     egress_services: BTreeSet<ObjectName>,
     /// The Services whose routes are weighted by their endpoints.
     weighted_services: BTreeSet<ObjectName>,
     /// `None` unless pools and advertisements are declared by objects.
     pooled: Option<PoolObjects>,
+    /// The addresses of endpoints, kept only while a Service has egress.
     pods: PodCache,
     /// The DNS names that Services request.
     pub(super) names: Names,
@@ -115,6 +117,7 @@ pub struct ServiceCache {
     /// The managed Services that name each interface.
     by_interface: Index<Arc<str>>,
     endpoints: EndpointCache,
+    /// The rules and the state that restrict which addresses a Service may use.
     pub(super) admission: Admission,
     /// Whether the Services have been listed.
     has_services: bool,
@@ -126,7 +129,9 @@ pub struct ServiceCache {
     previous_addresses: BTreeSet<IpAddr>,
     /// Addresses that the host had while no Service used them. They stay reserved if a Service requests them later.
     host_addresses: BTreeSet<IpAddr>,
+    /// What the edits since the last reconciliation affect.
     dirty: Dirty,
+    /// The result of the last reconciliation, which the next one updates.
     results: Results,
 }
 
@@ -137,13 +142,13 @@ impl ServiceCache {
         Self {
             address_limit: addresses::address_limit(config.election),
             config,
-            all: BTreeMap::new(),
-            edits: BTreeMap::new(),
+            services: BTreeMap::new(),
+            last_edits: BTreeMap::new(),
             edit_count: 0,
             records: BTreeMap::new(),
             hints: BTreeMap::new(),
             no_hints: Arc::default(),
-            requests: BTreeMap::new(),
+            feature_requests: BTreeMap::new(),
             egress_services: BTreeSet::new(),
             weighted_services: BTreeSet::new(),
             pooled: None,
@@ -178,7 +183,7 @@ impl ServiceCache {
 
     /// Replaces all Services, each of which comes with its labels.
     pub(super) fn replace_labelled(&mut self, all: impl Iterator<Item = (ServiceObject, Labels)>) {
-        let mut deleted: BTreeSet<ObjectName> = self.all.keys().cloned().collect();
+        let mut deleted: BTreeSet<ObjectName> = self.services.keys().cloned().collect();
         for (object, labels) in all {
             deleted.remove(&object.full_name());
             self.apply_labelled(&object, labels);
@@ -217,7 +222,7 @@ impl ServiceCache {
             && (before.ports != request.ports || before.is_local != request.is_local)
         {
             self.edit_count += 1;
-            self.edits.insert(name.clone(), self.edit_count);
+            self.last_edits.insert(name.clone(), self.edit_count);
         }
         self.put_request(&name, request);
     }
@@ -225,11 +230,11 @@ impl ServiceCache {
     /// Removes a Service.
     pub(crate) fn remove(&mut self, name: &ObjectName) {
         self.put_request(name, None);
-        self.all.remove(name);
-        self.edits.remove(name);
+        self.services.remove(name);
+        self.last_edits.remove(name);
         self.hints.remove(name);
         self.records.remove(name);
-        self.requests.remove(name);
+        self.feature_requests.remove(name);
         self.egress_services.remove(name);
         self.weighted_services.remove(name);
         if let Some(pooled) = &mut self.pooled {
@@ -250,12 +255,12 @@ impl ServiceCache {
 
     /// The request of a managed Service.
     fn request(&self, name: &ObjectName) -> Option<&Arc<ServiceRequest>> {
-        self.all.get(name)?.as_ref()
+        self.services.get(name)?.as_ref()
     }
 
     /// The stored copy of a name, so that all maps share one allocation.
     fn shared_name(&self, name: ObjectName) -> ObjectName {
-        self.all.get_key_value(&name).map_or(name, |(stored, _)| stored.clone())
+        self.services.get_key_value(&name).map_or(name, |(stored, _)| stored.clone())
     }
 
     /// Stores a request, updates the indexes, and marks what the old and the new request affect.
@@ -284,7 +289,7 @@ impl ServiceCache {
                 self.by_interface.insert(interface.clone(), name);
             }
         }
-        self.all.insert(name.clone(), request);
+        self.services.insert(name.clone(), request);
     }
 }
 

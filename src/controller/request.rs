@@ -55,7 +55,8 @@ pub const ASSIGNED: &str = "vipcast.io/Assigned";
 /// Maximum number of addresses per Service.
 pub(super) const MAX_ADDRESSES: usize = 16;
 
-/// The source of a Service's addresses.
+/// The source of a Service's addresses. The variant names are part of the released API: `Words` stands for an explicit
+/// request, and `Over` for a Service that is no longer served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Origin {
     /// The annotation or `loadBalancerIP`.

@@ -12,7 +12,7 @@ use std::io;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use self::queue::{Outcome, Write, WriteQueue};
+use self::queue::{Outcome, ServiceUpdate, WriteQueue};
 use self::update::update_service;
 use super::reporting::Reporting;
 use super::service_api::REQUEST_TIMEOUT;
@@ -46,11 +46,11 @@ impl ServiceWriter {
                 queue.update(now(), &inputs.view, &service);
             }
             while let Some(route) = idle_routes.pop() {
-                let Some(due) = queue.start(now(), &inputs.view) else {
+                let Some(update) = queue.start(now(), &inputs.view) else {
                     idle_routes.push(route);
                     break;
                 };
-                in_flight.push(write(route, due));
+                in_flight.push(perform_write(route, update));
             }
 
             // An overdue write waits for an idle route.
@@ -59,7 +59,7 @@ impl ServiceWriter {
                 () = inputs.changed() => {}
                 Some(Completion { route, service, result }) = in_flight.next() => {
                     idle_routes.push(route);
-                    queue.finish(now(), &inputs.view, &service, outcome(&result));
+                    queue.finish(now(), &inputs.view, &service, outcome_of(&result));
                     match result {
                         Ok(()) => reporting.note_write(),
                         Err(error) => log_failure(&service, &error, &mut log_throttle),
@@ -71,7 +71,7 @@ impl ServiceWriter {
     }
 }
 
-const fn outcome(result: &Result<(), CallError>) -> Outcome {
+const fn outcome_of(result: &Result<(), CallError>) -> Outcome {
     match result {
         Ok(()) | Err(CallError::Answer(_)) => Outcome::Answered,
         Err(CallError::Denied(_)) => Outcome::Denied,
@@ -89,7 +89,7 @@ fn log_failure(service: &ObjectName, error: &CallError, log_throttle: &mut LogTh
 }
 
 /// Performs a write, and hands back its route.
-async fn write(mut route: Route, write: Write) -> Completion {
+async fn perform_write(mut route: Route, write: ServiceUpdate) -> Completion {
     let written = route.call(REQUEST_TIMEOUT, |client| update_service(client, write.clone()));
     let result = match written.await {
         // The Service was updated or deleted.

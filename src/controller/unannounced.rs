@@ -52,23 +52,24 @@ pub(super) struct UnannouncedCheck {
 impl UnannouncedCheck {
     /// Records Events, and publishes the names of the Services for the status. Runs until the process exits.
     pub(super) async fn run(mut self, unannounced: publish::Sender<BTreeSet<ObjectName>>) {
-        // By notice ID, until the Event has expired.
-        let mut recorded = Schedule::default();
+        // When the Event of each recorded notice expires, by notice ID.
+        let mut recorded_until = Schedule::default();
         loop {
             sleep_until(now() + CHECK_DELAY).await;
             let reconciled = self.reconciled.get_and_update();
             let is_disconnected = self.placements.get_and_update().is_disconnected;
             // Forget the expired Events, so that they are recorded again.
-            while recorded.pop_due(now()).is_some() {}
+            while recorded_until.pop_due(now()).is_some() {}
 
-            let mut notices = self.notices(&reconciled, is_disconnected).await;
+            let mut notices = self.run_checks(&reconciled, is_disconnected).await;
             unannounced.set(notices.keys().cloned().collect());
-            notices.retain(|_, notice| recorded.get(&notice.id()).is_none());
+            notices.retain(|_, notice| recorded_until.get(&notice.id()).is_none());
             for notice in notices.into_values().take(MAX_EVENTS) {
-                recorded.insert(notice.id(), now() + REPEAT_INTERVAL);
+                recorded_until.insert(notice.id(), now() + REPEAT_INTERVAL);
                 self.writer.notice(notice);
             }
-            // No input changes when vipcast starts on another node.
+            // No input changes when vipcast starts on another node, so the checks repeat for as long as any Service
+            // fails them.
             if !unannounced.get().is_empty() {
                 continue;
             }
@@ -84,7 +85,7 @@ impl UnannouncedCheck {
     }
 
     /// The warning for each Service that fails a check.
-    async fn notices(&mut self, reconciled: &Reconciled, is_disconnected: bool) -> BTreeMap<ObjectName, Notice> {
+    async fn run_checks(&mut self, reconciled: &Reconciled, is_disconnected: bool) -> BTreeMap<ObjectName, Notice> {
         // If all nodes read each other's Leases, the load on the API would be quadratic.
         if !self.reporting.records_shared_events() {
             return BTreeMap::new();
@@ -123,12 +124,12 @@ impl UnannouncedCheck {
 }
 
 /// Whether all peers are nodes, and not only this one, which may run a router. An unnumbered peer has no address.
-fn are_other_nodes(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own: &str) -> bool {
+fn are_other_nodes(peers: &[Option<IpAddr>], nodes: &BTreeMap<String, Vec<IpAddr>>, own_name: &str) -> bool {
     let mut has_other_node = false;
     for peer in peers {
         let Some(address) = peer else { return false };
         let Some(node) = node_with(nodes, *address) else { return false };
-        if node != own {
+        if node != own_name {
             has_other_node = true;
         }
     }
@@ -142,7 +143,7 @@ fn node_with(nodes: &BTreeMap<String, Vec<IpAddr>>, address: IpAddr) -> Option<&
 }
 
 /// The Services with policy Local and without an election that have all endpoints on other nodes, with those nodes.
-fn served_elsewhere<'a>(reconciled: &'a Reconciled, own: &str) -> Vec<(&'a ObjectName, &'a BTreeSet<String>)> {
+fn served_elsewhere<'a>(reconciled: &'a Reconciled, own_name: &str) -> Vec<(&'a ObjectName, &'a BTreeSet<String>)> {
     let mut remote = Vec::new();
     for demand in reconciled.demands.values().flat_map(|demands| demands.iter()) {
         let has_no_election =
@@ -150,7 +151,7 @@ fn served_elsewhere<'a>(reconciled: &'a Reconciled, own: &str) -> Vec<(&'a Objec
         if let Some(nodes) = &demand.endpoints
             && has_no_election
             && !nodes.is_empty()
-            && !nodes.contains(own)
+            && !nodes.contains(own_name)
         {
             remote.push((&demand.service, nodes));
         }

@@ -61,7 +61,8 @@ impl Usage {
     }
 }
 
-/// Whether a refusal is about the annotation of an optional feature.
+/// Whether a refusal is about the annotation of an optional feature. Refusals are plain text for Events, and one about
+/// an annotation begins with its key.
 fn concerns_feature(refusal: &str) -> bool {
     [EGRESS, ALL_NODES, FLUSH, VLAN].iter().any(|key| refusal.starts_with(key))
 }

@@ -14,9 +14,10 @@ pub(super) const VLAN: &str = "kube-vip.io/serviceVLAN";
 pub(super) const MAX_VLANS: usize = 32;
 /// IEEE 802.1Q reserves 0 and 4095.
 const TAGS: RangeInclusive<u16> = 1..=4094;
-/// The kernel's limit.
+/// The kernel's limit for the name of an interface.
 const MAX_NAME_LENGTH: usize = 15;
 
+/// A VLAN interface, which is named `PARENT.TAG`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Vlan {
     pub(super) parent: String,
@@ -48,7 +49,8 @@ impl Vlan {
         // The kernel treats a percent sign in a name as a template.
         let is_valid = is_interface_name(parent) && !parent.contains('%') && text.len() <= MAX_NAME_LENGTH;
         // The text must be the name of the interface, which rules out tags such as `0100` and `+100`.
-        (is_valid && *vlan.name() == *text).then_some(vlan)
+        let is_canonical = *vlan.name() == *text;
+        if is_valid && is_canonical { Some(vlan) } else { None }
     }
 
     pub(super) fn name(&self) -> Arc<str> {

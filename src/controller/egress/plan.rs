@@ -35,7 +35,7 @@ pub(super) struct Cluster<'a> {
     /// Whether IPVS implements Services on this node.
     pub(super) has_ipvs: bool,
     /// The nodes whose tunnel packets do not arrive.
-    pub(super) silent: BTreeSet<String>,
+    pub(super) silent_nodes: BTreeSet<String>,
 }
 
 /// What the kernel is to do, and what is reported about it.
@@ -65,13 +65,13 @@ impl Cluster<'_> {
                 Some(location) if assignment.target.holder != Holder::Several => location,
                 Some(_) | None => &Location::Nowhere,
             };
-            let policy = self.policy(assignment, &pods, location, &mut warnings);
+            let policy = self.build_policy(assignment, &pods, location, &mut warnings);
             if !policy.local_pods.is_empty() {
                 warnings.extend(sharing_warning(assignment, assignments, location));
             }
 
             self.add_peers(&mut outcome.peers, &policy, &pods, location);
-            outcome.states.push(self.state(assignment, &policy, location));
+            outcome.states.push(self.describe_policy(assignment, &policy, location));
             if !(policy.local_pods.is_empty() && policy.remote_pods.is_empty()) {
                 outcome.plan.policies.push(policy);
             }
@@ -139,7 +139,7 @@ impl Cluster<'_> {
     }
 
     /// The rules for the usable `pods` of one assignment.
-    fn policy(
+    fn build_policy(
         &self,
         assignment: &Assignment,
         pods: &Pods,
@@ -183,11 +183,11 @@ impl Cluster<'_> {
 
     /// The tunnel endpoints for another node. Adds a warning if there are none, or if they do not work.
     fn hop_or_warn(&self, node: &str, warnings: &mut BTreeSet<String>) -> Option<Hop> {
-        let hop = self.hop(node);
+        let hop = self.find_hop(node);
         if hop.is_none() {
             let remedy = "allow vipcast to list Nodes, and give both an address of the same family";
             warnings.insert(format!("cannot forward egress traffic to node {node}; {remedy}"));
-        } else if self.silent.contains(node) {
+        } else if self.silent_nodes.contains(node) {
             warnings.insert(format!(
                 "no egress tunnel packets arrive from node {node}; allow UDP port {} in both directions, and run this \
                  version of vipcast on that node",
@@ -213,9 +213,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// The first address of the other Node for which this one has a source address. Receivers accept only the addresses
-    /// of Nodes.
-    fn hop(&self, node: &str) -> Option<Hop> {
+    /// The addresses between which the tunnel to another node runs: the first address of its Node for which this one
+    /// has a source address of the same family. Receivers accept only the addresses of Nodes.
+    fn find_hop(&self, node: &str) -> Option<Hop> {
         let sources = self.nodes.get(self.node)?.iter().filter(|address| self.own_addresses.contains(address));
         for &to in self.nodes.get(node)? {
             if let Some(&from) = sources.clone().find(|from| from.is_ipv4() == to.is_ipv4()) {
@@ -226,11 +226,16 @@ impl Cluster<'_> {
     }
 
     /// Describes a policy for the status.
-    fn state(&self, Assignment { target, .. }: &Assignment, policy: &Policy, location: &Location) -> EgressState {
-        let is_owner_silent = matches!(location, Location::On(owner) if self.silent.contains(owner));
+    fn describe_policy(
+        &self,
+        Assignment { target, .. }: &Assignment,
+        policy: &Policy,
+        location: &Location,
+    ) -> EgressState {
+        let is_owner_silent = matches!(location, Location::On(owner) if self.silent_nodes.contains(owner));
         EgressState {
             service: target.service.name.clone(),
-            address: Some(target.address).filter(|address| !address.is_unspecified()),
+            address: if target.address.is_unspecified() { None } else { Some(target.address) },
             owner: match location {
                 Location::Here => Some(self.node.to_owned()),
                 Location::On(node) => Some(node.clone()),
@@ -307,7 +312,7 @@ mod tests {
         plan_with_silent(assignments, location, &[])
     }
 
-    fn plan_with_silent(assignments: &[Assignment], location: Location, silent: &[&str]) -> EgressOutcome {
+    fn plan_with_silent(assignments: &[Assignment], location: Location, silent_nodes: &[&str]) -> EgressOutcome {
         let nodes =
             [("n1", vec!["203.0.113.1", "10.0.0.1"]), ("n2", vec!["fd00::2", "10.0.0.2"]), ("n3", vec!["fd00::3"])];
         let cluster = Cluster {
@@ -318,7 +323,7 @@ mod tests {
             own_addresses: [ip("10.0.0.1")].into(),
             control_plane: BTreeSet::new(),
             has_ipvs: false,
-            silent: silent.iter().map(|node| (*node).to_owned()).collect(),
+            silent_nodes: silent_nodes.iter().map(|node| (*node).to_owned()).collect(),
         };
         cluster.plan(assignments, &[(ip(VIP), location)].into())
     }

@@ -10,6 +10,7 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for a few lost probes, and for the other node to learn of a new owner.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
+/// Remembers when the tunnel packets of each peer last arrived. A peer is *silent* after [`SILENCE_LIMIT`] without any.
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     /// When each peer's packets last arrived, or else when it became a peer.

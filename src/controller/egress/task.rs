@@ -42,30 +42,31 @@ impl EgressTask {
     pub(in crate::controller) async fn run(mut self) -> io::Result<()> {
         self.clean_up().await?;
         let mut kernel = Egress::new(MarkMask::new(self.config.fwmark_mask));
-        let mut installed = Installed::default();
-        let mut probes = Probes::default();
-        let mut logged = Vec::new();
+        let mut installed = InstalledPlan::default();
+        let mut probes = TunnelProbes::default();
+        let mut logged_states = Vec::new();
         loop {
             let needs = self.locator.needs().await;
-            let silent = probes.reachability.silent_nodes(now());
-            let EgressOutcome { plan, states, mut problems, peers } = self.plan(&needs, silent);
+            let silent_nodes = probes.reachability.silent_nodes(now());
+            let EgressOutcome { plan, states, mut problems, peers } = self.plan(&needs, silent_nodes);
             let is_new_plan = plan != installed.plan;
 
             if peers.is_empty() {
-                probes = Probes::default();
+                probes = TunnelProbes::default();
             } else if is_new_plan || probes.is_due() {
-                // The table records which peers have sent packets, and a new plan replaces it, so this comes first.
+                // The nftables table records which peers have sent packets. A new plan replaces the table, so the
+                // probes run before it is applied.
                 kernel = probes.run(kernel, peers).await?;
             }
             if is_new_plan || installed.needs_refresh() {
                 kernel = installed.apply(kernel, plan, &self.reporter).await?;
             }
 
-            problems.extend(installed.errors.iter().flat_map(|error| failures(&needs, error)));
+            problems.extend(installed.errors.iter().flat_map(|error| problems_of(&needs, error)));
             self.reporter.set_problems(Feature::Egress, problems);
-            if installed.errors.is_empty() && states != logged {
-                log_changes(&states, &logged);
-                logged.clone_from(&states);
+            if installed.errors.is_empty() && states != logged_states {
+                log_changes(&states, &logged_states);
+                logged_states.clone_from(&states);
             }
             self.reporter.update(|effects| effects.egress = states);
 
@@ -99,8 +100,8 @@ impl EgressTask {
         Ok(())
     }
 
-    /// Plans with the current inputs. `silent` are the nodes whose tunnel packets do not arrive.
-    fn plan(&mut self, needs: &Needs, silent: BTreeSet<String>) -> EgressOutcome {
+    /// Plans with the current inputs. `silent_nodes` are the nodes whose tunnel packets do not arrive.
+    fn plan(&mut self, needs: &Needs, silent_nodes: BTreeSet<String>) -> EgressOutcome {
         // This also selects the addresses that `Locator::changed` follows, so it is needed even without any.
         let locations = self.locator.locate(needs.egress.iter().map(|assignment| &assignment.target));
         if needs.egress.is_empty() {
@@ -118,7 +119,7 @@ impl EgressTask {
             pod_networks: inventory.iter().map(|(name, node)| (name.clone(), node.pod_networks.clone())).collect(),
             own_addresses,
             has_ipvs,
-            silent,
+            silent_nodes,
             control_plane: self.locator.control_plane().clone(),
         };
         cluster.plan(&needs.egress, &locations)
@@ -127,13 +128,13 @@ impl EgressTask {
 
 /// The probes of the tunnel.
 #[derive(Default)]
-struct Probes {
+struct TunnelProbes {
     reachability: Reachability,
     /// `None` before the first round.
     next_at: Option<Instant>,
 }
 
-impl Probes {
+impl TunnelProbes {
     fn is_due(&self) -> bool {
         self.next_at.is_none_or(|at| now() >= at)
     }
@@ -149,7 +150,7 @@ impl Probes {
 
 /// The plan that was last given to the kernel.
 #[derive(Default)]
-struct Installed {
+struct InstalledPlan {
     plan: Plan,
     /// The steps of it that failed.
     errors: Vec<StepError>,
@@ -159,7 +160,7 @@ struct Installed {
     monitor: Monitor,
 }
 
-impl Installed {
+impl InstalledPlan {
     fn needs_refresh(&self) -> bool {
         self.refresh_at.is_some_and(|at| now() >= at)
     }
@@ -199,7 +200,7 @@ fn next_refresh(delay: Option<Duration>, scheduled: Option<Instant>) -> Option<I
 }
 
 /// All Services share the kernel state, so a failure concerns each of them.
-fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
+fn problems_of(needs: &Needs, error: &StepError) -> Vec<Problem> {
     let mut all: Vec<Problem> =
         needs.egress.iter().map(|assignment| Problem::failure(&assignment.target.service, error)).collect();
     all.dedup();
@@ -209,15 +210,15 @@ fn failures(needs: &Needs, error: &StepError) -> Vec<Problem> {
     all
 }
 
-fn log_changes(states: &[EgressState], logged: &[EgressState]) {
+fn log_changes(states: &[EgressState], logged_states: &[EgressState]) {
     for state in states {
-        if state.pods > 0 && !logged.contains(state) {
-            log(state);
+        if state.pods > 0 && !logged_states.contains(state) {
+            log_state(state);
         }
     }
 }
 
-fn log(EgressState { service, address, owner, treatment, pods }: &EgressState) {
+fn log_state(EgressState { service, address, owner, treatment, pods }: &EgressState) {
     tracing::info!(
         service = %service,
         vip = address.map(tracing::field::display),

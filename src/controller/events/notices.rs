@@ -31,11 +31,13 @@ pub(in crate::controller) fn notices_of(
         }
 
         // If all nodes announce the Service, do not wait for the local binding.
-        let is_here = verdict.is_here || (term.is_none() && !verdict.served.is_empty());
+        let is_announced_here = verdict.is_here || (term.is_none() && !verdict.served.is_empty());
         // Only placed Services have an entry, and it is empty until they have an owner.
         match placements.services.get(&verdict.name) {
             Some(Some((owner, term))) => notices.push(served_notice(verdict, owner, Some(*term))),
-            None if is_here && !placements.is_disconnected => notices.push(served_notice(verdict, node, term)),
+            None if is_announced_here && !placements.is_disconnected => {
+                notices.push(served_notice(verdict, node, term))
+            }
             Some(None) | None => {}
         }
     }

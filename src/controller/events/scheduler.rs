@@ -27,7 +27,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When a notice is to be recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Due {
+struct ScheduledEvent {
     at: Instant,
     /// Added to the occasion of the notice, to tell a recurrence from the first Event.
     occasion: u64,
@@ -35,11 +35,11 @@ struct Due {
 
 /// A notice that applies to a Service.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct NoticeState {
     /// The [`Notice::id`].
     id: u64,
-    /// `None` once the Event is recorded.
-    due: Option<Due>,
+    /// When the Event is recorded next. `None` if it is not recorded, or not again.
+    due: Option<ScheduledEvent>,
 }
 
 /// The inputs of one update.
@@ -56,15 +56,18 @@ pub(super) struct Round<'a> {
 #[derive(Debug, Default)]
 pub(super) struct EventScheduler {
     /// The notices that apply to each Service.
-    entries: BTreeMap<ObjectName, Box<[Entry]>>,
+    entries: BTreeMap<ObjectName, Box<[NoticeState]>>,
     /// When the next notice of each Service is due.
     due: Schedule<ObjectName>,
     /// The Services with a notice that is due and waits for `paced_until`.
-    waiting: BTreeSet<Age>,
+    paced_queue: BTreeSet<Age>,
+    /// The earliest time for the next paced notice.
     paced_until: Option<Instant>,
-    /// The state of this node at the last update.
+    /// Whether this node announced Services at the last update. Only then has it observed a change itself.
     was_announcing: bool,
+    /// Whether this node was disconnected at the last update. A change affects every Service.
     was_disconnected: bool,
+    /// [`Round::records_shared`] at the last update. A change affects every Service.
     recorded_shared: bool,
 }
 
@@ -81,13 +84,13 @@ impl EventScheduler {
 
         let mut notices = Vec::new();
         for service in &changed {
-            self.update_service(round, service, Turn::Queued, &mut notices);
+            self.update_service(round, service, PacingPermit::Denied, &mut notices);
         }
         // Paced notices have only been queued so far. The oldest Service records the next one.
         while self.paced_until.is_none_or(|until| until <= now)
-            && let Some(Age { service, .. }) = self.waiting.pop_first()
+            && let Some(Age { service, .. }) = self.paced_queue.pop_first()
         {
-            self.update_service(round, &service, Turn::Granted, &mut notices);
+            self.update_service(round, &service, PacingPermit::Granted, &mut notices);
         }
 
         self.was_announcing = !view.desired.is_incomplete && view.terms.contains_key(&Nodes::All);
@@ -98,14 +101,20 @@ impl EventScheduler {
 
     /// When the next notice is due.
     pub(super) fn next(&self) -> Option<Instant> {
-        let paced = if self.waiting.is_empty() { None } else { self.paced_until };
+        let paced = if self.paced_queue.is_empty() { None } else { self.paced_until };
         self.due.next().into_iter().chain(paced).min()
     }
 
     /// Replaces the entries of one Service, and adds its due notices to `notices`.
-    fn update_service(&mut self, round: &Round<'_>, service: &ObjectName, mut turn: Turn, notices: &mut Vec<Notice>) {
+    fn update_service(
+        &mut self,
+        round: &Round<'_>,
+        service: &ObjectName,
+        mut permit: PacingPermit,
+        notices: &mut Vec<Notice>,
+    ) {
         let Round { now, minute, view, records_shared } = *round;
-        let before = self.entries.remove(service).unwrap_or_default();
+        let previous_states = self.entries.remove(service).unwrap_or_default();
         self.due.remove(service);
         let Some(verdict) = view.desired.verdicts.get(service) else { return };
         if !records_shared && verdict.nodes == Nodes::All {
@@ -119,27 +128,31 @@ impl EventScheduler {
         let mut entries = Vec::new();
         for notice in notices_of(verdict, &view.terms, &view.node, &view.placements) {
             let id = notice.id();
-            let known = before.iter().find(|entry| entry.id == id);
-            let due = match known {
+            let previous_state = previous_states.iter().find(|entry| entry.id == id);
+            let due = match previous_state {
                 Some(entry) => entry.due,
-                None => first_due(&notice, now, observed_in),
+                None => first_schedule(&notice, now, observed_in),
             };
-            let Some(Due { occasion, .. }) = due.filter(|due| due.at <= now) else {
-                entries.push(Entry { id, due });
-                continue;
+            let occasion = match due {
+                Some(event) if event.at <= now => event.occasion,
+                Some(_) | None => {
+                    entries.push(NoticeState { id, due });
+                    continue;
+                }
             };
 
             if is_paced(&notice) {
-                if turn == Turn::Queued {
-                    self.waiting.insert(verdict.age());
-                    entries.push(Entry { id, due });
+                if permit == PacingPermit::Denied {
+                    self.paced_queue.insert(verdict.age());
+                    entries.push(NoticeState { id, due });
                     continue;
                 }
-                turn = Turn::Queued;
+                permit = PacingPermit::Denied;
                 self.paced_until = Some(now + MIN_INTERVAL);
             }
-            let repeat = if notice.is_warning { Some(Due { at: now + REPEAT_INTERVAL, occasion: 0 }) } else { None };
-            entries.push(Entry { id, due: repeat });
+            let repeat =
+                if notice.is_warning { Some(ScheduledEvent { at: now + REPEAT_INTERVAL, occasion: 0 }) } else { None };
+            entries.push(NoticeState { id, due: repeat });
             notices.push(Notice { occasion: notice.occasion + occasion, ..notice });
         }
 
@@ -154,31 +167,32 @@ impl EventScheduler {
     }
 }
 
-/// Whether a notice may come from every node. One with a term has a single author, and errors are not delayed.
+/// Whether a notice may come from every node. An occasion of 0 means that the notice has no term: one with a term has a
+/// single author. Configuration errors are never delayed.
 fn is_paced(notice: &Notice) -> bool {
     notice.occasion == 0 && notice.reason != REFUSED
 }
 
 /// Whether a Service may record one of the notices that are paced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum PacingPermit {
     /// It has left the queue, and may record one.
     Granted,
     /// It has to wait in the queue.
-    Queued,
+    Denied,
 }
 
 /// When a new notice is due. `observed_in` is the minute in which this node observed the transition, if it did.
-fn first_due(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<Due> {
+fn first_schedule(notice: &Notice, now: Instant, observed_in: Option<u64>) -> Option<ScheduledEvent> {
     // Using the minute merges the Events of all nodes, but keeps a later recurrence separate.
     let minute = observed_in.unwrap_or_default();
     match notice.reason {
-        REFUSED => Some(Due { at: now, occasion: 0 }),
+        REFUSED => Some(ScheduledEvent { at: now, occasion: 0 }),
         // Other nodes have already reported a Service that they announced before this node started.
         SERVED if observed_in.is_none() && notice.occasion == 0 => None,
-        SERVED => Some(Due { at: now, occasion: minute }),
+        SERVED => Some(ScheduledEvent { at: now, occasion: minute }),
         // The remaining reasons are warnings about a state that may be transient.
-        _ => Some(Due { at: now + WARNING_DELAY, occasion: minute }),
+        _ => Some(ScheduledEvent { at: now + WARNING_DELAY, occasion: minute }),
     }
 }
 
@@ -195,10 +209,10 @@ mod tests {
         let now = Instant::from_boot(WARNING_DELAY);
         let about = || Subject::service("a", "web", "uid");
         let served = Notice::normal(about(), SERVED, String::new());
-        assert_eq!(first_due(&served, now, None), None);
-        assert_eq!(first_due(&served, now, Some(1)).map(|due| due.at), Some(now));
+        assert_eq!(first_schedule(&served, now, None), None);
+        assert_eq!(first_schedule(&served, now, Some(1)).map(|due| due.at), Some(now));
         let idle = Notice::warning(about(), "NotServed", String::new());
-        assert_eq!(first_due(&idle, now, None), Some(Due { at: now + WARNING_DELAY, occasion: 0 }));
+        assert_eq!(first_schedule(&idle, now, None), Some(ScheduledEvent { at: now + WARNING_DELAY, occasion: 0 }));
     }
 
     #[test]

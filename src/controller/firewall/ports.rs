@@ -28,11 +28,11 @@ impl OpenPorts {
     pub(super) fn update(&mut self, desired: &DesiredServices, bound: &Set<Vip>) {
         let mut changed: BTreeSet<IpAddr> = bound.changed_keys(&self.bound).map(|vip| vip.address()).collect();
         for change in desired.verdicts.changes_since(&self.desired.verdicts) {
-            for address in change.old.into_iter().flat_map(|verdict| filtered(verdict)) {
+            for address in change.old.into_iter().flat_map(|verdict| filtered_addresses(verdict)) {
                 self.by_address.remove(address, change.key);
                 changed.insert(*address);
             }
-            for address in change.new.into_iter().flat_map(|verdict| filtered(verdict)) {
+            for address in change.new.into_iter().flat_map(|verdict| filtered_addresses(verdict)) {
                 self.by_address.insert(*address, change.key);
                 changed.insert(*address);
             }
@@ -49,27 +49,27 @@ impl OpenPorts {
     fn update_address(&mut self, address: IpAddr) {
         let verdicts = self.by_address.get(&address).iter().filter_map(|name| self.desired.verdicts.get(name));
         let ports = verdicts.clone().flat_map(|verdict| &verdict.request.ports);
-        let mut wanted: BTreeSet<Allowed> =
+        let mut desired_ports: BTreeSet<Allowed> =
             ports.map(|port| Allowed { address, protocol: port.number(), port: port.port }).collect();
         if verdicts.clone().any(|verdict| verdict.request.is_open) {
             // A Service that opts out disables the filter for every Service that shares its address.
-            wanted.clear();
-        } else if wanted.is_empty() && self.bound.contains(&Vip::new(address)) {
+            desired_ports.clear();
+        } else if desired_ports.is_empty() && self.bound.contains(&Vip::new(address)) {
             // An address that is being removed keeps its previous ports until it is unbound.
             return;
         }
 
         let first = Allowed { address, protocol: u8::MIN, port: u16::MIN };
         let last = Allowed { address, protocol: u8::MAX, port: u16::MAX };
-        let before: BTreeSet<Allowed> = self.allowed.range(first..=last).copied().collect();
-        for port in before.symmetric_difference(&wanted) {
-            self.allowed.put(*port, wanted.contains(port));
+        let current_ports: BTreeSet<Allowed> = self.allowed.range(first..=last).copied().collect();
+        for port in current_ports.symmetric_difference(&desired_ports) {
+            self.allowed.put(*port, desired_ports.contains(port));
         }
     }
 }
 
 /// The addresses of a Service that need the filter. An address that is only advertised by BGP is never bound.
-fn filtered(verdict: &ServiceVerdict) -> &[IpAddr] {
+fn filtered_addresses(verdict: &ServiceVerdict) -> &[IpAddr] {
     let is_only_routed = verdict.pool_request.is_some() && verdict.interface == Interface::None;
     if is_only_routed { &[] } else { &verdict.served }
 }

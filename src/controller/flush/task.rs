@@ -18,28 +18,28 @@ use crate::host::net::conntrack::{self, Flow};
 pub(in crate::controller) async fn run(mut locator: Locator, mut reporter: Reporter) -> io::Result<()> {
     let mut needs = locator.needs().await;
     // The addresses that have not left this node since they were flushed. A restart is no takeover.
-    let mut flushed = held_by(locator.node(), &needs);
+    let mut flushed = owned_addresses(locator.node(), &needs);
     loop {
         let locations = locator.locate(needs.flushes.iter().map(|need| &need.target));
         // An address that is announced nowhere has not moved to another node, so its return is no takeover either.
         flushed.retain(|address| matches!(locations.get(address), Some(Location::Here | Location::Nowhere)));
 
-        let mut due = needs.flushes.clone();
-        due.retain(|need| locations.get(&need.target.address) == Some(&Location::Here));
-        due.retain(|need| !flushed.contains(&need.target.address));
+        let mut pending = needs.flushes.clone();
+        pending.retain(|need| locations.get(&need.target.address) == Some(&Location::Here));
+        pending.retain(|need| !flushed.contains(&need.target.address));
 
         let mut problems = Vec::new();
-        if !due.is_empty() {
-            let flushes = due.clone();
+        if !pending.is_empty() {
+            let flushes = pending.clone();
             let deletion =
                 tokio::task::spawn_blocking(move || conntrack::delete(|flow: &Flow| is_stale(&flushes, flow)));
             match deletion.await? {
                 Ok(count) => {
-                    flushed.extend(due.iter().map(|need| need.target.address));
+                    flushed.extend(pending.iter().map(|need| need.target.address));
                     reporter.record_flush(count);
                 }
                 Err(error) => {
-                    for FlushNeed { target, .. } in &due {
+                    for FlushNeed { target, .. } in &pending {
                         problems.push(Problem::failure(&target.service, &error));
                     }
                 }
@@ -54,12 +54,13 @@ pub(in crate::controller) async fn run(mut locator: Locator, mut reporter: Repor
 }
 
 /// The addresses to flush whose Service names this node as their owner.
-fn held_by(node: &str, needs: &Needs) -> BTreeSet<IpAddr> {
+fn owned_addresses(node: &str, needs: &Needs) -> BTreeSet<IpAddr> {
     let holder = Holder::Elected(Some(node.to_owned()));
-    let held = needs.flushes.iter().filter(|need| need.target.holder == holder);
-    held.map(|need| need.target.address).collect()
+    let owned = needs.flushes.iter().filter(|need| need.target.holder == holder);
+    owned.map(|need| need.target.address).collect()
 }
 
+/// Whether any of the `flushes` deletes this conntrack entry.
 fn is_stale(flushes: &[FlushNeed], flow: &Flow) -> bool {
     flushes.iter().any(|need| need.flush.selects(need.target.address, flow))
 }

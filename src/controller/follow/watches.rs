@@ -77,14 +77,14 @@ pub(super) fn start_watches(
 /// Resolves the DNS names of Services, while there are any.
 pub(super) async fn watch_names(mut names: publish::Receiver<Vec<String>>, queue: mpsc::Sender<Update>) {
     loop {
-        let all = names.get_and_update();
+        let current_names = names.get_and_update();
         let report = |results: Vec<io::Result<Vec<IpAddr>>>| {
             // If the queue is full, the next round delivers the answers.
-            let _ = queue.try_send(Update::Names(all.iter().cloned().zip(results).collect()));
+            let _ = queue.try_send(Update::Names(current_names.iter().cloned().zip(results).collect()));
         };
         tokio::select! {
-            () = dns::watch(&all, report), if !all.is_empty() => {}
-            more = names.changed() => if more.is_err() { return },
+            () = dns::watch(&current_names, report), if !current_names.is_empty() => {}
+            changed = names.changed() => if changed.is_err() { return },
         }
     }
 }

@@ -39,7 +39,7 @@ const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
 /// Delay after a failed allocation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The IP allocator.
+/// The task that allocates pool addresses to Services, and its inputs.
 #[derive(Debug)]
 pub(crate) struct Allocator {
     /// The lease whose holder allocates.
@@ -56,15 +56,17 @@ pub(crate) struct Allocator {
 
 /// What the allocator keeps between rounds.
 struct AllocatorState {
+    /// The API route of all requests of the allocator.
     route: Route,
+    /// The addresses in use, and the Services that need one.
     ledger: Ledger,
-    /// `None` until they are known.
+    /// The declared pools. `None` until they are known.
     pools: Option<Pools>,
     /// This node's term, if it holds the lease.
     term: Option<u64>,
     /// Whether this process has held the lease before.
     has_led: bool,
-    /// When the predecessor's last write has completed.
+    /// When any write of the previous holder must have completed, so that Services may be listed.
     ready_at: Instant,
     /// The term in which the Services were last listed.
     listed_in_term: Option<u64>,
@@ -90,7 +92,7 @@ impl Allocator {
         let mut log_throttle = LogThrottle::default();
         let mut verdicts = Map::new();
         loop {
-            let term = entitled_term(&self.writer.facts.get(), &nodes);
+            let term = allocation_term(&self.writer.facts.get(), &nodes);
             if term != state.term {
                 self.change_term(&mut state, term, &nodes).await;
             }
@@ -110,7 +112,7 @@ impl Allocator {
             };
             tokio::select! {
                 Ok(()) = self.writer.desired.changed() => {}
-                Ok(_) = self.writer.facts.wait_for(|facts| entitled_term(facts, &nodes) != term) => {}
+                Ok(_) = self.writer.facts.wait_for(|facts| allocation_term(facts, &nodes) != term) => {}
                 Ok(()) = self.source.changed() => self.update_pools(&mut state.pools, &mut state.ledger),
                 () = timer.until(wake_at) => {}
             }
@@ -147,14 +149,14 @@ impl Allocator {
 
         let Some(pools) = &state.pools else { return Ok(()) };
         state.listed_in_term = Some(term);
-        self.assign(&mut state.route, term, pools, &mut state.ledger).await
+        self.allocate_due(&mut state.route, term, pools, &mut state.ledger).await
     }
 
     /// Reads the pools. If they have changed, every waiting Service is tried again.
-    fn update_pools(&mut self, known: &mut Option<Pools>, ledger: &mut Ledger) {
+    fn update_pools(&mut self, last_pools: &mut Option<Pools>, ledger: &mut Ledger) {
         let current = self.source.get_and_update();
-        if current != *known {
-            *known = current;
+        if current != *last_pools {
+            *last_pools = current;
             ledger.retry_all();
         }
     }
@@ -181,7 +183,7 @@ impl Allocator {
     }
 
     /// Writes the missing and outdated allocations. A Service whose write fails stays due.
-    async fn assign(
+    async fn allocate_due(
         &mut self,
         route: &mut Route,
         term: u64,
@@ -198,7 +200,7 @@ impl Allocator {
                 }
             };
             let Some(allocation) = next else {
-                ledger.settle(&verdict);
+                ledger.mark_attempted(&verdict);
                 continue;
             };
 
@@ -209,20 +211,20 @@ impl Allocator {
                 verdict: verdict.clone(),
                 allocation: allocation.clone(),
             };
-            let written = recording.write(route, timeout).await;
+            let result = recording.write(route, timeout).await;
             let uid = &verdict.request.uid;
-            let is_written = matches!(written, Ok(true));
+            let is_written = matches!(result, Ok(true));
             if is_written {
-                ledger.store(uid, allocation.addresses.clone());
+                ledger.record_annotation(uid, allocation.addresses.clone());
                 self.report_allocation(&verdict, &allocation);
             }
 
             // A write that was not rejected may have been applied.
-            let is_rejected = matches!(written, Err(CallError::Answer(_) | CallError::Denied(_)));
+            let is_rejected = matches!(result, Err(CallError::Answer(_) | CallError::Denied(_)));
             if !is_rejected {
                 ledger.reserve(now(), uid, Reservation { allocation, is_written, made_for: Some(verdict.clone()) });
             }
-            match written {
+            match result {
                 Ok(true) => {}
                 // The Service has changed since the allocation was made.
                 Ok(false) => outcome = Err(CallError::Answer(Rejection::Conflict)),
@@ -237,7 +239,7 @@ impl Allocator {
     /// The timeout for a write that must end within this node's `term`. `None` if the term is over.
     fn write_timeout(&self, term: u64) -> Option<Duration> {
         let nodes = Nodes::Holder(self.lease.clone());
-        let (until, current_term) = entitlement(&self.writer.facts.get(), &nodes)?;
+        let (until, current_term) = allocation_grant(&self.writer.facts.get(), &nodes)?;
         let remaining = until.end().map_or(WRITE_TIMEOUT, |end| end.saturating_since(now()));
         if current_term != term || remaining.is_zero() {
             return None;
@@ -254,9 +256,11 @@ impl Allocator {
         let objects = listed.await?.into_iter().map(object);
         ledger.forget_writes();
         for service in objects {
-            let Some(request) = self.read(&service).filter(|request| !request.addresses.is_empty()) else { continue };
+            let Some(request) = self.parse_service(&service).filter(|request| !request.addresses.is_empty()) else {
+                continue;
+            };
             if let Some(record) = Record::of(&service) {
-                ledger.store(&service.uid, record.addresses);
+                ledger.record_annotation(&service.uid, record.addresses);
             }
             let allocation = Allocation { addresses: request.addresses, interface: None };
             ledger.reserve(now(), &service.uid, Reservation { allocation, is_written: true, made_for: None });
@@ -265,7 +269,7 @@ impl Allocator {
     }
 
     /// Parses a listed Service by the rules of the pool source.
-    fn read(&self, object: &ServiceObject) -> Option<ServiceRequest> {
+    fn parse_service(&self, object: &ServiceObject) -> Option<ServiceRequest> {
         match self.source {
             PoolSource::ConfigMap(_) => read(object, &self.config),
             PoolSource::Objects(_) => pooled::read(object, Labels::new(), &self.config).map(|service| service.request),
@@ -287,7 +291,7 @@ fn retry_time(error: &CallError, log_throttle: &mut LogThrottle) -> Instant {
 }
 
 /// The deadline and term of this node's authority to allocate. During a handover it belongs to the successor.
-fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
+fn allocation_grant(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     match facts.grant(nodes) {
         Grant::Advertise { until, term: Some(term), tenure: Tenure::First | Tenure::Settled, .. } => {
             Some((until, term))
@@ -296,6 +300,6 @@ fn entitlement(facts: &Facts, nodes: &Nodes) -> Option<(Until, u64)> {
     }
 }
 
-fn entitled_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
-    entitlement(facts, nodes).map(|(_, term)| term)
+fn allocation_term(facts: &Facts, nodes: &Nodes) -> Option<u64> {
+    allocation_grant(facts, nodes).map(|(_, term)| term)
 }

@@ -102,7 +102,7 @@ impl Occupancy<'_> {
     }
 }
 
-/// The addresses that a Service should have.
+/// The addresses that a Service should have: those that it has or requests if possible, and otherwise new ones.
 pub(super) fn choose(
     model: &Model,
     applicant: Applicant<'_>,
@@ -192,7 +192,7 @@ fn allocate(model: &Model, applicant: Applicant<'_>, occupancy: &Occupancy<'_>) 
     let mut candidates: Vec<&AddressPool> = model.pools.iter().filter(|pool| pool.auto_assign).collect();
     candidates.retain(|pool| check_admission(pool, applicant).is_ok());
     // The sort is stable, so pools of equal priority stay in the order of their names.
-    candidates.sort_by_key(|pool| rank(pool));
+    candidates.sort_by_key(|pool| rank_of(pool));
 
     // Unscoped pools are tried only if no scoped pool has an acceptable address, even of a single family.
     let mut tiers = candidates.chunk_by(|first, second| first.scope.is_some() == second.scope.is_some());
@@ -200,7 +200,7 @@ fn allocate(model: &Model, applicant: Applicant<'_>, occupancy: &Occupancy<'_>) 
     allocated.ok_or_else(|| exhaustion_error(&candidates, applicant, occupancy))
 }
 
-/// The order in which pools are tried.
+/// The order in which pools are tried. The derived order puts the earlier variant first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     /// The pool admits only some Services, and has a priority. The lowest comes first.
@@ -210,15 +210,15 @@ enum Rank {
     Unscoped,
 }
 
-fn rank(pool: &AddressPool) -> Rank {
+fn rank_of(pool: &AddressPool) -> Rank {
     match &pool.scope {
         Some(scope) => scope.priority.map_or(Rank::Scoped, Rank::Priority),
         None => Rank::Unscoped,
     }
 }
 
-/// All addresses of a Service come from one pool. One with both families is preferred, then one with the primary
-/// family.
+/// Addresses from the first of `pools` that has them. All addresses of a Service come from one pool. One with both
+/// families is preferred, then one with the primary family.
 fn allocate_from(pools: &[&AddressPool], applicant: Applicant<'_>, occupancy: &Occupancy<'_>) -> Option<Vec<IpAddr>> {
     let families = applicant.families();
     let mut acceptable = vec![families];

@@ -33,7 +33,8 @@ pub(crate) struct DhcpLeaser {
 /// What the task of a lease starts with. A change of it does not replace the task.
 struct LeaseStart {
     /// The leased or requested address.
-    known: Option<IpAddr>,
+    address: Option<IpAddr>,
+    /// The Service, for Events.
     subject: Subject,
 }
 
@@ -41,17 +42,17 @@ struct LeaseStart {
 struct LeaseTask {
     handle: AbortHandle,
     /// Dropping it makes the task release its lease.
-    keep: Option<oneshot::Sender<()>>,
+    keep_alive: Option<oneshot::Sender<()>>,
 }
 
 impl LeaseTask {
     /// Whether the task maintains its lease, and is not releasing it.
     const fn is_active(&self) -> bool {
-        self.keep.is_some()
+        self.keep_alive.is_some()
     }
 
     fn start_release(&mut self) {
-        self.keep = None;
+        self.keep_alive = None;
     }
 }
 
@@ -94,21 +95,21 @@ impl DhcpLeaser {
         tasks: &mut BTreeMap<LeaseSpec, LeaseTask>,
         requesters: &BTreeMap<ObjectName, Arc<ServiceVerdict>>,
     ) {
-        let mut missing = BTreeMap::new();
+        let mut without_task = BTreeMap::new();
         for verdict in requesters.values() {
             for request in &verdict.request.by_dhcp {
-                let start = LeaseStart { known: request.known, subject: verdict.subject() };
-                missing.insert(self.spec(verdict, request), start);
+                let start = LeaseStart { address: request.known, subject: verdict.subject() };
+                without_task.insert(self.lease_spec(verdict, request), start);
             }
         }
 
         tasks.retain(|spec, task| {
-            if task.is_active() && missing.contains_key(spec) {
-                missing.remove(spec);
+            if task.is_active() && without_task.contains_key(spec) {
+                without_task.remove(spec);
                 return true;
             }
             // The Service still needs a lease, so a new task replaces this one without a release.
-            if missing.keys().any(|other| other.uid == spec.uid && other.is_v6 == spec.is_v6) {
+            if without_task.keys().any(|other| other.uid == spec.uid && other.is_v6 == spec.is_v6) {
                 task.handle.abort();
                 return false;
             }
@@ -117,14 +118,14 @@ impl DhcpLeaser {
             !task.handle.is_finished()
         });
 
-        for (spec, LeaseStart { known, subject }) in missing {
-            let (keep, removed) = oneshot::channel();
-            let task = tokio::spawn(maintain_lease(spec.clone(), known, self.writer.clone(), subject, removed));
-            tasks.insert(spec, LeaseTask { handle: task.abort_handle(), keep: Some(keep) });
+        for (spec, LeaseStart { address, subject }) in without_task {
+            let (keep_alive, removed) = oneshot::channel();
+            let task = tokio::spawn(maintain_lease(spec.clone(), address, self.writer.clone(), subject, removed));
+            tasks.insert(spec, LeaseTask { handle: task.abort_handle(), keep_alive: Some(keep_alive) });
         }
     }
 
-    fn spec(&self, verdict: &ServiceVerdict, request: &DhcpRequest) -> LeaseSpec {
+    fn lease_spec(&self, verdict: &ServiceVerdict, request: &DhcpRequest) -> LeaseSpec {
         let interface = match &verdict.interface {
             Interface::Named(name) => name.clone(),
             Interface::Usual | Interface::None => self.interface.clone(),

@@ -50,30 +50,31 @@ impl Reservation {
     }
 }
 
-/// Follows the Services and the writes of the allocator. See the module documentation.
+/// Tracks which addresses are taken and which Services need one, from the watch and from the allocator's own writes.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// The Services as of the last update.
     desired: DesiredServices,
     /// The name of each Service by its UID.
-    names: BTreeMap<String, ObjectName>,
+    names_by_uid: BTreeMap<String, ObjectName>,
     /// The Services that have each address.
     users: Index<IpAddr>,
-    /// By Service UID.
+    /// The allocations that the watch may not show yet, by Service UID.
     reservations: BTreeMap<String, Reservation>,
     /// When each reservation expires, by Service UID.
     reservation_ends: Schedule<String>,
     /// The UIDs of the Services that have reserved each address.
     reserved_by: BTreeMap<IpAddr, BTreeSet<String>>,
-    /// The addresses in the annotation of each waiting Service, by UID. One that still lacks its second family would
-    /// otherwise be written again with the same addresses.
-    stored: BTreeMap<String, Vec<IpAddr>>,
+    /// The addresses in the annotation of each waiting Service, by UID. Without this, a Service that still lacks its
+    /// second family would be written again with the same addresses.
+    annotated_addresses: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses that other hosts use, each with the time when it may be tried again.
-    occupied: Schedule<IpAddr>,
+    occupied_until: Schedule<IpAddr>,
     /// The addresses that are in use or reserved.
     taken: AddressUsers,
-    /// The Services that need an allocation, and those of them for which one may now be possible.
+    /// The Services that need an allocation, the oldest first.
     waiting: BTreeSet<Age>,
+    /// The waiting Services for which an allocation may now be possible.
     due: BTreeSet<Age>,
     /// The UIDs and the addresses that the next update checks.
     dirty_uids: BTreeSet<String>,
@@ -104,7 +105,7 @@ impl Ledger {
         while let Some(uid) = self.reservation_ends.pop_due(now) {
             self.release(&uid);
         }
-        while let Some(address) = self.occupied.pop_due(now) {
+        while let Some(address) = self.occupied_until.pop_due(now) {
             self.dirty_addresses.insert(address);
         }
         for uid in std::mem::take(&mut self.dirty_uids) {
@@ -120,7 +121,7 @@ impl Ledger {
     }
 
     fn add_service(&mut self, now: Instant, verdict: &ServiceVerdict) {
-        self.names.insert(verdict.request.uid.clone(), verdict.name.clone());
+        self.names_by_uid.insert(verdict.request.uid.clone(), verdict.name.clone());
         for address in verdict.assigned() {
             self.users.insert(*address, &verdict.name);
         }
@@ -128,34 +129,34 @@ impl Ledger {
             self.waiting.insert(verdict.age());
             self.due.insert(verdict.age());
         }
-        self.note_change(now, verdict);
+        self.mark_affected(now, verdict);
     }
 
     fn remove_service(&mut self, now: Instant, verdict: &ServiceVerdict) {
-        self.names.remove(&verdict.request.uid);
+        self.names_by_uid.remove(&verdict.request.uid);
         for address in verdict.assigned() {
             self.users.remove(address, &verdict.name);
         }
         self.waiting.remove(&verdict.age());
         self.due.remove(&verdict.age());
-        self.note_change(now, verdict);
+        self.mark_affected(now, verdict);
     }
 
     /// Marks what a verdict affects, and notes the addresses that it has lost to other hosts.
-    fn note_change(&mut self, now: Instant, verdict: &ServiceVerdict) {
+    fn mark_affected(&mut self, now: Instant, verdict: &ServiceVerdict) {
         self.dirty_uids.insert(verdict.request.uid.clone());
         self.dirty_addresses.extend(verdict.assigned());
         // A Service with addresses in its annotation needs another one if a host on the LAN uses one of them.
         if verdict.needs_address && verdict.request.origin == Origin::Words {
             for address in verdict.request.addresses.iter().filter(|address| !verdict.addresses.contains(address)) {
-                self.occupied.insert(*address, now + OCCUPIED_TTL);
+                self.occupied_until.insert(*address, now + OCCUPIED_TTL);
                 self.dirty_addresses.insert(*address);
             }
         }
     }
 
     fn verdict_of(&self, uid: &str) -> Option<&Arc<ServiceVerdict>> {
-        let name = self.names.get(uid)?;
+        let name = self.names_by_uid.get(uid)?;
         self.desired.verdicts.get(name)
     }
 
@@ -163,17 +164,17 @@ impl Ledger {
     fn forget_observed_writes(&mut self, uid: &String) {
         let verdict = self.verdict_of(uid).cloned();
         if verdict.as_ref().is_none_or(|verdict| !verdict.needs_address) {
-            self.stored.remove(uid);
+            self.annotated_addresses.remove(uid);
         }
         let Some(verdict) = verdict else { return };
 
         // A DHCP pool allocates the unspecified address, which the watch shows as a DHCP request.
         let request = &verdict.request;
-        let is_shown = |address: &IpAddr| {
+        let is_in_watch = |address: &IpAddr| {
             request.addresses.contains(address) || (address.is_unspecified() && !request.by_dhcp.is_empty())
         };
         let Some(reservation) = self.reservations.get(uid) else { return };
-        if reservation.allocation.addresses.iter().all(is_shown) {
+        if reservation.allocation.addresses.iter().all(is_in_watch) {
             self.release(uid);
         }
     }
@@ -188,8 +189,9 @@ impl Ledger {
     /// before.
     fn update_taken(&mut self, address: IpAddr) -> bool {
         let requests = self.reserving_requests(address);
-        let is_exclusive =
-            requests.is_none() || self.occupied.get(&address).is_some() || self.desired.reserved.contains_key(&address);
+        let is_exclusive = requests.is_none()
+            || self.occupied_until.get(&address).is_some()
+            || self.desired.reserved.contains_key(&address);
         if is_exclusive {
             // The users of such an address are unknown, so it cannot be shared.
             self.taken.insert(address, Vec::new());
@@ -213,7 +215,7 @@ impl Ledger {
         for address in &reservation.allocation.addresses {
             self.reserved_by.entry(*address).or_default().insert(uid.clone());
             self.dirty_addresses.insert(*address);
-            // Until the next update, the other users of the address are known.
+            // The address counts as taken at once, because the same round may allocate to further Services.
             self.taken.entry(*address).or_default().extend(reservation.request());
         }
         self.reservations.insert(uid.clone(), reservation);
@@ -244,8 +246,8 @@ impl Ledger {
     }
 
     /// Notes the addresses in the annotation of the Service with this UID.
-    pub(super) fn store(&mut self, uid: &str, addresses: Vec<IpAddr>) {
-        self.stored.insert(uid.to_owned(), addresses);
+    pub(super) fn record_annotation(&mut self, uid: &str, addresses: Vec<IpAddr>) {
+        self.annotated_addresses.insert(uid.to_owned(), addresses);
         self.dirty_uids.insert(uid.to_owned());
     }
 
@@ -254,7 +256,7 @@ impl Ledger {
         for uid in self.reservations.keys().cloned().collect::<Vec<_>>() {
             self.release(&uid);
         }
-        self.stored.clear();
+        self.annotated_addresses.clear();
         self.retry_all();
     }
 
@@ -273,13 +275,13 @@ impl Ledger {
     }
 
     /// Notes that nothing can be done for a Service until it changes or an address becomes available.
-    pub(super) fn settle(&mut self, verdict: &ServiceVerdict) {
+    pub(super) fn mark_attempted(&mut self, verdict: &ServiceVerdict) {
         self.due.remove(&verdict.age());
     }
 
     /// When an address may next become free.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        self.reservation_ends.next().into_iter().chain(self.occupied.next()).min()
+        self.reservation_ends.next().into_iter().chain(self.occupied_until.next()).min()
     }
 
     /// The allocation to write to a Service, if any.
@@ -322,9 +324,10 @@ impl Ledger {
         let request = &verdict.request;
         let (namespace, _) = verdict.name.parts();
         let is_in_namespace =
-            |other: &ServiceRequest| self.names.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
+            |other: &ServiceRequest| self.names_by_uid.get(&other.uid).is_some_and(|name| name.parts().0 == namespace);
         let allocation = pool.allocate(namespace, request, &verdict.addresses, &self.taken, is_in_namespace)?;
-        let is_stored = request.origin == Origin::Words && self.stored.get(&request.uid) == Some(&allocation.addresses);
+        let is_stored = request.origin == Origin::Words
+            && self.annotated_addresses.get(&request.uid) == Some(&allocation.addresses);
         if is_stored {
             return Ok(None);
         }
@@ -374,7 +377,7 @@ mod tests {
         ledger.update(now, &cache.reconcile(&host()).desired);
         let mut attempts = Vec::new();
         for verdict in ledger.due() {
-            ledger.settle(&verdict);
+            ledger.mark_attempted(&verdict);
             match ledger.next_write(&pool, &verdict) {
                 Ok(Some(allocation)) => {
                     attempts.push(format!("{} {}", verdict.name, allocation.addresses[0]));

@@ -77,8 +77,9 @@ impl Pool {
 
     /// The stored key and the trimmed value of an entry. The case of a key does not matter: namespaces have none.
     fn get(&self, key: &str) -> Option<(&str, &str)> {
-        let similar = || self.0.iter().find(|(stored, _)| stored.eq_ignore_ascii_case(key));
-        self.0.get_key_value(key).or_else(similar).map(|(key, value)| (key.as_str(), value.trim()))
+        let exact = self.0.get_key_value(key);
+        let (stored, value) = exact.or_else(|| self.0.iter().find(|(stored, _)| stored.eq_ignore_ascii_case(key)))?;
+        Some((stored.as_str(), value.trim()))
     }
 
     /// The key and value of a setting for a namespace, or else the global one.
@@ -90,7 +91,7 @@ impl Pool {
         self.setting(namespace, "allow-share").is_some_and(|(_, text)| text.eq_ignore_ascii_case("true"))
     }
 
-    fn is_on(&self, key: &str, value: &str) -> bool {
+    fn has_value(&self, key: &str, value: &str) -> bool {
         self.get(key).is_some_and(|(_, text)| text.eq_ignore_ascii_case(value))
     }
 
@@ -114,17 +115,17 @@ impl Pool {
     pub(crate) fn pool(&self, key: &str, text: &str) -> Result<AddressPool, InvalidRange> {
         Ok(AddressPool {
             name: key.into(),
-            ranges: self.parse(text)?,
+            ranges: self.parse_ranges(text)?,
             auto_assign: true,
             avoids_ends: true,
-            is_descending: self.is_on("search-order", "desc"),
+            is_descending: self.has_value("search-order", "desc"),
             scope: None,
         })
     }
 
     /// The ranges in the value of a `cidr-` or `range-` key.
-    fn parse(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
-        let skips_ends = self.is_on("skip-end-ips-in-cidr", "true");
+    fn parse_ranges(&self, text: &str) -> Result<Vec<Range>, InvalidRange> {
+        let skips_ends = self.has_value("skip-end-ips-in-cidr", "true");
         let mut ranges = Vec::new();
         for entry in entries(text) {
             let range = if entry.contains('/') { parse_cidr(&entry, skips_ends) } else { parse_range(&entry) };

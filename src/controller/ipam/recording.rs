@@ -46,9 +46,9 @@ impl Recording {
             Pools::ConfigMap(_) => Part::Object,
             Pools::Objects(_) => Part::Status,
         };
-        let written =
+        let result =
             edit_service(route, timeout, &verdict.name, &verdict.request.uid, part, move |service| self.edit(service));
-        match written.await {
+        match result.await {
             Err(CallError::Answer(Rejection::Conflict)) => Ok(false),
             outcome => outcome,
         }
@@ -64,7 +64,7 @@ impl Recording {
             Pools::ConfigMap(_) => {
                 let record = Record::of(&current.object);
                 let request = read(&current.object, &self.config);
-                let is_unchanged = request.is_some_and(|request| self.is_for(&request, None));
+                let is_unchanged = request.is_some_and(|request| self.matches_request(&request, None));
                 // Addresses without a record were not written by the allocator, and are never overwritten.
                 let has_foreign_addresses = self.verdict.request.origin != Origin::None && record.is_none();
                 if !is_unchanged || has_foreign_addresses {
@@ -74,7 +74,7 @@ impl Recording {
             }
             Pools::Objects(model) => {
                 let Some(current) = pooled::read(&current.object, current.labels, &self.config) else { return false };
-                if !self.is_for(&current.request, Some(&current.pool_request)) {
+                if !self.matches_request(&current.request, Some(&current.pool_request)) {
                     return false;
                 }
                 self.set_status(service, model);
@@ -83,7 +83,7 @@ impl Recording {
         true
     }
 
-    fn is_for(&self, request: &ServiceRequest, pool_request: Option<&PoolRequest>) -> bool {
+    fn matches_request(&self, request: &ServiceRequest, pool_request: Option<&PoolRequest>) -> bool {
         is_same_request(request, &self.verdict.request) && pool_request == self.verdict.pool_request.as_deref()
     }
 

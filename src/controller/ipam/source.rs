@@ -54,8 +54,8 @@ pub(crate) async fn watch_pool(name: PoolName, api: Endpoints, pool: Sender<Pool
             Ok(update) => {
                 let data = update.only().and_then(|map| map.data).unwrap_or_default();
                 let current = Pool::new(data);
-                let known = pool.get().warnings();
-                for warning in current.warnings().iter().filter(|warning| !known.contains(warning)) {
+                let logged = pool.get().warnings();
+                for warning in current.warnings().iter().filter(|warning| !logged.contains(warning)) {
                     tracing::warn!(event = "service_warning", "{warning}");
                 }
                 pool.send(current);

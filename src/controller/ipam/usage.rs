@@ -53,7 +53,9 @@ enum UsageChange {
 #[derive(Debug, Default)]
 struct UsageTracker {
     pools: Vec<AddressPool>,
+    /// The Services as last set.
     desired: DesiredServices,
+    /// The Services that have each address. A shared address counts once.
     users: Index<IpAddr>,
     usage: BTreeMap<PoolId, PoolUsage>,
 }
@@ -85,7 +87,8 @@ impl UsageTracker {
         }
     }
 
-    /// The pools of a ConfigMap may overlap, so an address can count in several.
+    /// Applies a change to each pool that contains the address. The pools of a ConfigMap may overlap, so there can be
+    /// several.
     fn count(&mut self, address: IpAddr, change: UsageChange) {
         for pool in self.pools.iter().filter(|pool| pool.contains(address)) {
             if let Some(usage) = self.usage.get_mut(&pool.name) {

@@ -19,8 +19,9 @@ use crate::ownership::placement::hints::{Labels, Selector};
 const HOST_V4: u8 = 32;
 const HOST_V6: u8 = 128;
 
-/// What selectors choose from.
+/// The pools and nodes to which the selectors of an advertisement are applied.
 pub(super) struct Candidates<'a> {
+    /// The labels of each pool.
     pub(super) pools: &'a BTreeMap<PoolId, Labels>,
     /// The eligible nodes.
     pub(super) nodes: Vec<(&'a String, Labels)>,
@@ -200,10 +201,11 @@ fn selected_peers(names: Vec<String>) -> Option<Arc<BTreeSet<PeerName>>> {
     Some(Arc::new(names.into_iter().map(Arc::from).collect()))
 }
 
-fn aggregation_length(field: &str, given: Option<i64>, host: u8) -> Result<u8, Invalid> {
-    let Some(given) = given else { return Ok(host) };
-    let length = u8::try_from(given).ok().filter(|length| *length <= host);
-    length.ok_or_else(|| invalid!("{field} {given} is out of range; expected 0 to {host}"))
+/// Validates the prefix length in `field`. It defaults to that of a host route.
+fn aggregation_length(field: &str, requested: Option<i64>, host_length: u8) -> Result<u8, Invalid> {
+    let Some(requested) = requested else { return Ok(host_length) };
+    let length = u8::try_from(requested).ok().filter(|length| *length <= host_length);
+    length.ok_or_else(|| invalid!("{field} {requested} is out of range; expected 0 to {host_length}"))
 }
 
 /// The advertisements that give a route another LOCAL_PREF or AS path than an earlier one does, with a description.
@@ -231,12 +233,12 @@ fn share_routes(first: &BgpAdvertisement, other: &BgpAdvertisement) -> bool {
         && first.length_v6 == other.length_v6
         && first.coverage.services == other.coverage.services
         && !first.coverage.nodes.is_disjoint(&other.coverage.nodes)
-        && intersect(first.coverage.pools.as_ref(), other.coverage.pools.as_ref())
-        && intersect(first.peers.as_deref(), other.peers.as_deref())
+        && selections_overlap(first.coverage.pools.as_ref(), other.coverage.pools.as_ref())
+        && selections_overlap(first.peers.as_deref(), other.peers.as_deref())
 }
 
 /// Whether two selections have a name in common. `None` selects all names.
-fn intersect(first: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>) -> bool {
+fn selections_overlap(first: Option<&BTreeSet<Arc<str>>>, other: Option<&BTreeSet<Arc<str>>>) -> bool {
     let (Some(first), Some(other)) = (first, other) else { return true };
     !first.is_disjoint(other)
 }

@@ -20,10 +20,10 @@ pub(super) fn parse_profile(object: &Object, warnings: &mut Vec<String>) -> Resu
     if let Some(millis) = spec.transmit_interval {
         settings.tx = supported_interval("transmitInterval", millis.into(), warnings);
     }
-    if let Some(given) = spec.multiplier {
-        settings.multiplier = given.max(*BFD_MULTIPLIERS.start());
-        if settings.multiplier != given {
-            warnings.push(format!("detectMultiplier {given} is not supported; using {}", settings.multiplier));
+    if let Some(requested) = spec.multiplier {
+        settings.multiplier = requested.max(*BFD_MULTIPLIERS.start());
+        if settings.multiplier != requested {
+            warnings.push(format!("detectMultiplier {requested} is not supported; using {}", settings.multiplier));
         }
     }
     Ok(settings)

@@ -42,7 +42,7 @@ impl Parent {
     /// Whether `object` was deleted together with this CRD or namespace.
     pub(super) fn has_removed(&self, object: &Object) -> bool {
         match self {
-            // It has been recreated since.
+            // A parent that is younger than the object has been deleted and recreated since.
             Self::Present(parent) => parent.metadata.creation_timestamp > object.metadata.creation_timestamp,
             Self::Gone => true,
             Self::Unknown => false,

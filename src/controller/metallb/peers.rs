@@ -24,9 +24,9 @@ use crate::wire::bgp::Family;
 
 /// The type of a password Secret.
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
-/// RFC 4271 §10, in seconds.
+/// The hold time in seconds that RFC 4271 §10 suggests.
 const DEFAULT_HOLD_TIME: u64 = 90;
-/// RFC 4271 §4.4. It is also the shortest hold time in seconds.
+/// The number of keepalives per hold time (RFC 4271 §4.4). It is also the shortest hold time in seconds.
 const KEEPALIVES_PER_HOLD_TIME: u64 = 3;
 /// The shortest delay between connection attempts, in seconds.
 const MIN_CONNECT_TIME: u64 = 1;
@@ -163,21 +163,23 @@ fn read_secret(store: &Store, name: &str) -> Result<String, Invalid> {
 
 /// The hold time and the keepalive interval. Either implies the other.
 fn parse_timers(spec: &PeerSpec, warnings: &mut Vec<String>) -> Result<(Duration, Duration), Invalid> {
-    let given = parse_seconds("keepaliveTime", &spec.keepalive)?;
-    let implied = given.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
-    let hold = parse_seconds("holdTime", &spec.hold_time)?.or(implied).unwrap_or(DEFAULT_HOLD_TIME);
+    let configured_keepalive = parse_seconds("keepaliveTime", &spec.keepalive)?;
+    let implied_hold = configured_keepalive.map(|keepalive| (keepalive * KEEPALIVES_PER_HOLD_TIME).min(MAX_TIMER));
+    let configured_hold = parse_seconds("holdTime", &spec.hold_time)?;
+    let hold = configured_hold.or(implied_hold).unwrap_or(DEFAULT_HOLD_TIME);
     if (1..KEEPALIVES_PER_HOLD_TIME).contains(&hold) {
         return Err(invalid!("holdTime {hold}s is too short; expected 0s or at least 3s"));
     }
 
-    let usual = hold / KEEPALIVES_PER_HOLD_TIME;
-    let keepalive = match given {
+    let default_keepalive = hold / KEEPALIVES_PER_HOLD_TIME;
+    let keepalive = match configured_keepalive {
         // MetalLB's conversion webhook writes 0s for an omitted value.
-        None | Some(0) => usual,
+        None | Some(0) => default_keepalive,
         Some(keepalive) if keepalive < hold => keepalive,
         Some(keepalive) if keepalive == hold => {
-            warnings.push(format!("keepaliveTime equals holdTime, so sessions would expire; using {usual}s"));
-            usual
+            warnings
+                .push(format!("keepaliveTime equals holdTime, so sessions would expire; using {default_keepalive}s"));
+            default_keepalive
         }
         Some(keepalive) => return Err(invalid!("keepaliveTime {keepalive}s exceeds holdTime {hold}s; lower it")),
     };

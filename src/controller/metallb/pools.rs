@@ -98,7 +98,8 @@ fn parse_range(text: &str) -> Option<Range> {
     if let Some((first, last)) = text.split_once('-') {
         let first: IpAddr = first.trim().parse().ok()?;
         let last: IpAddr = last.trim().parse().ok()?;
-        return (first.is_ipv4() == last.is_ipv4() && first <= last).then_some((first, last));
+        let is_valid = first.is_ipv4() == last.is_ipv4() && first <= last;
+        return if is_valid { Some((first, last)) } else { None };
     }
     let (address, length) = text.trim().split_once('/')?;
     let network = IpNetwork::new(address.parse().ok()?, length.parse().ok()?).ok()?;

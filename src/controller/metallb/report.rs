@@ -1,4 +1,7 @@
-//! Decides which status objects this node should have written. Performs no I/O.
+//! Decides which of MetalLB's status objects this node has to create, update or delete. Performs no I/O.
+//!
+//! The [`StatusReconciler`] derives the *desired* status of each object from the Services and pools, and compares it
+//! with the *observed* one, which lists and responses of the API supply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,64 +17,73 @@ use crate::controller::model::PoolId;
 
 /// A status object by kind and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
+pub(super) struct StatusKey {
     pub(super) kind: Kind,
     pub(super) name: String,
 }
 
-/// The status objects that should exist, and those that do.
+/// Compares the desired status objects with the observed ones, and yields a [`StatusUpdate`] for each difference.
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct StatusReconciler {
+    /// This node's name.
     node: String,
-    wanted: BTreeMap<Key, Value>,
-    written: BTreeMap<Key, Written>,
-    /// The objects that may differ between the two.
-    outdated: BTreeSet<Key>,
-    /// The last inputs, which the next ones are compared with.
+    /// The status of each object that should exist.
+    desired: BTreeMap<StatusKey, Value>,
+    /// The objects as last listed or written.
+    observed: BTreeMap<StatusKey, ObservedStatus>,
+    /// The objects for which `desired` and `observed` have to be compared again.
+    dirty: BTreeSet<StatusKey>,
+    /// The claims as last set, which the next ones are compared with.
     claims: ServiceClaims,
+    /// The VIPs that this node has bound, as last set.
     bound: Set<Vip>,
+    /// The peers to which this node advertises, as last set.
     peers: BTreeSet<PeerName>,
     /// The claimed addresses of each Service.
     addresses: BTreeMap<ObjectName, BTreeSet<Vip>>,
 }
 
-/// An object in the API.
+/// An object as the API last returned it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Written {
+pub(super) struct ObservedStatus {
+    /// Tells the object from a later one of the same name.
     pub(super) uid: Option<String>,
     pub(super) status: Value,
 }
 
 /// One object to bring up to date.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Write {
-    pub(super) key: Key,
-    /// The object as it is.
-    pub(super) old: Option<Written>,
+pub(super) struct StatusUpdate {
+    pub(super) key: StatusKey,
+    /// The object as it is. `None` if it does not exist.
+    pub(super) observed: Option<ObservedStatus>,
     /// The status that it should have. `None` if it should not exist.
-    pub(super) status: Option<Value>,
+    pub(super) desired: Option<Value>,
 }
 
-impl Report {
+impl StatusReconciler {
     pub(super) fn new(node: String) -> Self {
         Self { node, ..Self::default() }
     }
 
-    /// Visits only the Services whose claims or addresses have changed, unless the peers have.
+    /// Updates the desired statuses of Services. It visits only those whose claims or bound addresses have changed,
+    /// unless the peers have.
     pub(super) fn set_services(&mut self, claims: &ServiceClaims, bound: &Set<Vip>, peers: BTreeSet<PeerName>) {
         let mut changed = BTreeSet::new();
         for change in claims.changes_since(&self.claims) {
-            for service in change.old.into_iter().flat_map(|claims| services(claims)) {
+            for service in change.old.into_iter().flat_map(|old| services_of(old)) {
                 self.addresses.entry(service.clone()).or_default().remove(change.key);
                 changed.insert(service.clone());
             }
-            for service in change.new.into_iter().flat_map(|claims| services(claims)) {
+            for service in change.new.into_iter().flat_map(|new| services_of(new)) {
                 self.addresses.entry(service.clone()).or_default().insert(*change.key);
                 changed.insert(service.clone());
             }
         }
-        for claims in bound.changed_keys(&self.bound).filter_map(|vip| claims.get(vip)) {
-            changed.extend(services(claims).cloned());
+        for vip in bound.changed_keys(&self.bound) {
+            if let Some(vip_claims) = claims.get(vip) {
+                changed.extend(services_of(vip_claims).cloned());
+            }
         }
         if peers != self.peers {
             changed.extend(self.addresses.keys().cloned());
@@ -81,21 +93,21 @@ impl Report {
         self.bound = bound.clone();
         self.peers = peers;
         for service in changed {
-            self.evaluate(&service);
+            self.update_service(&service);
         }
     }
 
     /// Derives the ServiceL2Status and the ServiceBGPStatus of one Service from this node's claims.
-    fn evaluate(&mut self, service: &ObjectName) {
+    fn update_service(&mut self, service: &ObjectName) {
         if self.addresses.get(service).is_some_and(BTreeSet::is_empty) {
             self.addresses.remove(service);
         }
 
         // All nodes use one L2 name, so that an owner replaces the object of one that has failed.
         let l2_name = format!("l2-{:x}", service.hash_with(""));
-        self.set_wanted(Key { kind: Kind::L2Status, name: l2_name }, self.l2_status(service));
+        self.set_desired(StatusKey { kind: Kind::L2Status, name: l2_name }, self.l2_status(service));
         let bgp_name = format!("bgp-{:x}", service.hash_with(&self.node));
-        self.set_wanted(Key { kind: Kind::BgpStatus, name: bgp_name }, self.bgp_status(service));
+        self.set_desired(StatusKey { kind: Kind::BgpStatus, name: bgp_name }, self.bgp_status(service));
     }
 
     fn claims_of(&self, service: &ObjectName) -> impl Iterator<Item = &Claim> {
@@ -142,76 +154,91 @@ impl Report {
 
     /// Sets the pools whose status this node writes.
     pub(super) fn set_pools(&mut self, pools: &BTreeMap<PoolId, PoolUsage>) {
-        // Pools sort before all other kinds.
-        let earlier = self.wanted.keys().take_while(|key| key.kind == Kind::Pool);
-        let gone: Vec<Key> = earlier.filter(|key| !pools.contains_key(key.name.as_str())).cloned().collect();
-        for key in gone {
-            self.wanted.remove(&key);
+        let removed: Vec<StatusKey> =
+            self.pool_keys().filter(|key| !pools.contains_key(key.name.as_str())).cloned().collect();
+        for key in removed {
+            self.desired.remove(&key);
             // Another node may write it from now on.
-            self.written.remove(&key);
+            self.observed.remove(&key);
         }
 
-        let saturated = |count: u128| i64::try_from(count).unwrap_or(i64::MAX);
         for (name, usage) in pools {
             let status = PoolStatus {
-                assigned_v4: saturated(usage.assigned_v4),
-                assigned_v6: saturated(usage.assigned_v6),
-                available_v4: saturated(usage.available_v4),
-                available_v6: saturated(usage.available_v6),
+                assigned_v4: saturating_count(usage.assigned_v4),
+                assigned_v6: saturating_count(usage.assigned_v6),
+                available_v4: saturating_count(usage.available_v4),
+                available_v6: saturating_count(usage.available_v6),
             };
-            self.set_wanted(Key { kind: Kind::Pool, name: name.to_string() }, Some(json!(status)));
+            self.set_desired(StatusKey { kind: Kind::Pool, name: name.to_string() }, Some(json!(status)));
         }
     }
 
     /// Sets the desired status of an object. `None` means that the object should not exist.
-    fn set_wanted(&mut self, key: Key, status: Option<Value>) {
-        if self.wanted.get(&key) == status.as_ref() {
+    fn set_desired(&mut self, key: StatusKey, status: Option<Value>) {
+        if self.desired.get(&key) == status.as_ref() {
             return;
         }
-        self.outdated.insert(key.clone());
+        self.dirty.insert(key.clone());
         match status {
-            Some(status) => self.wanted.insert(key, status),
-            None => self.wanted.remove(&key),
+            Some(status) => self.desired.insert(key, status),
+            None => self.desired.remove(&key),
         };
     }
 
     /// Whether this node writes the status of any pool.
     pub(super) fn has_pools(&self) -> bool {
-        self.wanted.first_key_value().is_some_and(|(key, _)| key.kind == Kind::Pool)
+        self.pool_keys().next().is_some()
     }
 
-    /// Replaces what is known about the objects of one kind.
-    pub(super) fn set_listed(&mut self, kind: Kind, objects: impl Iterator<Item = (String, Written)>) {
-        self.written.retain(|key, _| key.kind != kind);
-        self.written.extend(objects.map(|(name, written)| (Key { kind, name }, written)));
-        let keys = self.wanted.keys().chain(self.written.keys());
-        self.outdated.extend(keys.filter(|key| key.kind == kind).cloned());
+    /// The pools whose status this node writes. Keys sort by kind first, so those of pools are adjacent.
+    fn pool_keys(&self) -> impl Iterator<Item = &StatusKey> {
+        let first = StatusKey { kind: Kind::Pool, name: String::new() };
+        let keys = self.desired.range(first..).map(|(key, _)| key);
+        keys.take_while(|key| key.kind == Kind::Pool)
     }
 
-    /// Takes the next write. Unless it is passed to [`Self::set_written`], it is repeated after the next list.
-    pub(super) fn next_write(&mut self) -> Option<Write> {
-        while let Some(key) = self.outdated.pop_first() {
-            let old = self.written.get(&key);
-            let status = self.wanted.get(&key);
+    /// Replaces the observed objects of one kind with the result of a list, and compares all of that kind again.
+    pub(super) fn replace_observed(&mut self, kind: Kind, objects: impl Iterator<Item = (String, ObservedStatus)>) {
+        self.observed.retain(|key, _| key.kind != kind);
+        self.observed.extend(objects.map(|(name, observed)| (StatusKey { kind, name }, observed)));
+        let keys = self.desired.keys().chain(self.observed.keys());
+        self.dirty.extend(keys.filter(|key| key.kind == kind).cloned());
+    }
+
+    /// Takes the next update that is needed.
+    ///
+    /// The caller reports its success to [`Self::record_observed`]. A failure needs no report: the object still differs
+    /// at the next [`Self::replace_observed`], so the update is returned again then.
+    pub(super) fn next_update(&mut self) -> Option<StatusUpdate> {
+        while let Some(key) = self.dirty.pop_first() {
+            let observed = self.observed.get(&key);
+            let desired = self.desired.get(&key);
             // The list returns all pools, including those whose status this node does not write.
-            let is_foreign = key.kind == Kind::Pool && status.is_none();
-            if !is_foreign && old.map(|old| &old.status) != status {
-                return Some(Write { old: old.cloned(), status: status.cloned(), key });
+            let is_foreign = key.kind == Kind::Pool && desired.is_none();
+            let is_current = observed.map(|object| &object.status) == desired;
+            if !is_foreign && !is_current {
+                return Some(StatusUpdate { observed: observed.cloned(), desired: desired.cloned(), key });
             }
         }
         None
     }
 
     /// Records the result of a write. `None` means that the object was deleted.
-    pub(super) fn set_written(&mut self, key: Key, written: Option<Written>) {
-        match written {
-            Some(written) => self.written.insert(key, written),
-            None => self.written.remove(&key),
+    pub(super) fn record_observed(&mut self, key: StatusKey, observed: Option<ObservedStatus>) {
+        match observed {
+            Some(observed) => self.observed.insert(key, observed),
+            None => self.observed.remove(&key),
         };
     }
 }
 
-fn services(claims: &[Claim]) -> impl Iterator<Item = &ObjectName> {
+/// An IPv6 pool can have more addresses than the status can express.
+fn saturating_count(count: u128) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+/// The Services that own these claims.
+fn services_of(claims: &[Claim]) -> impl Iterator<Item = &ObjectName> {
     claims.iter().filter_map(|claim| match &claim.owner {
         Owner::Service(name) => Some(name),
         Owner::ControlPlane => None,
@@ -227,13 +254,13 @@ mod tests {
     use crate::wire::bgp::Communities;
 
     /// Performs all writes, and returns their kinds and statuses.
-    fn flush(report: &mut Report) -> Vec<(Kind, Option<Value>)> {
-        let mut writes = Vec::new();
-        while let Some(Write { key, status, .. }) = report.next_write() {
-            writes.push((key.kind, status.clone()));
-            report.set_written(key, status.map(|status| Written { uid: None, status }));
+    fn flush(reconciler: &mut StatusReconciler) -> Vec<(Kind, Option<Value>)> {
+        let mut updates = Vec::new();
+        while let Some(StatusUpdate { key, desired: status, .. }) = reconciler.next_update() {
+            updates.push((key.kind, status.clone()));
+            reconciler.record_observed(key, status.map(|status| ObservedStatus { uid: None, status }));
         }
-        writes
+        updates
     }
 
     #[test]
@@ -247,34 +274,34 @@ mod tests {
         let claim = |via| Claim { owner: owner.clone(), via, ..Claim::new(vip, Nodes::All) };
         let claims: ServiceClaims = [(vip, [Via::Lan, Via::Routes([route].into())].map(claim).into())].into();
 
-        let mut report = Report::new("n1".to_owned());
+        let mut reconciler = StatusReconciler::new("n1".to_owned());
         let mut bound = Set::new();
-        report.set_services(&claims, &bound, names(&["here", "unselected"]));
+        reconciler.set_services(&claims, &bound, names(&["here", "unselected"]));
         let bgp = json!({"node": "n1", "serviceName": "web", "serviceNamespace": "shop", "peers": ["here"]});
-        assert_eq!(flush(&mut report), [(Kind::BgpStatus, Some(bgp))]);
+        assert_eq!(flush(&mut reconciler), [(Kind::BgpStatus, Some(bgp))]);
 
         bound.insert(vip);
-        report.set_services(&claims, &bound, names(&["here"]));
+        reconciler.set_services(&claims, &bound, names(&["here"]));
         let l2 = json!({"node": "n1", "serviceName": "web", "serviceNamespace": "shop", "interfaces": []});
-        assert_eq!(flush(&mut report), [(Kind::L2Status, Some(l2.clone()))]);
+        assert_eq!(flush(&mut reconciler), [(Kind::L2Status, Some(l2.clone()))]);
 
         // Somebody else has deleted it.
-        report.set_listed(Kind::L2Status, std::iter::empty());
-        assert_eq!(flush(&mut report), [(Kind::L2Status, Some(l2))]);
+        reconciler.replace_observed(Kind::L2Status, std::iter::empty());
+        assert_eq!(flush(&mut reconciler), [(Kind::L2Status, Some(l2))]);
 
-        report.set_services(&ServiceClaims::new(), &bound, names(&["here"]));
-        assert_eq!(flush(&mut report), [(Kind::L2Status, None), (Kind::BgpStatus, None)]);
-        assert!(report.addresses.is_empty());
+        reconciler.set_services(&ServiceClaims::new(), &bound, names(&["here"]));
+        assert_eq!(flush(&mut reconciler), [(Kind::L2Status, None), (Kind::BgpStatus, None)]);
+        assert!(reconciler.addresses.is_empty());
     }
 
     #[test]
     fn a_pool_status_saturates_and_is_never_removed() {
-        let mut report = Report::new("n1".to_owned());
-        report.set_pools(&[("p".into(), PoolUsage { available_v6: u128::MAX, ..PoolUsage::default() })].into());
+        let mut reconciler = StatusReconciler::new("n1".to_owned());
+        reconciler.set_pools(&[("p".into(), PoolUsage { available_v6: u128::MAX, ..PoolUsage::default() })].into());
         let status = json!({"assignedIPv4": 0, "assignedIPv6": 0, "availableIPv4": 0, "availableIPv6": i64::MAX});
-        assert_eq!(flush(&mut report), [(Kind::Pool, Some(status.clone()))]);
-        report.set_pools(&BTreeMap::new());
-        report.set_listed(Kind::Pool, [("p".to_owned(), Written { uid: None, status })].into_iter());
-        assert_eq!(flush(&mut report), []);
+        assert_eq!(flush(&mut reconciler), [(Kind::Pool, Some(status.clone()))]);
+        reconciler.set_pools(&BTreeMap::new());
+        reconciler.replace_observed(Kind::Pool, [("p".to_owned(), ObservedStatus { uid: None, status })].into_iter());
+        assert_eq!(flush(&mut reconciler), []);
     }
 }

@@ -173,7 +173,7 @@ impl LabelSelector {
                     ));
                 }
             };
-            let values = (!values.is_empty()).then(|| values.into_iter().collect());
+            let values = if values.is_empty() { None } else { Some(values.into_iter().collect()) };
             requirements.push(Requirement { key, values, is_negated });
         }
         Ok(Selector(requirements))

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use self::client::{StatusClient, WRITER_LABEL};
 use super::object::Kind;
-use super::report::{Key, Report, Write};
+use super::report::{StatusKey, StatusReconciler, StatusUpdate};
 use crate::base::clock::{now, sleep_until};
 use crate::base::observed::AnnouncerState;
 use crate::base::peer::DeclaredPeer;
@@ -34,8 +34,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Kubernetes' limit for the value of a label.
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// The inputs of the task.
+/// The task that writes the status objects, and its inputs.
 pub(crate) struct StatusWriter {
+    /// MetalLB's namespace, which holds the status objects.
     pub(crate) namespace: String,
     /// The Services lease, whose holder writes the status of pools.
     pub(crate) lease: ObjectName,
@@ -43,6 +44,7 @@ pub(crate) struct StatusWriter {
     pub(crate) announcer: publish::Receiver<AnnouncerState>,
     pub(crate) peers: publish::Receiver<Vec<DeclaredPeer>>,
     pub(crate) usage: publish::Receiver<BTreeMap<PoolId, PoolUsage>>,
+    /// Supplies the UID of this node's Node, which owns the objects.
     pub(crate) inventory: publish::Receiver<Option<Arc<Inventory>>>,
 }
 
@@ -57,7 +59,7 @@ impl StatusWriter {
             namespace: self.namespace.clone(),
             writer_id: format!("{:x}", ObjectName::new("", "").hash_with(&self.writer.node)),
         };
-        let mut report = Report::new(self.writer.node.clone());
+        let mut reconciler = StatusReconciler::new(self.writer.node.clone());
         let no_pools = BTreeMap::new();
         let mut list_at = now();
         loop {
@@ -67,17 +69,17 @@ impl StatusWriter {
                 peers.clear();
             }
             let desired = self.writer.desired.get_and_update();
-            report.set_services(&desired.claims, &self.announcer.get_and_update().bound, peers);
+            reconciler.set_services(&desired.claims, &self.announcer.get_and_update().bound, peers);
             let usage = self.usage.get_and_update();
             let is_holder = terms.current().contains_key(&holder);
-            report.set_pools(if is_holder { &usage } else { &no_pools });
+            reconciler.set_pools(if is_holder { &usage } else { &no_pools });
 
             // One step per iteration, so that each write is based on the latest inputs.
             let result = if list_at <= now() {
                 list_at = now() + LIST_INTERVAL;
-                client.list(&mut report).await
-            } else if let Some(write) = report.next_write() {
-                self.write(&mut client, &mut report, write).await
+                client.list(&mut reconciler).await
+            } else if let Some(update) = reconciler.next_update() {
+                self.apply_update(&mut client, &mut reconciler, update).await
             } else {
                 tokio::select! {
                     Ok(()) = self.writer.desired.changed() => {}
@@ -103,27 +105,32 @@ impl StatusWriter {
         }
     }
 
-    /// Creates, replaces or deletes one object, and records the result in `report`.
-    async fn write(&self, client: &mut StatusClient, report: &mut Report, write: Write) -> Result<(), CallError> {
-        let Write { key, old, status } = write;
+    /// Creates, replaces or deletes one object, and records the result in `reconciler`.
+    async fn apply_update(
+        &self,
+        client: &mut StatusClient,
+        reconciler: &mut StatusReconciler,
+        update: StatusUpdate,
+    ) -> Result<(), CallError> {
+        let StatusUpdate { key, observed, desired } = update;
         sleep_until(now() + WRITE_INTERVAL).await;
 
         // MetalLB's CRDs make most of a Service's status immutable, so its object is replaced.
         if key.kind != Kind::Pool {
-            if let Some(old) = old {
-                client.delete(&key, old.uid).await?;
-                report.set_written(key.clone(), None);
+            if let Some(observed) = observed {
+                client.delete(&key, observed.uid).await?;
+                reconciler.record_observed(key.clone(), None);
             }
-            let Some(status) = &status else { return Ok(()) };
+            let Some(status) = &desired else { return Ok(()) };
             client.create(&key, self.new_object(&key, status, &client.writer_id)).await?;
         }
-        let written = client.set_status(&key, status.unwrap_or_default()).await?;
-        report.set_written(key, Some(written));
+        let patched = client.set_status(&key, desired.unwrap_or_default()).await?;
+        reconciler.record_observed(key, Some(patched));
         Ok(())
     }
 
     /// A status object without its status. It is deleted with this node's Node.
-    fn new_object(&self, Key { kind, name }: &Key, status: &Value, writer_id: &str) -> Value {
+    fn new_object(&self, StatusKey { kind, name }: &StatusKey, status: &Value, writer_id: &str) -> Value {
         let node = &self.writer.node;
         let inventory = self.inventory.get();
         let uid = Option::as_ref(&inventory).and_then(|inventory| inventory.get(node)).map(|info| &info.uid);

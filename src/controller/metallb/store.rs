@@ -16,6 +16,7 @@ use crate::integrations::kube::WatchUpdate;
 /// How long orphans stay after an object of their kind exists again: the time to restore the rest of a backup.
 const RESTORE_PERIOD: Duration = Duration::from_secs(60);
 
+/// The objects of all watched kinds, as the watches last reported them.
 #[derive(Default)]
 pub(crate) struct Store {
     kinds: BTreeMap<Kind, Collection>,
@@ -24,6 +25,7 @@ pub(crate) struct Store {
 /// The objects of one kind, by name.
 #[derive(Default)]
 struct Collection {
+    /// The objects that exist in the API.
     live: BTreeMap<String, Object>,
     /// Objects that are gone, but still apply.
     orphans: BTreeMap<String, Object>,
@@ -33,41 +35,43 @@ struct Collection {
 
 /// What a watch update did.
 #[derive(Default)]
-pub(crate) struct Applied {
+pub(crate) struct UpdateEffect {
+    /// Whether anything that translation reads has changed.
     pub(super) is_changed: bool,
+    /// The objects that are gone. The caller decides which of them stay as orphans.
     pub(super) deleted: Vec<Object>,
 }
 
 impl Store {
     /// Applies an update. A change of the status alone is no change.
-    pub(crate) fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> Applied {
+    pub(crate) fn apply(&mut self, kind: Kind, update: WatchUpdate<Object>) -> UpdateEffect {
         let collection = self.kinds.entry(kind).or_default();
-        let mut applied = Applied::default();
+        let mut effect = UpdateEffect::default();
         let objects = match update {
             WatchUpdate::All { items, .. } => {
                 let names: BTreeSet<&str> = items.iter().map(Object::name).collect();
                 let missing = collection.live.extract_if(.., |name, _| !names.contains(name.as_str()));
-                applied.deleted.extend(missing.map(|(_, object)| object));
+                effect.deleted.extend(missing.map(|(_, object)| object));
                 items
             }
             WatchUpdate::New(object) | WatchUpdate::Changed(object) => vec![object],
             WatchUpdate::Gone(object) => {
-                applied.deleted.extend(collection.live.remove(object.name()));
+                effect.deleted.extend(collection.live.remove(object.name()));
                 Vec::new()
             }
         };
 
-        applied.is_changed = !applied.deleted.is_empty();
+        effect.is_changed = !effect.deleted.is_empty();
         for mut object in objects {
             // Translation reads none of these, so they must not count as a change.
             object.status = Value::Null;
             object.metadata.resource_version = None;
             object.metadata.annotations = None;
             collection.orphans.remove(object.name());
-            applied.is_changed |= collection.live.get(object.name()) != Some(&object);
+            effect.is_changed |= collection.live.get(object.name()) != Some(&object);
             collection.live.insert(object.name().to_owned(), object);
         }
-        applied
+        effect
     }
 
     /// Keeps a deleted object in effect, unless it has been recreated.

@@ -32,6 +32,7 @@ pub(crate) struct NodeView<'a> {
     pub(crate) inventory: &'a Inventory,
     /// The labels of this node.
     pub(crate) local: &'a Labels,
+    /// Whether nodes with [`EXCLUDE_LABEL`] announce nothing.
     pub(crate) honors_exclude_label: bool,
 }
 
@@ -85,7 +86,8 @@ type ParsedObjects<T> = BTreeMap<String, T>;
 /// The spec from which each last valid version was parsed.
 type Specs = BTreeMap<Kind, BTreeMap<String, Value>>;
 
-/// Which of two conflicting objects applies: the first in this order, and then the older.
+/// Decides which of two conflicting objects applies. The derived order puts the earlier variant first, and the older
+/// object wins among equals. An edit or a new object thus cannot displace one that is in effect.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
     Unchanged,
@@ -109,7 +111,8 @@ impl Precedence {
     }
 }
 
-/// Remembers what a translation cannot derive from the current objects.
+/// Translates the objects in a [`Store`]. It keeps the last valid version of each, which applies while the current one
+/// is invalid.
 #[derive(Default)]
 pub(crate) struct Translator {
     aliases: ParsedObjects<Aliases>,
@@ -176,7 +179,7 @@ impl Translator {
     }
 }
 
-/// One translation's input and findings.
+/// The state of one call of [`Translator::translate`].
 struct Pass<'a> {
     store: &'a Store,
     specs: Specs,
@@ -193,7 +196,7 @@ impl Pass<'_> {
         parse: impl Fn(&Object, &mut Vec<String>) -> Result<T, Invalid>,
         conflict: fn(&T, &ParsedObjects<T>) -> Option<Invalid>,
     ) {
-        let mut earlier = std::mem::take(accepted);
+        let mut previous_versions = std::mem::take(accepted);
         let specs = self.specs.entry(kind).or_default();
         let mut objects = self.store.objects(kind);
         objects.sort_by_key(|object| Precedence::of(kind, object, self.store, specs));
@@ -210,10 +213,12 @@ impl Pass<'_> {
                     Some(parsed)
                 }
                 Err(Invalid(text)) => {
-                    let last = earlier.remove(object.name()).filter(|last| conflict(last, accepted).is_none());
-                    let effect = if last.is_some() { Effect::Outdated } else { Effect::Rejected };
+                    let last_valid = previous_versions
+                        .remove(object.name())
+                        .filter(|last_valid| conflict(last_valid, accepted).is_none());
+                    let effect = if last_valid.is_some() { Effect::Outdated } else { Effect::Rejected };
                     self.problems.insert(Problem::new(kind, object, effect, text));
-                    last
+                    last_valid
                 }
             };
             if let Some(parsed) = parsed {

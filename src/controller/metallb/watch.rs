@@ -31,6 +31,7 @@ const MAX_BATCH: usize = 256;
 /// Leaves out Helm's release records, which are large.
 const NOT_HELM: &str = "owner!=helm";
 
+/// An event or an error of the watch of one kind.
 type Update = (Kind, Result<WatchUpdate<Object>, ListError>);
 
 /// What the watch needs.
@@ -55,8 +56,8 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
         model,
         store: Store::default(),
         translator: Translator::default(),
-        unlisted: Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]).collect(),
-        reported: BTreeSet::new(),
+        unlisted_kinds: Kind::CONFIGURATION.into_iter().chain([Kind::Secret, Kind::Namespace]).collect(),
+        reported_problems: BTreeSet::new(),
     };
     tasks.spawn("MetalLB object watch", watch.run());
     receiver
@@ -66,21 +67,22 @@ pub(crate) fn start(tasks: &mut Tasks, inputs: Inputs) -> publish::Receiver<Opti
 struct ObjectWatch {
     inputs: Inputs,
     model: publish::Sender<Option<Model>>,
+    /// Used to read the CRD and the namespace of deleted objects.
     route: Route,
     store: Store,
     translator: Translator,
     /// The kinds whose first list is outstanding. Nothing is published until there are none.
-    unlisted: BTreeSet<Kind>,
+    unlisted_kinds: BTreeSet<Kind>,
     /// The problems of the last translation.
-    reported: BTreeSet<Problem>,
+    reported_problems: BTreeSet<Problem>,
 }
 
 impl ObjectWatch {
     async fn run(mut self) {
-        let watches = stream::select_all(self.unlisted.iter().map(|kind| self.watch_kind(*kind)));
+        let watches = stream::select_all(self.unlisted_kinds.iter().map(|kind| self.watch_kind(*kind)));
         let mut updates = watches.ready_chunks(MAX_BATCH);
         let mut inventory = self.inputs.nodes.inventory(&self.inputs.api);
-        let mut local = self.inputs.nodes.local(&self.inputs.api);
+        let mut local_node = self.inputs.nodes.local(&self.inputs.api);
         let mut peer_problems = self.inputs.peer_problems.clone();
         // This node's labels, once its Node has been looked up.
         let mut labels = None;
@@ -90,16 +92,16 @@ impl ObjectWatch {
             tokio::select! {
                 Some(batch) = updates.next() => is_changed = self.apply(batch).await,
                 Ok(()) = inventory.changed() => {}
-                Ok(()) = local.changed() => {}
+                Ok(()) = local_node.changed() => {}
                 Ok(()) = peer_problems.changed() => {
-                    self.report_speaker(&peer_problems.get());
+                    self.report_peer_problems(&peer_problems.get());
                     continue;
                 }
                 () = sleep_until(expiry.unwrap_or_else(now)), if expiry.is_some() => {}
             }
             is_changed |= self.store.expire(now());
 
-            match &*local.get() {
+            match &*local_node.get() {
                 Lookup::Found(node) => labels = Some(node.labels.clone()),
                 // Sessions outlive the Node object.
                 Lookup::Failed(_) => labels = labels.or_else(|| Some(Labels::new())),
@@ -107,7 +109,7 @@ impl ObjectWatch {
             }
             // A partial translation would withdraw the addresses whose objects are not listed yet.
             if is_changed
-                && self.unlisted.is_empty()
+                && self.unlisted_kinds.is_empty()
                 && let (Some(inventory), Some(local)) = (&*inventory.get(), &labels)
             {
                 self.publish(&NodeView { inventory, local, honors_exclude_label: self.inputs.honors_exclude_label });
@@ -147,7 +149,7 @@ impl ObjectWatch {
                 Err(ListError::Denied(_)) => {}
                 Err(ListError::Transient(_)) => continue,
             }
-            is_changed |= self.unlisted.remove(&kind);
+            is_changed |= self.unlisted_kinds.remove(&kind);
         }
         for (kind, objects) in deleted {
             self.keep_orphans(kind, objects).await;
@@ -176,17 +178,17 @@ impl ObjectWatch {
 
     fn publish(&mut self, nodes: &NodeView<'_>) {
         let translation = self.translator.translate(&self.store, nodes);
-        for problem in translation.problems.difference(&self.reported) {
+        for problem in translation.problems.difference(&self.reported_problems) {
             let notice = self.record_event(problem);
             tracing::warn!(kind = problem.kind.name(), event = "metallb_object_warning", "{notice}");
         }
-        self.reported = translation.problems;
+        self.reported_problems = translation.problems;
         self.inputs.peers.send(translation.peers);
         self.model.set(Some(translation.model));
     }
 
     /// Records Events for the speaker's problems, which it has logged itself.
-    fn report_speaker(&self, problems: &PeerProblems) {
+    fn report_peer_problems(&self, problems: &PeerProblems) {
         for (name, text) in problems {
             if let Some(object) = self.store.get(Kind::Peer, name) {
                 self.record_event(&Problem::new(Kind::Peer, object, Effect::Partial, text.clone()));

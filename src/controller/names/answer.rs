@@ -52,7 +52,7 @@ impl Answer {
         match lookup {
             Ok(mut resolved) => {
                 resolved.retain(|address| is_valid_vip(*address));
-                self.addresses.retain(|known| resolved.iter().all(|address| address.is_ipv6() != known.is_ipv6()));
+                self.addresses.retain(|earlier| resolved.iter().all(|address| address.is_ipv6() != earlier.is_ipv6()));
                 self.addresses.extend(resolved);
                 self.state = LookupState::Resolved;
             }

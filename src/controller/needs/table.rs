@@ -11,10 +11,11 @@ use crate::ownership::placement::demand::Age;
 /// Collects the needs of all Services.
 #[derive(Clone, Debug, Default)]
 pub(in crate::controller) struct NeedsTable {
-    /// The Services with egress or a flush.
+    /// The needs of the Services with egress or a flush, without their VLAN.
     rules: BTreeMap<Age, ServiceNeeds>,
-    /// The VLAN of each Service, and the Services of each VLAN.
+    /// The VLAN of each Service that requests one.
     vlan_of: BTreeMap<Age, VlanNeed>,
+    /// The Services that request each VLAN.
     vlan_users: BTreeMap<Vlan, BTreeSet<Age>>,
     /// The requested VLANs beyond [`MAX_VLANS`].
     excess: BTreeSet<Vlan>,

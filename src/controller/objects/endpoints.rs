@@ -86,7 +86,7 @@ impl EndpointObject {
     pub(in crate::controller) fn of_slice(slice: Slice) -> Option<Self> {
         let NamedReadiness { service, name, readiness } = slice_readiness(&slice)?;
         let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready.unwrap_or(true));
-        let summary = summary(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
+        let summary = summarize(name, &readiness, ready.filter_map(|endpoint| endpoint.node_name.as_ref()));
         Some(Self { service, summary, pods: Vec::from_iter(pods_of_slice(&slice)) })
     }
 
@@ -94,7 +94,7 @@ impl EndpointObject {
         let NamedReadiness { service, name, readiness } = endpoints_readiness(&endpoints)?;
         let pods = Vec::from_iter(pods_of_endpoints(&endpoints));
         let ready = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
-        let summary = summary(name, &readiness, ready.filter_map(|address| address.node_name.as_ref()));
+        let summary = summarize(name, &readiness, ready.filter_map(|address| address.node_name.as_ref()));
         Some(Self { service, summary, pods })
     }
 }
@@ -107,8 +107,8 @@ struct NamedReadiness {
     readiness: Readiness,
 }
 
-/// `ready_nodes` has the node of each ready endpoint.
-fn summary<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator<Item = &'a String>) -> SliceSummary {
+/// The summary of the object with this name. `ready_nodes` has the node of each ready endpoint.
+fn summarize<'a>(name: String, readiness: &Readiness, ready_nodes: impl Iterator<Item = &'a String>) -> SliceSummary {
     let mut counts = BTreeMap::<String, u32>::new();
     for node in ready_nodes {
         *counts.entry(node.to_lowercase()).or_default() += 1;
@@ -158,17 +158,17 @@ fn pods_of_slice(slice: &Slice) -> Pods {
     slice
         .endpoints
         .iter()
-        .filter_map(|endpoint| pod(endpoint.addresses.first()?, endpoint.node_name.as_ref()))
+        .filter_map(|endpoint| parse_pod(endpoint.addresses.first()?, endpoint.node_name.as_ref()))
         .collect()
 }
 
-/// The same for an Endpoints object.
+/// The endpoints of an Endpoints object that are on a node, ready or not.
 fn pods_of_endpoints(endpoints: &Endpoints) -> Pods {
     let all = endpoints.subsets.iter().flat_map(|subset| subset.addresses.iter().chain(&subset.not_ready));
-    all.filter_map(|address| pod(&address.ip, address.node_name.as_ref())).collect()
+    all.filter_map(|address| parse_pod(&address.ip, address.node_name.as_ref())).collect()
 }
 
-fn pod(address: &str, node: Option<&String>) -> Option<(IpAddr, String)> {
+fn parse_pod(address: &str, node: Option<&String>) -> Option<(IpAddr, String)> {
     Some((address.parse().ok()?, node?.to_lowercase()))
 }
 

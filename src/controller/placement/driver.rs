@@ -66,9 +66,9 @@ impl PlacementSetup {
             condition,
             proxy,
             elections: elections_handle.elections.clone(),
-            known_elections: elections_handle.elections.get(),
+            last_elections: elections_handle.elections.get(),
             census: elections_handle.services.census.clone(),
-            observes: elections_handle.services.observes.clone(),
+            observes_candidates: elections_handle.services.observes.clone(),
             stage,
             shutdown_progress,
             service_leases: Leases::new(),
@@ -137,21 +137,24 @@ struct Driver {
     member: Slot<MemberSession, Response>,
     /// Performs the coordinator's writes.
     coordinator: Slot<Box<dyn LeaseStore>, Result<(), RequestFailure>>,
+    /// The running watch of the plan and the member Leases, with the scope for which it was started.
     watch: Option<(WatchScope, BoxStream<'static, WatchEvent>)>,
     /// How long the watch may be silent before it lists again.
     idle_timeout: Sender<Duration>,
     /// This node's health.
     condition: Receiver<Condition>,
+    /// The health of kube-proxy on this node.
     proxy: Receiver<Proxy>,
     elections: Receiver<Elections>,
     /// The elections as of the last step.
-    known_elections: Arc<Elections>,
+    last_elections: Arc<Elections>,
     /// Whether an older vipcast is a candidate for the Services lease.
     census: Receiver<Census>,
     /// Whether this node watches the other candidates for the Services lease.
-    observes: Sender<bool>,
+    observes_candidates: Sender<bool>,
     /// How far the shutdown is to proceed.
     stage: Receiver<ShutdownStage>,
+    /// Reports how far the shutdown has come.
     shutdown_progress: Sender<ShutdownProgress>,
     /// The per-Service leases as last published.
     service_leases: Leases,
@@ -238,7 +241,7 @@ impl Driver {
             // `update_watch` starts a new one.
             self.watch = None;
         }
-        self.send(actions, is_holder);
+        self.start_requests(actions, is_holder);
         self.update_watch(is_holder);
 
         let is_rendered = self.placer.render(now(), inventory);
@@ -262,11 +265,12 @@ impl Driver {
         }
 
         self.placer.set_announced(&announcer.get_and_update(), &peers.get_and_update());
-        let earlier = std::mem::replace(&mut self.known_elections, self.elections.get_and_update());
-        affects_profile || has_new_holder(&self.known_elections, &earlier)
+        let earlier = std::mem::replace(&mut self.last_elections, self.elections.get_and_update());
+        affects_profile || has_new_holder(&self.last_elections, &earlier)
     }
 
-    /// The agent must never act on an outdated promise, however many other inputs are waiting.
+    /// Passes the latest result of the heartbeats to the agent. It runs before the agent handles other inputs, so that
+    /// the agent never acts on outdated evidence, however many of them are waiting.
     fn update_evidence(&mut self) {
         let evidence = self.heartbeats.evidence.get_and_update();
         self.placer.agent.set_evidence(now(), evidence);
@@ -300,7 +304,7 @@ impl Driver {
             return ServicesLease::UNKNOWN;
         }
         let name = self.setup.settings.lease.lease();
-        self.known_elections.all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
+        self.last_elections.all.get(&name).map_or(ServicesLease::UNKNOWN, ServicesLease::of)
     }
 
     fn poll(&mut self, inventory: &Inventory, lease: ServicesLease) -> Actions {
@@ -309,7 +313,7 @@ impl Driver {
             holder: lease.holder,
             term: lease.term,
             census: *self.census.get(),
-            lease_holder: &|lease| match &self.known_elections.all.get(lease)?.leadership {
+            lease_holder: &|lease| match &self.last_elections.all.get(lease)?.leadership {
                 Leadership::Held { .. } => Some(self.setup.settings.node.clone()),
                 Leadership::Follower { holder, .. } => holder.clone(),
             },
@@ -318,7 +322,7 @@ impl Driver {
     }
 
     /// Starts the agent's requests. `is_holder` is set if this node holds the Services lease.
-    fn send(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
+    fn start_requests(&mut self, Actions { request, command, .. }: Actions, is_holder: bool) {
         if let Some(request) = request {
             let records = self.setup.records.clone();
             let node = self.setup.settings.node.clone();
@@ -352,7 +356,7 @@ impl Driver {
 
         // In a large cluster, only the coordinator watches all members, and only it watches the other candidates.
         let has_narrow_scope = matches!(scope, Some(WatchScope::Broadcast | WatchScope::Cell(_)));
-        self.observes.set(!has_narrow_scope);
+        self.observes_candidates.set(!has_narrow_scope);
 
         if scope != self.watch.as_ref().map(|(scope, _)| *scope) {
             self.watch = scope.map(|scope| {

@@ -13,9 +13,10 @@ use crate::ownership::placement::progress::LocalState;
 use crate::protocols::bgp::adj_out::Unsendable;
 use crate::protocols::bgp::{PeerKey, PeerStatus};
 
-/// The inputs as of the last update.
+/// Derives the [`LocalState`] of each address, which the agent reports to the coordinator.
 #[derive(Debug, Default)]
 pub(super) struct LocalStates {
+    /// The announcer's state as of the last update.
     announcer: AnnouncerState,
     /// For each established session, the routes that it cannot carry.
     unsendable: Vec<Map<IpNetwork, Unsendable>>,
@@ -84,7 +85,8 @@ impl LocalStates {
     fn advertisement_failure(&self, prefix: IpNetwork) -> Option<&Unsendable> {
         let (first, others) = self.unsendable.split_first()?;
         let reason = first.get(&prefix)?;
-        others.iter().all(|routes| routes.contains_key(&prefix)).then_some(reason)
+        let fails_everywhere = others.iter().all(|routes| routes.contains_key(&prefix));
+        if fails_everywhere { Some(reason) } else { None }
     }
 }
 

@@ -20,7 +20,8 @@ pub(super) fn log_command(command: &Command, current: Option<&Plan>) {
 }
 
 /// The addresses that a new plan gives to one node.
-struct Assigned {
+struct NewAddresses {
+    /// The lowest of them, which the log names as an example.
     first: IpAddr,
     count: usize,
 }
@@ -31,12 +32,12 @@ fn log_assignments(plan: &Plan, current: Option<&Plan>) {
     for change in plan.entries.changes_since(&before) {
         let Some(entry) = change.new.filter(|entry| entry.phase != Phase::Settled) else { continue };
         if change.old.is_none_or(|old| old.owner != entry.owner) {
-            let assigned = by_node.entry(&*entry.owner).or_insert(Assigned { first: *change.key, count: 0 });
+            let assigned = by_node.entry(&*entry.owner).or_insert(NewAddresses { first: *change.key, count: 0 });
             assigned.count += 1;
         }
     }
 
-    for (node, Assigned { first, count }) in by_node {
+    for (node, NewAddresses { first, count }) in by_node {
         tracing::info!(node, vip = %first, count, event = "addresses_placed", "assigning Service addresses to a node");
     }
 }

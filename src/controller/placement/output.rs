@@ -29,10 +29,12 @@ use crate::ownership::placement::plan::{Entry, Node};
 use crate::ownership::placement::report::Profile;
 use crate::ownership::placement::succession::Interim;
 
-/// The result of the last rendering.
+/// The result of the last rendering, together with the inputs that it was derived from.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
+    /// The claims, leases and verdicts after placement has corrected them.
     pub(crate) desired: DesiredServices,
+    /// The owners of addresses and Services, for the status and the Service writers.
     pub(crate) placements: Placements,
     /// The number of claims with each role.
     roles: BTreeMap<Role, usize>,
@@ -97,15 +99,17 @@ struct RenderPass<'a> {
     tables: InputTables,
     context: Context,
     inventory: &'a Inventory,
-    /// Supplies only what never changes.
+    /// Supplies only what never changes, such as the settings. Everything else is copied into `tables` and `context`,
+    /// where changes are detected.
     agent: &'a Agent,
+    /// Whether the plan decides the claims with these nodes.
     is_placed: &'a dyn Fn(&Nodes) -> bool,
 }
 
 impl RenderPass<'_> {
     /// Renders the keys that are affected by changes since the last rendering of `output`, and returns their number.
     fn render(self, output: &mut Output) -> usize {
-        let Dirty { addresses, services, leases } = self.dirty(output);
+        let Dirty { addresses, services, leases } = self.find_dirty(output);
         let count = addresses.len() + services.len() + leases.len();
         for address in addresses {
             output.put_claims(Vip::new(address), self.claims(address));
@@ -132,11 +136,11 @@ impl RenderPass<'_> {
         count
     }
 
-    fn dirty(&self, output: &Output) -> Dirty {
+    fn find_dirty(&self, output: &Output) -> Dirty {
         let mut dirty = Dirty::default();
         dirty.add_changes(&self.tables, &output.tables);
         // Of the inventory only the labels count, so the failure of a Node renders just its addresses.
-        if self.context != output.context || labels(self.inventory).ne(labels(&output.inventory)) {
+        if self.context != output.context || node_labels(self.inventory).ne(node_labels(&output.inventory)) {
             // Compared with empty tables, every key has changed.
             dirty.add_changes(&self.tables, &InputTables::default());
         }
@@ -151,7 +155,7 @@ impl RenderPass<'_> {
     }
 }
 
-fn labels(inventory: &Inventory) -> impl Iterator<Item = (&String, &BTreeMap<String, String>)> {
+fn node_labels(inventory: &Inventory) -> impl Iterator<Item = (&String, &BTreeMap<String, String>)> {
     inventory.iter().map(|(name, node)| (name, &node.labels))
 }
 

@@ -30,19 +30,23 @@ pub(crate) struct PlacerInputs<'a> {
     pub(crate) holder: Holder,
     /// The term of that lease, if this node holds it and is not handing it over.
     pub(crate) term: Option<u64>,
+    /// Whether an older vipcast is a candidate for that lease.
     pub(crate) census: Census,
     /// The holder of a per-Service lease.
     pub(crate) lease_holder: &'a dyn Fn(&ObjectName) -> Option<String>,
 }
 
-/// The agent, with its inputs and its output.
+/// Wraps the placement [`Agent`], keeps its inputs, and renders its decisions into an [`Output`].
 pub(crate) struct Placer {
     pub(crate) agent: Agent,
+    /// The Services as last set.
     reconciled: Arc<Reconciled>,
     /// The demands that the plan decides.
-    placed: Demands,
+    placed_demands: Demands,
+    /// The interfaces that Services name, which the profile has to describe.
     interfaces: NamedInterfaces,
-    local: LocalStates,
+    /// What this node has bound and advertised.
+    local_states: LocalStates,
     /// This node's health and networks. `None` until they are known.
     profile: Option<Profile>,
     output: Output,
@@ -57,9 +61,9 @@ impl Placer {
         Self {
             agent: Agent::new(settings),
             reconciled: Arc::default(),
-            placed: Demands::new(),
+            placed_demands: Demands::new(),
             interfaces: NamedInterfaces::default(),
-            local: LocalStates::default(),
+            local_states: LocalStates::default(),
             profile: None,
             output: Output::default(),
             is_outdated: true,
@@ -99,8 +103,8 @@ impl Placer {
         let mut affects_profile = reconciled.desired.is_incomplete != earlier.desired.is_incomplete;
         for change in reconciled.demands.changes_since(&earlier.demands) {
             affects_profile |= self.interfaces.replace(change.old, change.new);
-            let placed = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
-            let is_changed = self.placed.put(*change.key, placed.cloned());
+            let placed_demands = change.new.filter(|demands| demands.iter().all(|demand| self.is_placed(demand)));
+            let is_changed = self.placed_demands.put(*change.key, placed_demands.cloned());
             if is_changed {
                 self.agent.invalidate();
             }
@@ -118,7 +122,7 @@ impl Placer {
         // An address that is placed for ARP alone can have routes too. Their failure is no reason to move it.
         let no_peers = BTreeMap::new();
         let peers = if self.agent.settings().announce_mode == AnnounceMode::Arp { &no_peers } else { peers };
-        for address in self.local.update(announcer, peers) {
+        for address in self.local_states.update(announcer, peers) {
             self.agent.invalidate_address(address);
         }
     }
@@ -132,15 +136,15 @@ impl Placer {
 
     /// Runs the agent, and returns the requests to send.
     pub(crate) fn poll(&mut self, at: Moment, inputs: &PlacerInputs<'_>) -> Actions {
-        let youngest = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
+        let youngest_demand = |address| self.reconciled.demands.get(&address).and_then(|demands| demands.last());
         let inputs = AgentInputs {
             profile: self.profile.as_ref(),
-            demands: &self.placed,
+            demands: &self.placed_demands,
             inventory: inputs.inventory,
             holder: inputs.holder,
             term: inputs.term,
             census: inputs.census,
-            local: &|address| self.local.get(address, youngest(address)),
+            local: &|address| self.local_states.get(address, youngest_demand(address)),
             lease_holder: &|demand| (inputs.lease_holder)(demand.lease.as_ref()?),
         };
         let actions = self.agent.poll(at, &inputs);

@@ -54,6 +54,7 @@ pub(crate) struct ProfileInputs<'a> {
     /// The number of established BGP sessions whose router is not silent.
     pub(crate) sessions: usize,
     pub(crate) peering: Option<Peering>,
+    /// The health of kube-proxy on this node.
     pub(crate) proxy: Proxy,
     /// This node's name.
     pub(crate) node: &'a str,
@@ -62,12 +63,13 @@ pub(crate) struct ProfileInputs<'a> {
     /// Whether the process is shutting down.
     pub(crate) is_leaving: bool,
     pub(crate) links: &'a Links,
+    /// The interfaces that Services name.
     pub(crate) named: &'a NamedInterfaces,
 }
 
 impl ProfileInputs<'_> {
-    /// Completes `fixed`, which has the parts that never change. `None` until the node's health is known.
-    pub(crate) fn profile(&self, fixed: &Profile) -> Option<Profile> {
+    /// Completes `static_profile`, which has the parts that never change. `None` until the node's health is known.
+    pub(crate) fn profile(&self, static_profile: &Profile) -> Option<Profile> {
         if self.proxy == Proxy::Unknown {
             return None;
         }
@@ -99,7 +101,7 @@ impl ProfileInputs<'_> {
         if self.proxy == Proxy::Suspect {
             suspected.insert(Impairment::NoProxy);
         }
-        if self.health == NodeHealth::Healthy && fixed.asn.is_some() && self.sessions == 0 {
+        if self.health == NodeHealth::Healthy && static_profile.asn.is_some() && self.sessions == 0 {
             suspected.insert(Impairment::Disconnected);
         }
 
@@ -107,12 +109,13 @@ impl ProfileInputs<'_> {
             impairments,
             suspected,
             peering: self.peering.clone(),
-            links: self.attachments(&fixed.interface),
-            ..fixed.clone()
+            links: self.attachments(&static_profile.interface),
+            ..static_profile.clone()
         })
     }
 
-    /// The interfaces that matter for placement. Those of pods come and go, and are left out.
+    /// The interfaces that matter for placement. Those of pods come and go, and are left out. `default` is the default
+    /// interface, or empty without ARP.
     fn attachments(&self, default: &str) -> Vec<Attachment> {
         let mut attachments = Vec::new();
         let mut unnamed = Vec::new();

@@ -29,10 +29,10 @@ pub(crate) enum Proxy {
 
 /// The result of one check.
 #[derive(Clone, Debug)]
-enum Check {
+enum CheckResult {
     Passed,
     /// Nothing listens or responds, for this reason.
-    Absent(String),
+    Unreachable(String),
     Error(String),
 }
 
@@ -40,22 +40,28 @@ enum Check {
 #[derive(Clone, Copy, Debug)]
 enum CheckHistory {
     Healthy,
-    Failing { since: Instant, errors: u32 },
+    /// Every check has failed `since` this time. `errors` counts the latest consecutive ones that got an error
+    /// response.
+    Failing {
+        since: Instant,
+        errors: u32,
+    },
     Down,
 }
 
 impl CheckHistory {
-    fn after(self, now: Instant, check: &Check) -> Self {
+    /// The history after one more check.
+    fn advance(self, now: Instant, check: &CheckResult) -> Self {
         let (since, errors) = match self {
             Self::Healthy => (now, 0),
             Self::Failing { since, errors } => (since, errors),
-            Self::Down if matches!(check, Check::Passed) => return Self::Healthy,
+            Self::Down if matches!(check, CheckResult::Passed) => return Self::Healthy,
             Self::Down => return Self::Down,
         };
         let errors = match check {
-            Check::Passed => return Self::Healthy,
-            Check::Absent(_) => 0,
-            Check::Error(_) => errors + 1,
+            CheckResult::Passed => return Self::Healthy,
+            CheckResult::Unreachable(_) => 0,
+            CheckResult::Error(_) => errors + 1,
         };
         if errors >= MAX_ERRORS || now >= since + MAX_ABSENCE { Self::Down } else { Self::Failing { since, errors } }
     }
@@ -85,25 +91,25 @@ pub(crate) async fn monitor(address: SocketAddr, state: publish::Sender<Proxy>) 
     let mut history = CheckHistory::Down;
     loop {
         let check = run_check(&mut prober).await;
-        history = history.after(now(), &check);
+        history = history.advance(now(), &check);
         log_change(*state.get(), history.state(), check);
         state.set(history.state());
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-async fn run_check(prober: &mut HttpProber) -> Check {
+async fn run_check(prober: &mut HttpProber) -> CheckResult {
     match tokio::time::timeout(INTERVAL, prober.check()).await {
-        Ok(Ok(())) => Check::Passed,
-        Ok(Err(ProbeError::Refused(reason))) => Check::Absent(reason),
-        Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => Check::Error(reason),
-        Err(_) => Check::Absent("timed out".to_owned()),
+        Ok(Ok(())) => CheckResult::Passed,
+        Ok(Err(ProbeError::Refused(reason))) => CheckResult::Unreachable(reason),
+        Ok(Err(ProbeError::Failed(reason) | ProbeError::Fault(reason))) => CheckResult::Error(reason),
+        Err(_) => CheckResult::Unreachable("timed out".to_owned()),
     }
 }
 
-fn log_change(before: Proxy, after: Proxy, check: Check) {
+fn log_change(before: Proxy, after: Proxy, check: CheckResult) {
     match (before, after, check) {
-        (Proxy::Suspect, Proxy::Down, Check::Absent(reason) | Check::Error(reason)) => tracing::warn!(
+        (Proxy::Suspect, Proxy::Down, CheckResult::Unreachable(reason) | CheckResult::Error(reason)) => tracing::warn!(
             reason,
             event = "kube_proxy_unhealthy",
             "kube-proxy is unhealthy; Services move to other nodes if any can serve them"
@@ -122,11 +128,11 @@ mod tests {
         let mut history = CheckHistory::Down;
         let state = |(symbol, number): (char, u32)| {
             let check = match symbol {
-                '+' => Check::Passed,
-                '-' => Check::Absent(String::new()),
-                _ => Check::Error(String::new()),
+                '+' => CheckResult::Passed,
+                '-' => CheckResult::Unreachable(String::new()),
+                _ => CheckResult::Error(String::new()),
             };
-            history = history.after(Instant::from_boot(INTERVAL * number), &check);
+            history = history.advance(Instant::from_boot(INTERVAL * number), &check);
             match history.state() {
                 Proxy::Healthy => 'H',
                 Proxy::Suspect => 's',

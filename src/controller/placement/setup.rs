@@ -121,7 +121,10 @@ impl PlacementSetup {
             silent_sessions: watch_silent_sessions(channels.peers.clone()),
             honors_exclude_label: config.honors_exclude_label,
             proxy: config.kube_proxy_health,
-            standby: bgp.filter(|bgp| bgp.standby).map(|bgp| standby_prepend(bgp.as_path_fence)),
+            standby: match bgp {
+                Some(bgp) if bgp.standby => Some(standby_prepend(bgp.as_path_fence)),
+                Some(_) | None => None,
+            },
             records: Records::new(lease, services),
             store,
             channels,

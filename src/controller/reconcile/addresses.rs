@@ -28,8 +28,10 @@ pub(super) fn address_limit(election: Election) -> usize {
 pub(super) struct AdmittedService<'a> {
     pub(super) name: &'a ObjectName,
     pub(super) request: &'a Arc<ServiceRequest>,
+    /// The nodes that serve the Service.
     pub(super) nodes: Nodes,
     pub(super) addresses: Vec<IpAddr>,
+    /// The errors in its settings, and a message for each refused address.
     pub(super) refusals: Vec<String>,
 }
 
@@ -38,7 +40,7 @@ impl ServiceCache {
     pub(super) fn evaluate(&self, names: &BTreeSet<ObjectName>) -> Vec<Evaluation> {
         let mut by_age: Vec<_> = names.iter().filter_map(|name| Some((name, self.request(name)?))).collect();
         by_age.sort_by_key(|(name, request)| (request.created, *name));
-        let mut occupants = Occupants { kept: self.kept_addresses(&by_age), admitted: AddressUsages::new() };
+        let mut occupants = Occupants { kept: self.find_kept_addresses(&by_age), admitted: AddressUsages::new() };
         let mut free_slots = self.address_limit.saturating_sub(self.results.kept_addresses.len());
 
         let mut evaluations = Vec::with_capacity(by_age.len());
@@ -67,7 +69,7 @@ impl ServiceCache {
     fn admit_addresses(&self, service: &mut AdmittedService<'_>, occupants: &Occupants<'_>, free_slots: &mut usize) {
         let limit = self.address_limit;
         for &address in &service.request.addresses {
-            if let Some(refusal) = self.refusal(service, address, occupants) {
+            if let Some(refusal) = self.first_refusal(service, address, occupants) {
                 service.refusals.push(format!("{address} {refusal}; choose a different address"));
                 continue;
             }
@@ -88,7 +90,12 @@ impl ServiceCache {
     }
 
     /// The first reason why a Service cannot use an address, as a phrase that follows the address.
-    fn refusal(&self, service: &AdmittedService<'_>, address: IpAddr, occupants: &Occupants<'_>) -> Option<String> {
+    fn first_refusal(
+        &self,
+        service: &AdmittedService<'_>,
+        address: IpAddr,
+        occupants: &Occupants<'_>,
+    ) -> Option<String> {
         self.admission
             .refusal(service.request, address)
             .or_else(|| self.reservation_refusal(self.reserved_by(address)?, service.request))
@@ -109,10 +116,10 @@ impl ServiceCache {
     }
 
     /// The Services that keep the addresses in their status. If two of them conflict, the one edited last loses.
-    fn kept_addresses<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
+    fn find_kept_addresses<'a>(&self, by_age: &[(&'a ObjectName, &'a Arc<ServiceRequest>)]) -> AddressUsages<'a> {
         let mut order = by_age.to_vec();
         // Services without an edit come first. The sort is stable, so they stay in the order of their age.
-        order.sort_by_key(|(name, _)| self.edits.get(*name).copied());
+        order.sort_by_key(|(name, _)| self.last_edits.get(*name).copied());
 
         let mut holders = AddressUsages::new();
         for (name, request) in order {

@@ -19,6 +19,7 @@ pub(super) struct PoolObjects {
     pub(super) model: Arc<Model>,
     /// The nodes of each L2 advertisement in the model. All Services share them.
     groups: Vec<Arc<NodeGroup>>,
+    /// What each managed Service asks of the pools.
     pub(super) requests: BTreeMap<ObjectName, Arc<PoolRequest>>,
     /// The interface that has this node's address.
     pub(super) node_interface: Option<Arc<str>>,
@@ -64,6 +65,7 @@ pub(super) struct Advertisements<'a> {
     node: &'a str,
     /// `None` if the addresses are from no pool.
     pool: Option<&'a PoolId>,
+    /// Each L2 advertisement with its nodes.
     l2: Vec<(&'a L2Advertisement, &'a Arc<NodeGroup>)>,
     bgp: Vec<&'a BgpAdvertisement>,
 }
@@ -80,17 +82,17 @@ impl Advertisements<'_> {
 
     /// The routes that this node advertises for an address.
     pub(super) fn routes(&self, address: IpAddr) -> Vec<Route> {
-        let own = self.bgp.iter().filter(|advertisement| advertisement.coverage.nodes.contains(self.node));
-        own.map(|advertisement| advertisement.route(address)).collect()
+        let selecting = self.bgp.iter().filter(|advertisement| advertisement.coverage.nodes.contains(self.node));
+        selecting.map(|advertisement| advertisement.route(address)).collect()
     }
 
-    /// Why this node does not advertise a Service that has no L2 advertisement. `general` is the reason that applies
-    /// without regard to advertisements.
+    /// Why this node does not advertise a Service that has no L2 advertisement. `base_obstacle` is the reason that
+    /// applies without regard to advertisements.
     pub(super) fn bgp_obstacle(
         &self,
         request: &ServiceRequest,
         readiness: &Readiness,
-        general: Option<UnservedReason>,
+        base_obstacle: Option<UnservedReason>,
     ) -> Option<UnservedReason> {
         let Some(pool) = self.pool else {
             return Some(UnservedReason::Everywhere("the address is in no IPAddressPool; add it to one".to_owned()));
@@ -107,23 +109,23 @@ impl Advertisements<'_> {
             let reason = "externalTrafficPolicy is Local and no BGPAdvertisement selects a node with an endpoint";
             return Some(UnservedReason::Everywhere(reason.to_owned()));
         }
-        if general.is_none() && !is_selected(self.node) {
+        if base_obstacle.is_none() && !is_selected(self.node) {
             return Some(UnservedReason::Ineligible("no BGPAdvertisement selects this node".to_owned()));
         }
-        general
+        base_obstacle
     }
 
     /// The L2 advertisements that select this node.
-    fn own_l2(&self) -> impl Iterator<Item = &L2Advertisement> {
+    fn l2_for_this_node(&self) -> impl Iterator<Item = &L2Advertisement> {
         self.l2.iter().filter(|(_, group)| group.contains_key(self.node)).map(|(advertisement, _)| *advertisement)
     }
 
     /// The interfaces on which this node may answer, or `None` for any.
     fn interfaces(&self) -> Option<BTreeSet<&str>> {
-        if self.own_l2().any(|advertisement| advertisement.interfaces.is_empty()) {
+        if self.l2_for_this_node().any(|advertisement| advertisement.interfaces.is_empty()) {
             return None;
         }
-        Some(self.own_l2().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
+        Some(self.l2_for_this_node().flat_map(|advertisement| &advertisement.interfaces).map(String::as_str).collect())
     }
 }
 
@@ -151,12 +153,15 @@ impl ServiceCache {
 
     /// The reason if this node has no peer to send its routes to.
     pub(super) fn peer_obstacle(&self) -> Option<UnservedReason> {
-        self.host.peers.is_empty().then(|| UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
+        if !self.host.peers.is_empty() {
+            return None;
+        }
+        Some(UnservedReason::NodeLocal("no BGPPeer selects this node".to_owned()))
     }
 
     /// Why the L2 advertisements keep this node from answering on `binding`.
     pub(super) fn l2_obstacle(&self, advertised: &Advertisements<'_>, binding: &Interface) -> Option<UnservedReason> {
-        if advertised.own_l2().next().is_none() {
+        if advertised.l2_for_this_node().next().is_none() {
             return Some(UnservedReason::Ineligible("no L2Advertisement selects this node".to_owned()));
         }
         if *binding != Interface::None {

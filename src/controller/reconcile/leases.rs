@@ -13,7 +13,7 @@ pub(super) const SHARED_LEASES: u64 = 8;
 
 /// The nodes that can serve a Service under its lease.
 #[derive(Clone, Debug)]
-pub(super) enum Eligible {
+pub(super) enum EligibleNodes {
     All,
     Only(BTreeSet<String>),
 }
@@ -21,18 +21,19 @@ pub(super) enum Eligible {
 /// The Services under one lease.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaseUsers {
-    /// Those that any node can serve.
+    /// The Services that any node can serve.
     unrestricted: BTreeSet<ObjectName>,
+    /// The Services with policy Local, each with the nodes that have its endpoints.
     restricted: BTreeMap<ObjectName, BTreeSet<String>>,
 }
 
 impl LeaseUsers {
-    pub(super) fn insert(&mut self, service: ObjectName, eligible: Eligible) {
+    pub(super) fn insert(&mut self, service: ObjectName, eligible: EligibleNodes) {
         match eligible {
-            Eligible::All => {
+            EligibleNodes::All => {
                 self.unrestricted.insert(service);
             }
-            Eligible::Only(nodes) => {
+            EligibleNodes::Only(nodes) => {
                 self.restricted.insert(service, nodes);
             }
         }
@@ -44,12 +45,12 @@ impl LeaseUsers {
     }
 
     /// The nodes that can serve any of the Services. `None` if there are none, so that no election is held.
-    pub(super) fn eligible(&self) -> Option<Eligible> {
+    pub(super) fn eligible(&self) -> Option<EligibleNodes> {
         if !self.unrestricted.is_empty() {
-            return Some(Eligible::All);
+            return Some(EligibleNodes::All);
         }
         let nodes: BTreeSet<String> = self.restricted.values().flatten().cloned().collect();
-        (!nodes.is_empty()).then_some(Eligible::Only(nodes))
+        if nodes.is_empty() { None } else { Some(EligibleNodes::Only(nodes)) }
     }
 }
 
@@ -61,16 +62,16 @@ impl ServiceCache {
         request: &ServiceRequest,
         nodes: &Nodes,
         addresses: &[IpAddr],
-    ) -> Option<Eligible> {
+    ) -> Option<EligibleNodes> {
         let lease = nodes.lease()?;
         if self.config.for_all().is_some_and(|for_all| for_all.lease() == *lease) {
             return None;
         }
         if !request.is_local {
-            return Some(Eligible::All);
+            return Some(EligibleNodes::All);
         }
         let ready = self.readiness(name, addresses).nodes().clone();
-        (!ready.is_empty()).then_some(Eligible::Only(ready))
+        if ready.is_empty() { None } else { Some(EligibleNodes::Only(ready)) }
     }
 
     /// Which nodes serve a Service.

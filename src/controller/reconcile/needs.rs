@@ -18,12 +18,14 @@ impl ServiceCache {
         self.pods.enable(!self.has_services || !self.egress_services.is_empty())
     }
 
-    /// `None` if the Service has no egress.
+    /// The pods of a Service with egress. `None` if it has no egress.
     pub(super) fn egress_pods(&self, service: &ObjectName) -> Option<Pods> {
-        self.requests.get(service)?.egress.as_ref().map(|_| self.pods.of(service))
+        let has_egress = self.feature_requests.get(service)?.egress.is_some();
+        if has_egress { Some(self.pods.of(service)) } else { None }
     }
 
-    /// Without forwarding, egress works only where the pods are, so the address prefers their nodes.
+    /// The placement hints of a Service. Without forwarding, egress works only where the pods are, so the address then
+    /// prefers their nodes.
     pub(super) fn placement_hints(
         &self,
         name: &ObjectName,
@@ -31,7 +33,7 @@ impl ServiceCache {
         readiness: &Readiness,
     ) -> Arc<Hints> {
         let hints = self.hints.get(name).unwrap_or(&self.no_hints);
-        match self.requests.get(name).and_then(|requests| requests.egress.as_ref()) {
+        match self.feature_requests.get(name).and_then(|requests| requests.egress.as_ref()) {
             Some(egress) if !egress.covers_all_nodes && !request.is_local => {
                 Arc::new(hints.following(readiness.nodes().clone()))
             }
@@ -48,7 +50,7 @@ impl ServiceCache {
         nodes: &Nodes,
         addresses: &[IpAddr],
     ) -> Vec<String> {
-        let Some(requests) = self.requests.get(name) else { return Vec::new() };
+        let Some(requests) = self.feature_requests.get(name) else { return Vec::new() };
         let holder = |address| self.holder(name, request, nodes, address);
         let pods = self.egress_pods(name);
         let is_denied = pods.is_some() && self.endpoints.sync == EndpointSync::Denied;

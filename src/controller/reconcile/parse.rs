@@ -22,7 +22,7 @@ impl ServiceCache {
         labels: Labels,
     ) -> Option<ServiceRequest> {
         let previous_hints = self.hints.remove(name).unwrap_or_default();
-        let previous_requests = self.requests.remove(name).unwrap_or_default();
+        let previous_requests = self.feature_requests.remove(name).unwrap_or_default();
         self.egress_services.remove(name);
         self.weighted_services.remove(name);
 
@@ -47,7 +47,7 @@ impl ServiceCache {
                 self.egress_services.insert(name.clone());
             }
             if requests != FeatureRequests::default() {
-                self.requests.insert(name.clone(), requests);
+                self.feature_requests.insert(name.clone(), requests);
             }
         }
         let hints = hints::read(object, &previous_hints, &mut request.refusals);

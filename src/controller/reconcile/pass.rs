@@ -26,7 +26,7 @@ impl ServiceCache {
         let mut dirty = self.take_dirty(host);
         for address in &dirty.addresses {
             self.note_host_address(*address);
-            self.results.put_usage(*address, self.usage(*address));
+            self.results.put_usage(*address, self.address_state(*address));
         }
 
         // At the limit, the age of their Services decides between all addresses that no status has yet.
@@ -38,9 +38,9 @@ impl ServiceCache {
         self.evaluate_dirty(&mut dirty);
 
         // Only now is it known which VLANs are the oldest.
-        let crossed = self.results.merge_needs();
-        if !crossed.is_empty() {
-            dirty.services.extend(crossed);
+        let vlan_limit_changes = self.results.merge_needs();
+        if !vlan_limit_changes.is_empty() {
+            dirty.services.extend(vlan_limit_changes);
             self.evaluate_dirty(&mut dirty);
         }
 
@@ -69,9 +69,9 @@ impl ServiceCache {
             || self.admission.awaits_pool;
         let was_incomplete = std::mem::replace(&mut self.results.reconciled.desired.is_incomplete, is_incomplete);
         if dirty.is_all || is_incomplete != was_incomplete {
-            dirty.services.extend(self.all.keys().cloned());
+            dirty.services.extend(self.services.keys().cloned());
             dirty.addresses.extend(self.by_address.keys());
-            dirty.addresses.extend(self.reservable());
+            dirty.addresses.extend(self.reservable_addresses());
             dirty.addresses.extend(self.results.reconciled.desired.reserved.keys());
         }
         dirty
@@ -80,8 +80,8 @@ impl ServiceCache {
     /// Finds the interface that has this node's address, on which L2 addresses outside its subnets are answered.
     fn update_node_interface(&mut self, dirty: &mut Dirty) {
         let (Some(pooled), Some(nodes)) = (&mut self.pooled, &self.host.nodes) else { return };
-        let own = self.attachments.iter().find(|(subnet, _)| nodes.contains(&subnet.ip()));
-        let interface = own.map(|(_, name)| name.clone());
+        let node_subnet = self.attachments.iter().find(|(subnet, _)| nodes.contains(&subnet.ip()));
+        let interface = node_subnet.map(|(_, name)| name.clone());
         if pooled.node_interface != interface {
             pooled.node_interface = interface;
             dirty.is_all = true;
@@ -100,9 +100,9 @@ impl ServiceCache {
             }
         }
 
-        let none = Set::new();
-        let nodes = host.nodes.as_ref().unwrap_or(&none);
-        dirty.addresses.extend(nodes.changed_keys(before.nodes.as_ref().unwrap_or(&none)));
+        let no_nodes = Set::new();
+        let nodes = host.nodes.as_ref().unwrap_or(&no_nodes);
+        dirty.addresses.extend(nodes.changed_keys(before.nodes.as_ref().unwrap_or(&no_nodes)));
         dirty.addresses.extend(host.addresses.changed_keys(&before.addresses));
         dirty.addresses.extend(host.floating.changed_keys(&before.floating));
         dirty.addresses.extend(host.bound.changed_keys(&before.bound).map(|vip| vip.address()));

@@ -25,7 +25,7 @@ impl ServiceCache {
         }
         // Without a pool, only the ClusterIPs that a Service requests matter.
         if self.cluster_ips.by_address.contains(&address)
-            && (self.has_pools() || self.usage(address) != AddressState::Unused)
+            && (self.has_pools() || self.address_state(address) != AddressState::Unused)
         {
             return Some(ReservedBy::ClusterIp);
         }
@@ -47,7 +47,7 @@ impl ServiceCache {
     }
 
     /// Every address that may be reserved.
-    pub(super) fn reservable(&self) -> Vec<IpAddr> {
+    pub(super) fn reservable_addresses(&self) -> Vec<IpAddr> {
         let host = &self.host;
         let mut all: Vec<IpAddr> = self.admission.broadcasts().chain(self.admission.unavailable()).collect();
         all.extend(&self.api_servers);
@@ -61,15 +61,15 @@ impl ServiceCache {
     }
 
     /// Whether any Service requests an address, and has it in its status.
-    pub(super) fn usage(&self, address: IpAddr) -> AddressState {
-        let mut usage = AddressState::Unused;
+    pub(super) fn address_state(&self, address: IpAddr) -> AddressState {
+        let mut state = AddressState::Unused;
         for request in self.requests_with(address).filter(|request| request.addresses.contains(&address)) {
             if request.ingress.contains(&address) {
                 return AddressState::Kept;
             }
-            usage = AddressState::New;
+            state = AddressState::New;
         }
-        usage
+        state
     }
 
     /// Remembers an address that the host has while it is in no Service's status.

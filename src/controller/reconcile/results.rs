@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::leases::{Eligible, LeaseUsers};
+use super::leases::{EligibleNodes, LeaseUsers};
 use super::pass::Dirty;
 use crate::base::vip::{Claim, ObjectName, Vip};
 use crate::controller::ServiceVerdict;
@@ -21,7 +21,7 @@ pub(super) struct Evaluation {
     /// Whether the status needs an update, possibly after an address conflict probe.
     pub(super) is_outdated: bool,
     /// `None` if the Service needs no lease besides the global one.
-    pub(super) eligible: Option<Eligible>,
+    pub(super) eligible: Option<EligibleNodes>,
     pub(super) needs: ServiceNeeds,
 }
 
@@ -72,7 +72,7 @@ impl Results {
         let mut claims = BTreeMap::<IpAddr, Vec<Claim>>::new();
         let mut demands = BTreeMap::<IpAddr, Vec<Demand>>::new();
         let mut removed: BTreeSet<&ObjectName> = dirty.services.iter().collect();
-        let mut leases = BTreeSet::new();
+        let mut changed_leases = BTreeSet::new();
         for mut evaluation in evaluations {
             for claim in evaluation.claims.drain(..) {
                 claims.entry(claim.vip.address()).or_insert_with(|| Vec::with_capacity(1)).push(claim);
@@ -81,17 +81,17 @@ impl Results {
                 demands.entry(demand.address).or_insert_with(|| Vec::with_capacity(1)).push(demand);
             }
             removed.remove(&evaluation.verdict.name);
-            self.put_service(evaluation, &mut leases);
+            self.put_service(evaluation, &mut changed_leases);
         }
         for name in removed {
-            self.remove_service(name, &mut leases);
+            self.remove_service(name, &mut changed_leases);
         }
 
         for address in &dirty.addresses {
             self.reconciled.desired.claims.put(Vip::new(*address), claims.remove(address).map(Arc::from));
             self.reconciled.demands.put(*address, demands.remove(address).map(Arc::from));
         }
-        for lease in leases {
+        for lease in changed_leases {
             self.update_lease(lease);
         }
     }
@@ -101,41 +101,41 @@ impl Results {
         self.needs.merge_into(&mut self.reconciled.needs)
     }
 
-    /// `leases` collects the leases whose Services change.
-    fn put_service(&mut self, evaluation: Evaluation, leases: &mut BTreeSet<ObjectName>) {
+    /// Stores the result for one Service, and adds its old and its new lease to `changed_leases`.
+    fn put_service(&mut self, evaluation: Evaluation, changed_leases: &mut BTreeSet<ObjectName>) {
         let Evaluation { verdict, is_outdated, eligible, needs, .. } = evaluation;
         let name = verdict.name.clone();
-        if let Some(former) = self.reconciled.desired.verdicts.get(&name).cloned() {
-            self.leave_lease(&former, leases);
+        if let Some(previous) = self.reconciled.desired.verdicts.get(&name).cloned() {
+            self.leave_lease(&previous, changed_leases);
             // Needs are stored by age, so those under the former one would stay behind.
-            if former.age() != verdict.age() {
-                self.needs.put(&former.age(), ServiceNeeds::default());
+            if previous.age() != verdict.age() {
+                self.needs.put(&previous.age(), ServiceNeeds::default());
             }
         }
 
         if let (Some(lease), Some(eligible)) = (verdict.nodes.lease(), eligible) {
             self.leases.entry(lease.clone()).or_default().insert(name.clone(), eligible);
-            leases.insert(lease.clone());
+            changed_leases.insert(lease.clone());
         }
         self.needs.put(&verdict.age(), needs);
         self.reconciled.outdated.put(name.clone(), is_outdated);
         self.reconciled.desired.verdicts.put(name, Some(Arc::new(verdict)));
     }
 
-    fn remove_service(&mut self, name: &ObjectName, leases: &mut BTreeSet<ObjectName>) {
-        let Some(former) = self.reconciled.desired.verdicts.get(name).cloned() else { return };
-        self.leave_lease(&former, leases);
-        self.needs.put(&former.age(), ServiceNeeds::default());
+    fn remove_service(&mut self, name: &ObjectName, changed_leases: &mut BTreeSet<ObjectName>) {
+        let Some(previous) = self.reconciled.desired.verdicts.get(name).cloned() else { return };
+        self.leave_lease(&previous, changed_leases);
+        self.needs.put(&previous.age(), ServiceNeeds::default());
         self.reconciled.outdated.remove(name);
         self.reconciled.desired.verdicts.put(name.clone(), None);
     }
 
-    fn leave_lease(&mut self, former: &ServiceVerdict, leases: &mut BTreeSet<ObjectName>) {
-        if let Some(lease) = former.nodes.lease()
+    fn leave_lease(&mut self, previous: &ServiceVerdict, changed_leases: &mut BTreeSet<ObjectName>) {
+        if let Some(lease) = previous.nodes.lease()
             && let Some(users) = self.leases.get_mut(lease)
         {
-            users.remove(&former.name);
-            leases.insert(lease.clone());
+            users.remove(&previous.name);
+            changed_leases.insert(lease.clone());
         }
     }
 
@@ -143,8 +143,8 @@ impl Results {
     fn update_lease(&mut self, lease: ObjectName) {
         let eligible = match self.leases.get(&lease).and_then(LeaseUsers::eligible) {
             // An entry without a set of nodes admits all of them.
-            Some(Eligible::All) => Some(None),
-            Some(Eligible::Only(nodes)) => Some(Some(nodes)),
+            Some(EligibleNodes::All) => Some(None),
+            Some(EligibleNodes::Only(nodes)) => Some(Some(nodes)),
             None => {
                 self.leases.remove(&lease);
                 None

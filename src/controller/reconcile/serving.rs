@@ -31,15 +31,16 @@ pub(super) struct ServiceClaimSet {
     pub(super) demands: Vec<Demand>,
     /// The addresses without a conflict that this node is eligible to serve.
     pub(super) served: Vec<IpAddr>,
-    /// The reason for the first other address.
+    /// The reason for the first address without a conflict that this node cannot serve.
     pub(super) why_not: Option<UnservedReason>,
 }
 
 impl ServiceCache {
-    pub(super) fn serving(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> ServiceClaimSet {
+    /// Derives the claims and the demands for the admitted `addresses` of a Service.
+    pub(super) fn build_claim_set(&self, service: ServiceContext<'_>, addresses: &[IpAddr]) -> ServiceClaimSet {
         // The default capacity would multiply the memory that a pass over all Services needs.
         let count = addresses.len();
-        let mut serving = ServiceClaimSet {
+        let mut claim_set = ServiceClaimSet {
             claims: Vec::with_capacity(count),
             demands: Vec::with_capacity(count),
             served: Vec::with_capacity(count),
@@ -50,29 +51,29 @@ impl ServiceCache {
             if self.reserved_by(*address).is_some() {
                 continue;
             }
-            let obstacle = self.add_address(&mut serving, service, *address);
+            let obstacle = self.add_address(&mut claim_set, service, *address);
             // A conflicting address stays claimed, but does not count as served.
             if self.host.answered_elsewhere.contains_key(address) {
                 continue;
             }
             match obstacle {
-                None => serving.served.push(*address),
-                Some(obstacle) => serving.why_not = serving.why_not.or(Some(obstacle)),
+                None => claim_set.served.push(*address),
+                Some(obstacle) => claim_set.why_not = claim_set.why_not.or(Some(obstacle)),
             }
         }
-        serving
+        claim_set
     }
 
     /// Adds the demand for an address if any node can serve it, and the claims if this node can. Otherwise returns why
     /// not.
     fn add_address(
         &self,
-        serving: &mut ServiceClaimSet,
+        claim_set: &mut ServiceClaimSet,
         service: ServiceContext<'_>,
         address: IpAddr,
     ) -> Option<UnservedReason> {
         let ServiceContext { name, request, nodes, advertised } = service;
-        if self.requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
+        if self.feature_requests.get(name).is_some_and(|requests| requests.has_invalid_vlan) {
             return Some(UnservedReason::Everywhere(format!("annotation {VLAN} is invalid")));
         }
         let readiness = self.readiness(name, &[address]);
@@ -94,7 +95,7 @@ impl ServiceCache {
         // BGP and L2 advertisements yield independent claims. Only L2 needs a single node, and with it a demand.
         if let Some(advertised) = advertised {
             if obstacle.is_none() {
-                serving.claims.extend(route_claim(advertised, &claim));
+                claim_set.claims.extend(route_claim(advertised, &claim));
             }
             if !advertised.has_l2() {
                 return advertised.bgp_obstacle(request, &readiness, obstacle).or_else(|| self.peer_obstacle());
@@ -103,14 +104,15 @@ impl ServiceCache {
             claim.via = Via::Lan;
         }
 
-        serving.demands.push(self.demand(service, &claim, &readiness, obstacle.as_ref()));
+        claim_set.demands.push(self.build_demand(service, &claim, &readiness, obstacle.as_ref()));
         if obstacle.is_none() {
-            serving.claims.push(claim);
+            claim_set.claims.push(claim);
         }
         obstacle
     }
 
-    fn demand(
+    /// What the address of `claim` requires of a node. `obstacle` is why this node cannot serve it, if it cannot.
+    fn build_demand(
         &self,
         service: ServiceContext<'_>,
         claim: &Claim,
@@ -129,7 +131,7 @@ impl ServiceCache {
             address,
             position: request.addresses.iter().position(|own| *own == address).unwrap_or_default(),
             lease: nodes.lease().cloned(),
-            endpoints: request.is_local.then(|| readiness.nodes().clone()),
+            endpoints: if request.is_local { Some(readiness.nodes().clone()) } else { None },
             interface: if let Some(Interface::Named(name)) = &request.interface { Some(name.clone()) } else { None },
             hints,
             group: request.lease.clone(),
@@ -139,6 +141,7 @@ impl ServiceCache {
         }
     }
 
+    /// Whether a node has served the address before. Only the status records that.
     fn history(&self, request: &ServiceRequest, address: IpAddr) -> History {
         if !self.config.writes_status {
             return History::Unknown;

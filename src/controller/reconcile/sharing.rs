@@ -12,7 +12,8 @@ use crate::controller::request::{Port, ServiceRequest};
 /// The Services that already use an address.
 pub(super) struct AddressUsage<'a> {
     /// The Service that came first, which messages name.
-    first: &'a ObjectName,
+    first_user: &'a ObjectName,
+    /// All Services that use the address.
     users: Vec<&'a ObjectName>,
     /// The request of the first Service.
     request: &'a ServiceRequest,
@@ -33,9 +34,13 @@ impl<'a> AddressUsage<'a> {
         request: &'a ServiceRequest,
         nodes: &Nodes,
     ) {
-        let new =
-            || AddressUsage { first: name, users: Vec::new(), request, nodes: nodes.clone(), ports: BTreeMap::new() };
-        let usage = all.entry(address).or_insert_with(new);
+        let usage = all.entry(address).or_insert_with(|| AddressUsage {
+            first_user: name,
+            users: Vec::new(),
+            request,
+            nodes: nodes.clone(),
+            ports: BTreeMap::new(),
+        });
         usage.users.push(name);
         usage.ports.extend(request.ports.iter().map(|port| (port, name)));
     }
@@ -48,15 +53,15 @@ impl<'a> AddressUsage<'a> {
             }
         }
 
-        let first = self.first;
+        let first_user = self.first_user;
         if self.request.is_local != request.is_local {
-            return Some(format!("cannot be shared with {first}, which has a different externalTrafficPolicy"));
+            return Some(format!("cannot be shared with {first_user}, which has a different externalTrafficPolicy"));
         }
         // Services that already share the address keep it, as with kube-vip.
         let is_shared_already = request.ingress.iter().any(|address| self.request.ingress.contains(address));
         if self.request.selector != request.selector && !is_shared_already {
             return Some(format!(
-                "cannot be shared with {first}, which has externalTrafficPolicy Local and a different selector"
+                "cannot be shared with {first_user}, which has externalTrafficPolicy Local and a different selector"
             ));
         }
         None
@@ -65,9 +70,9 @@ impl<'a> AddressUsage<'a> {
 
 /// The use of addresses during one reconciliation.
 pub(super) struct Occupants<'a> {
-    /// By the Services that have them in their status. These take precedence over older Services.
+    /// The Services that have each address in their status. These take precedence over older Services.
     pub(super) kept: AddressUsages<'a>,
-    /// By the Services that have been admitted so far.
+    /// The Services that have been admitted to each address so far.
     pub(super) admitted: AddressUsages<'a>,
 }
 
@@ -97,7 +102,10 @@ impl<'a> Occupants<'a> {
             return Some(refusal);
         }
         if usage.nodes != service.nodes {
-            return Some(format!("cannot be shared with {}, which is announced from different nodes", usage.first));
+            return Some(format!(
+                "cannot be shared with {}, which is announced from different nodes",
+                usage.first_user
+            ));
         }
         None
     }

@@ -36,7 +36,7 @@ impl ServiceCache {
         }
         let eligible = self.eligible(name, request, &nodes, &admitted);
         let context = ServiceContext { name, request, nodes: &nodes, advertised: advertised.as_ref() };
-        let ServiceClaimSet { claims, demands, served, mut why_not } = self.serving(context, &admitted);
+        let ServiceClaimSet { claims, demands, served, mut why_not } = self.build_claim_set(context, &admitted);
         refusals.extend(self.pool_warnings(&admitted));
 
         let addresses = self.without_conflicts(&admitted, &mut refusals);

@@ -25,8 +25,8 @@ pub(super) fn override_warning(object: &ServiceObject, effective: &[String]) -> 
     let requested = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty())?;
     let allocated = object.annotations.get(ALLOCATED).map_or("", String::as_str);
     let is_same = |text: &str| text == requested || virtual_ip(text).is_ok_and(|vip| virtual_ip(requested) == Ok(vip));
-    let is_known = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
-    if is_known {
+    let is_effective = effective.iter().map(String::as_str).chain(listed(allocated)).any(is_same);
+    if is_effective {
         return None;
     }
     let shown = shortened(requested);
@@ -49,8 +49,11 @@ pub(super) fn address_texts(
 
     // A status that vipcast wrote is the result of a request, and not itself one.
     let requested_family = requested.and_then(|text| text.parse::<IpAddr>().ok()).map(|address| address.is_ipv4());
-    let foreign = ingress.iter().filter(|address| !is_assigned && Some(address.is_ipv4()) != requested_family);
-    let foreign: Vec<String> = foreign.map(ToString::to_string).collect();
+    let mut foreign = Vec::new();
+    if !is_assigned {
+        let unreplaced = ingress.iter().filter(|address| Some(address.is_ipv4()) != requested_family);
+        foreign.extend(unreplaced.map(ToString::to_string));
+    }
     let origin = if !foreign.is_empty() {
         Origin::Status
     } else if requested.is_some() {

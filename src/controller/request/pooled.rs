@@ -41,7 +41,7 @@ pub(crate) enum RequestedAddresses {
     Invalid,
 }
 
-/// A Service in this mode.
+/// A parsed Service whose addresses come from an IPAddressPool.
 pub(in crate::controller) struct PooledService {
     pub(in crate::controller) request: ServiceRequest,
     pub(in crate::controller) pool_request: PoolRequest,
@@ -54,7 +54,7 @@ pub(in crate::controller) fn allocated_from_keys() -> [String; 2] {
 }
 
 /// Every annotation of MetalLB that vipcast reads.
-pub(super) fn known() -> impl Iterator<Item = String> {
+pub(super) fn known_keys() -> impl Iterator<Item = String> {
     let names = [REQUESTED_ADDRESSES, REQUESTED_POOL, SHARING_KEY, ALLOCATED_FROM];
     PREFIXES.into_iter().flat_map(move |prefix| names.map(|name| format!("{prefix}/{name}")))
 }
@@ -66,16 +66,16 @@ pub(in crate::controller) fn read(
     config: &ServicesConfig,
 ) -> Option<PooledService> {
     // MetalLB ignores these two annotations, so honoring them would renumber or drop a Service in a migration.
-    let mut plain = object.clone();
-    let has_kube_vip_addresses = plain.annotations.remove(ADDRESSES).is_some();
-    plain.annotations.remove(IGNORE);
+    let mut without_addresses = object.clone();
+    let has_kube_vip_addresses = without_addresses.annotations.remove(ADDRESSES).is_some();
+    without_addresses.annotations.remove(IGNORE);
     // Advertisements decide the attributes of routes.
-    let has_options = plain.annotations.remove(OPTIONS).is_some();
+    let has_options = without_addresses.annotations.remove(OPTIONS).is_some();
     // These are read below, by MetalLB's rules.
-    plain.spec.load_balancer_ip = None;
-    plain.status = ServiceStatus::default();
+    without_addresses.spec.load_balancer_ip = None;
+    without_addresses.status = ServiceStatus::default();
 
-    let mut request = super::read(&plain, config)?;
+    let mut request = super::read(&without_addresses, config)?;
     request.ingress = object.ingress();
     // A finalizer can keep a deleted Service, and with it the addresses in its status.
     if request.origin == Origin::Over {
@@ -127,25 +127,26 @@ fn usable_addresses(ingress: &[IpAddr], families: &[bool]) -> Vec<IpAddr> {
 /// The value of an annotation under either prefix. An empty one hides that of the former prefix.
 fn annotation<'a>(object: &'a ServiceObject, name: &str) -> Option<&'a str> {
     let value = PREFIXES.iter().find_map(|prefix| object.annotations.get(&format!("{prefix}/{name}")))?;
-    Some(value.trim()).filter(|value| !value.is_empty())
+    let value = value.trim();
+    if value.is_empty() { None } else { Some(value) }
 }
 
 /// Why the requested addresses are invalid.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error("both spec.loadBalancerIP and metallb.io/{REQUESTED_ADDRESSES} are set; remove one of them")]
-    Twice,
+    BothSources,
     #[error("{field}: {} {reason}; request one address for each IP family", shortened(.text))]
     Invalid { field: &'static str, text: String, reason: String },
     #[error("{field}: {} does not match spec.ipFamilies; request one address each for {expected}", shortened(.text))]
-    Families { field: &'static str, text: String, expected: String },
+    FamilyMismatch { field: &'static str, text: String, expected: String },
 }
 
 fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Result<RequestedAddresses, RequestError> {
     let in_spec = object.spec.load_balancer_ip.as_deref().map(str::trim).filter(|text| !text.is_empty());
     let (field, text) = match (annotation(object, REQUESTED_ADDRESSES), in_spec) {
         (None, None) => return Ok(RequestedAddresses::Any),
-        (Some(_), Some(_)) => return Err(RequestError::Twice),
+        (Some(_), Some(_)) => return Err(RequestError::BothSources),
         (Some(text), None) => ("metallb.io/loadBalancerIPs", text),
         (None, Some(text)) => ("spec.loadBalancerIP", text),
     };
@@ -168,7 +169,7 @@ fn requested_addresses(object: &ServiceObject, request: &ServiceRequest) -> Resu
     let is_single_of_any_family = expected.is_empty() && families.len() == 1;
     if families != expected && !is_single_of_any_family {
         let names: Vec<&str> = expected.into_iter().map(family_name).collect();
-        return Err(RequestError::Families { field, text: text.to_owned(), expected: names.join(" and ") });
+        return Err(RequestError::FamilyMismatch { field, text: text.to_owned(), expected: names.join(" and ") });
     }
     Ok(RequestedAddresses::Exactly(addresses))
 }

@@ -40,14 +40,14 @@ const ANNOUNCEMENT_KEYS: [&str; 9] = [
 ];
 
 /// Every annotation that vipcast reads from a Service.
-fn known() -> impl Iterator<Item = &'static str> {
+fn known_keys() -> impl Iterator<Item = &'static str> {
     let lists: [&[&str]; 5] = [&ADDRESS_KEYS, &LEASED, &NODE_KEYS, &ANNOUNCEMENT_KEYS, &egress::ANNOTATIONS];
     lists.into_iter().flatten().copied()
 }
 
 /// A warning for each annotation whose key is close to a known one.
 pub(super) fn misspelled(annotations: &BTreeMap<String, String>) -> Vec<String> {
-    let warnings = annotations.keys().filter_map(|key| Some(warning(key, intended(key)?)));
+    let warnings = annotations.keys().filter_map(|key| Some(warning(key, intended_key(key)?)));
     warnings.take(MAX_WARNINGS).collect()
 }
 
@@ -62,9 +62,9 @@ fn warning(key: &str, intended: &str) -> String {
 }
 
 /// The known key that an unknown one resembles. The prefixes of kube-vip and vipcast are easily confused.
-fn intended(key: &str) -> Option<&'static str> {
+fn intended_key(key: &str) -> Option<&'static str> {
     let (prefix, name) = key.split_once('/')?;
-    if known().any(|known| known == key) {
+    if known_keys().any(|known| known == key) {
         return None;
     }
 
@@ -74,9 +74,10 @@ fn intended(key: &str) -> Option<&'static str> {
         return None;
     }
 
-    let (edits, closest) = known().map(|known| (edit_count(name, without_prefix(known)), known)).min()?;
+    let (edits, closest) = known_keys().map(|known| (edit_count(name, without_prefix(known)), known)).min()?;
     // kube-vip has annotations that vipcast does not read, but no other program uses vipcast's prefix.
-    (edits <= MAX_TYPO_DISTANCE || prefix == VIPCAST_PREFIX).then_some(closest)
+    let is_typo = edits <= MAX_TYPO_DISTANCE || prefix == VIPCAST_PREFIX;
+    if is_typo { Some(closest) } else { None }
 }
 
 /// The key of MetalLB that an unknown one resembles.
@@ -85,8 +86,9 @@ fn intended_for_metallb(key: &str) -> Option<String> {
         return None;
     }
 
-    let (edits, closest) = pooled::known().map(|known| (edit_count(key, &known), known)).min()?;
-    (edits <= MAX_TYPO_DISTANCE && closest != key).then_some(closest)
+    let (edits, closest) = pooled::known_keys().map(|known| (edit_count(key, &known), known)).min()?;
+    let is_typo = edits <= MAX_TYPO_DISTANCE && closest != key;
+    if is_typo { Some(closest) } else { None }
 }
 
 fn without_prefix(key: &str) -> &str {
@@ -119,7 +121,7 @@ mod tests {
             ("vipcast.io/nodeSelector", NODE_SELECTOR),
             ("kube-vip.io/node-selector", NODE_SELECTOR),
         ] {
-            assert_eq!(intended(key), Some(expected), "{key}");
+            assert_eq!(intended_key(key), Some(expected), "{key}");
         }
     }
 
@@ -129,9 +131,9 @@ mod tests {
             ["active-endpoint", "active-endpoint-ipv6", "egress-internal", "ddns", "macvlanName", "forwardUPNP"];
         let others = ["metallb.io/loadBalancerIPs", "kubevirt.io/ignore", "ignore"];
         let keys =
-            known().chain(others).map(str::to_owned).chain(of_kube_vip.map(|name| format!("kube-vip.io/{name}")));
+            known_keys().chain(others).map(str::to_owned).chain(of_kube_vip.map(|name| format!("kube-vip.io/{name}")));
         for key in keys {
-            assert_eq!(intended(&key), None, "{key}");
+            assert_eq!(intended_key(&key), None, "{key}");
         }
     }
 }

@@ -22,13 +22,13 @@ const DENIED_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An update of one Service.
 #[derive(Clone, Debug)]
-pub(super) struct Write {
+pub(super) struct ServiceUpdate {
     pub(super) verdict: Arc<ServiceVerdict>,
     /// The sole owner of the addresses, for the `vipHost` annotation.
     pub(super) host: Option<String>,
 }
 
-impl Write {
+impl ServiceUpdate {
     /// The update that a Service needs, if any.
     fn of(view: &View, service: &ObjectName) -> Option<Self> {
         let verdict = view.desired.verdicts.get(service)?;
@@ -42,7 +42,7 @@ impl Write {
         };
         let is_host_outdated = host.is_some() && verdict.request.vip_host != host;
         let is_needed = verdict.is_status_wrong || is_host_outdated || verdict.awaits_cleanup;
-        is_needed.then(|| Self { verdict: verdict.clone(), host })
+        if is_needed { Some(Self { verdict: verdict.clone(), host }) } else { None }
     }
 
     /// Whether this write would add nothing to an `earlier` one.
@@ -70,13 +70,13 @@ pub(super) enum Outcome {
 pub(super) struct WriteQueue {
     /// When each Service that needs a write is due.
     pending: Schedule<ObjectName>,
-    /// A second write to one of these Services would conflict with the first.
+    /// The Services with a running write. A second write to one of them would conflict with the first.
     in_flight: BTreeSet<ObjectName>,
     /// The last write to each Service, until it may be repeated.
-    written: BTreeMap<ObjectName, Write>,
-    /// When each entry of `written` ends.
+    last_writes: BTreeMap<ObjectName, ServiceUpdate>,
+    /// When each entry of `last_writes` ends.
     repeat_at: Schedule<ObjectName>,
-    /// Delays the writes to all Services.
+    /// No write starts before this time. It is set when no API server has answered.
     not_before: Option<Instant>,
 }
 
@@ -84,7 +84,7 @@ impl WriteQueue {
     /// Schedules or cancels the write to a Service.
     pub(super) fn update(&mut self, now: Instant, view: &View, service: &ObjectName) {
         while let Some(expired) = self.repeat_at.pop_due(now) {
-            self.written.remove(&expired);
+            self.last_writes.remove(&expired);
         }
         match self.due_at(now, view, service) {
             Some(at) => self.pending.insert(service.clone(), at),
@@ -92,13 +92,14 @@ impl WriteQueue {
         }
     }
 
+    /// When the write to a Service is due. `None` if it needs none, has one in flight, or is not this node's to write.
     fn due_at(&self, now: Instant, view: &View, service: &ObjectName) -> Option<Instant> {
         if self.in_flight.contains(service) {
             return None;
         }
-        let write = Write::of(view, service)?;
+        let write = ServiceUpdate::of(view, service)?;
         let at = now + view.delay(&write.verdict)?;
-        if self.written.get(service).is_some_and(|earlier| write.repeats(earlier)) {
+        if self.last_writes.get(service).is_some_and(|earlier| write.repeats(earlier)) {
             return self.repeat_at.get(service);
         }
         // A write that is already waiting is not postponed.
@@ -112,14 +113,14 @@ impl WriteQueue {
     }
 
     /// Takes a write that is due. The caller reports its end to [`Self::finish`].
-    pub(super) fn start(&mut self, now: Instant, view: &View) -> Option<Write> {
+    pub(super) fn start(&mut self, now: Instant, view: &View) -> Option<ServiceUpdate> {
         if now < self.next()? {
             return None;
         }
         let service = self.pending.pop_due(now)?;
-        let write = Write::of(view, &service)?;
+        let write = ServiceUpdate::of(view, &service)?;
         self.in_flight.insert(service.clone());
-        self.written.insert(service.clone(), write.clone());
+        self.last_writes.insert(service.clone(), write.clone());
         self.repeat_at.insert(service, now + RETRY_INTERVAL);
         Some(write)
     }
@@ -133,7 +134,7 @@ impl WriteQueue {
             Outcome::Denied => self.repeat_at.insert(service.clone(), now + DENIED_RETRY_INTERVAL),
             Outcome::Failed => {
                 self.not_before = Some(now + FAILOVER_DELAY);
-                self.written.remove(service);
+                self.last_writes.remove(service);
             }
         }
         self.update(now, view, service);

@@ -6,15 +6,15 @@ use kube::Client;
 use kube::api::{DynamicObject, PostParams};
 
 use super::ingress::{has_ingress, set_ingress};
-use super::queue::Write;
+use super::queue::ServiceUpdate;
 use crate::controller::ServiceVerdict;
 use crate::controller::objects::CLEANUP;
 use crate::controller::request::VIP_HOST;
 use crate::controller::service_api::dynamic_api;
 
 /// Reads the Service, and writes the parts that are outdated. A later Service of the same name is left alone.
-pub(super) async fn update_service(client: Client, write: Write) -> kube::Result<()> {
-    let Write { verdict, host } = write;
+pub(super) async fn update_service(client: Client, write: ServiceUpdate) -> kube::Result<()> {
+    let ServiceUpdate { verdict, host } = write;
     let (namespace, name) = verdict.name.parts();
     let api = dynamic_api(client, namespace);
     let mut service = api.get(name).await?;

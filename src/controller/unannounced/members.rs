@@ -45,14 +45,14 @@ pub(in crate::controller) struct Members {
     store: Box<dyn LeaseStore>,
     records: Records,
     /// The last result of each node that was not missing.
-    known: BTreeMap<String, CachedPresence>,
+    cache: BTreeMap<String, CachedPresence>,
     /// The nodes that the current check has found missing.
     missing: BTreeSet<String>,
 }
 
 impl Members {
     pub(in crate::controller) const fn new(store: Box<dyn LeaseStore>, records: Records) -> Self {
-        Self { store, records, known: BTreeMap::new(), missing: BTreeSet::new() }
+        Self { store, records, cache: BTreeMap::new(), missing: BTreeSet::new() }
     }
 
     pub(super) async fn are_all_missing(&mut self, nodes: &BTreeSet<String>) -> bool {
@@ -65,7 +65,7 @@ impl Members {
     }
 
     pub(super) async fn presence(&mut self, node: &str) -> Presence {
-        if let Some(cached) = self.known.get(node) {
+        if let Some(cached) = self.cache.get(node) {
             return cached.presence;
         }
         if self.missing.contains(node) {
@@ -77,7 +77,7 @@ impl Members {
         if presence == Presence::Missing {
             self.missing.insert(node.to_owned());
         } else {
-            self.known.insert(node.to_owned(), CachedPresence { presence, until: now() + REPEAT_INTERVAL });
+            self.cache.insert(node.to_owned(), CachedPresence { presence, until: now() + REPEAT_INTERVAL });
         }
         presence
     }
@@ -85,7 +85,7 @@ impl Members {
     /// Forgets the results that the next check has to read again.
     pub(super) fn expire(&mut self) {
         self.missing.clear();
-        self.known.retain(|_, cached| now() < cached.until);
+        self.cache.retain(|_, cached| now() < cached.until);
     }
 }
 

@@ -27,14 +27,14 @@ pub(in crate::controller) async fn run(
     let mut monitor = Monitor::default();
     loop {
         let needs = locator.needs().await;
-        let Interfaces { wanted, present } = find_interfaces(&needs, &links.get_and_update());
-        monitor.watch(if wanted.is_empty() { None } else { Some(Subject::Vlans) });
+        let VlanInterfaces { desired, present } = find_interfaces(&needs, &links.get_and_update());
+        monitor.watch(if desired.is_empty() { None } else { Some(Subject::Vlans) });
 
-        if applied.as_ref() != Some(&wanted) || retry_at.is_some_and(|at| now() >= at) {
-            applied = Some(wanted.clone());
-            let errors = tokio::task::spawn_blocking(move || vlan::synchronize(instance, &wanted)).await?;
+        if applied.as_ref() != Some(&desired) || retry_at.is_some_and(|at| now() >= at) {
+            applied = Some(desired.clone());
+            let errors = tokio::task::spawn_blocking(move || vlan::synchronize(instance, &desired)).await?;
             retry_at = if errors.is_empty() { None } else { Some(now() + RETRY_INTERVAL) };
-            let problems = errors.iter().map(|(name, error)| problem(&needs, name, error));
+            let problems = errors.iter().map(|(name, error)| problem_of(&needs, name, error));
             reporter.set_problems(Feature::Vlan, problems.collect());
         }
         reporter.update(|effects| effects.vlans = present);
@@ -49,15 +49,15 @@ pub(in crate::controller) async fn run(
 }
 
 /// Attributes the failure of an interface to the oldest Service that requests it.
-fn problem(needs: &Needs, interface: &str, error: impl Display) -> Problem {
+fn problem_of(needs: &Needs, interface: &str, error: impl Display) -> Problem {
     let request = needs.vlans.iter().find(|need| *need.vlan.name() == *interface);
     Problem { service: request.map(|need| need.service.clone()), text: format!("failed to {error}") }
 }
 
 /// The requested VLAN interfaces on this node.
-struct Interfaces {
+struct VlanInterfaces {
     /// Those whose parent exists, by name.
-    wanted: BTreeMap<String, Vlan>,
+    desired: BTreeMap<String, Vlan>,
     /// The names of those that exist already.
     present: Vec<String>,
 }
@@ -67,8 +67,8 @@ fn index_of(links: &Links, name: &str) -> Option<u32> {
     Some(*index)
 }
 
-fn find_interfaces(needs: &Needs, links: &Links) -> Interfaces {
-    let mut wanted = BTreeMap::new();
+fn find_interfaces(needs: &Needs, links: &Links) -> VlanInterfaces {
+    let mut desired = BTreeMap::new();
     let mut present = Vec::new();
     for VlanNeed { vlan: request, .. } in &needs.vlans {
         let name = request.name().to_string();
@@ -76,8 +76,8 @@ fn find_interfaces(needs: &Needs, links: &Links) -> Interfaces {
             present.push(name.clone());
         }
         if let Some(parent) = index_of(links, &request.parent) {
-            wanted.insert(name, Vlan { parent, tag: request.tag });
+            desired.insert(name, Vlan { parent, tag: request.tag });
         }
     }
-    Interfaces { wanted, present }
+    VlanInterfaces { desired, present }
 }

@@ -23,7 +23,8 @@ impl TermTracker {
         let mut is_changed = false;
         for change in grants.changes_since(&self.grants) {
             let term = match change.new {
-                // Under a lease, a route without a term is a standby route.
+                // The outer option tells whether this node serves the group, and the inner one is its term. Under a
+                // lease, a route without a term is a standby route, which does not count.
                 Some(Grant::Advertise { term, .. }) if term.is_some() || *change.key == Nodes::All => Some(*term),
                 Some(_) | None => None,
             };

@@ -12,8 +12,8 @@ use crate::controller::index::Index;
 use crate::controller::{DesiredServices, ServiceVerdict};
 use crate::ownership::placement::Placements;
 
-/// Without a leader and a list of Nodes, each node delays its write by a different part of this, so that usually only
-/// one writes.
+/// If there is no leader and the Nodes are not listed, each node delays its write by a different time below this limit,
+/// so that usually only one writes.
 const MAX_JITTER_MILLIS: u64 = 100;
 
 /// The delay between successive groups of nodes. Each group is larger than the previous one, so one node writes if the

@@ -17,19 +17,22 @@ use crate::integrations::kube::events::{Notice, Subject};
 use crate::integrations::kube::{CallError, Rejection, Route};
 use crate::protocols::dhcp::DhcpClient;
 
-/// The retry delays after a failed Service update and after an update conflict.
+/// The retry delay after a failed Service update.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The retry delay after an update conflict, which only needs a fresh read.
 const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Gives all nodes time to unbind an address before its lease is released.
 const RELEASE_DELAY: Duration = Duration::from_secs(10);
 
-/// The parameters of one lease.
+/// The parameters of one lease. A change of any of them replaces its task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LeaseSpec {
     pub(super) service: ObjectName,
     pub(super) uid: String,
     pub(super) is_v6: bool,
+    /// The hostname that is sent to the DHCP server.
     pub(super) host: String,
+    /// The configured MAC address. `None` for a generated one.
     pub(super) mac: Option<[u8; 6]>,
     pub(super) interface: Arc<str>,
 }
@@ -37,7 +40,7 @@ pub(super) struct LeaseSpec {
 /// Maintains one lease until the sender of `removed` is dropped, then releases it.
 pub(super) async fn maintain_lease(
     spec: LeaseSpec,
-    known: Option<IpAddr>,
+    initial_address: Option<IpAddr>,
     writer: ServiceWriter,
     subject: Subject,
     mut removed: oneshot::Receiver<()>,
@@ -45,7 +48,7 @@ pub(super) async fn maintain_lease(
     let mut route = writer.api.route("DHCP address allocation");
     // The UID distinguishes Services of the same name in other clusters on this LAN.
     let name = format!("{} {}", spec.service, spec.uid);
-    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, known);
+    let dhcp_client = DhcpClient::new(Some(&spec.interface), &name, &spec.host, spec.is_v6, initial_address);
     let mut dhcp_client = dhcp_client.with_mac(spec.mac);
     let mut last_error = None;
     loop {

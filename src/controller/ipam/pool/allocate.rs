@@ -7,20 +7,20 @@ use crate::controller::model::AddressPool;
 use crate::controller::request::{Origin, ServiceRequest, family_name};
 
 impl Pool {
-    /// Chooses addresses for a Service that already has the addresses `held`. In strict mode, it shares an address only
+    /// Chooses addresses for a Service that already has the `assigned` ones. In strict mode, it shares an address only
     /// with Services for which `is_in_namespace` is true.
     pub(crate) fn allocate(
         &self,
         namespace: &str,
         request: &ServiceRequest,
-        held: &[IpAddr],
+        assigned: &[IpAddr],
         taken: &AddressUsers,
         is_in_namespace: impl Fn(&ServiceRequest) -> bool,
     ) -> Result<Allocation, PoolError> {
         // An update of an existing allocation keeps its addresses and interface, even if the pool has changed.
-        let is_update = request.origin == Origin::Words && !held.is_empty();
-        if is_update && held.len() >= request.families.len() {
-            return Ok(Allocation { addresses: held.to_vec(), interface: None });
+        let is_update = request.origin == Origin::Words && !assigned.is_empty();
+        if is_update && assigned.len() >= request.families.len() {
+            return Ok(Allocation { addresses: assigned.to_vec(), interface: None });
         }
 
         let interface =
@@ -37,16 +37,16 @@ impl Pool {
             [] => vec![pool.ranges.first().is_some_and(|(first, _)| first.is_ipv6())],
             families => families.to_vec(),
         };
-        let search = Search {
+        let search = AddressSearch {
             pool: &pool,
             request,
-            held,
+            assigned,
             taken,
             is_update,
             may_share: self.may_share(namespace),
             is_allowed_user: &|other| !self.is_strict() || is_in_namespace(other),
         };
-        let mut addresses = search.for_families(&families)?;
+        let mut addresses = search.find_for_families(&families)?;
 
         // The first address selects the lease, so the families keep their order.
         let position = |new: &IpAddr| request.addresses.iter().position(|old| old.is_ipv6() == new.is_ipv6());
@@ -56,13 +56,13 @@ impl Pool {
 }
 
 /// The search for the addresses of one Service in one pool.
-struct Search<'a> {
+struct AddressSearch<'a> {
     pool: &'a AddressPool,
     request: &'a ServiceRequest,
     /// The addresses that the Service has already.
-    held: &'a [IpAddr],
+    assigned: &'a [IpAddr],
     taken: &'a AddressUsers,
-    /// Whether the held addresses stay even if they are outside the pool.
+    /// Whether the assigned addresses stay even if they are outside the pool.
     is_update: bool,
     /// Whether the ConfigMap lets Services share addresses.
     may_share: bool,
@@ -70,15 +70,15 @@ struct Search<'a> {
     is_allowed_user: &'a dyn Fn(&ServiceRequest) -> bool,
 }
 
-impl Search<'_> {
+impl AddressSearch<'_> {
     /// One address for each of the `families`, in which `true` stands for IPv6.
-    fn for_families(&self, families: &[bool]) -> Result<Vec<IpAddr>, PoolError> {
+    fn find_for_families(&self, families: &[bool]) -> Result<Vec<IpAddr>, PoolError> {
         let may_lack_family = self.request.one_is_enough && families.len() > 1;
         let key = self.pool.name.to_string();
         let mut addresses = Vec::new();
         for &is_v6 in families {
             let family = family_name(is_v6);
-            match self.for_family(is_v6) {
+            match self.find_for_family(is_v6) {
                 Some(address) => addresses.push(address),
                 None if may_lack_family => {}
                 None if !self.pool.has_family(is_v6) => return Err(PoolError::NoRange { key, family }),
@@ -91,17 +91,17 @@ impl Search<'_> {
         Ok(addresses)
     }
 
-    /// In order of preference: the held address, the one in the status, a shared one, and a free one.
-    fn for_family(&self, is_v6: bool) -> Option<IpAddr> {
-        self.find_held(is_v6)
+    /// In order of preference: the assigned address, the one in the status, a shared one, and a free one.
+    fn find_for_family(&self, is_v6: bool) -> Option<IpAddr> {
+        self.find_assigned(is_v6)
             .or_else(|| self.find_in_status(is_v6))
             .or_else(|| self.find_shareable(is_v6))
             .or_else(|| self.pool.find(is_v6, |address| !self.taken.contains_key(&address)))
     }
 
-    fn find_held(&self, is_v6: bool) -> Option<IpAddr> {
-        let mut held = self.held.iter().copied().filter(|address| address.is_ipv6() == is_v6);
-        held.find(|address| self.is_update || self.pool.spans(*address))
+    fn find_assigned(&self, is_v6: bool) -> Option<IpAddr> {
+        let mut assigned = self.assigned.iter().copied().filter(|address| address.is_ipv6() == is_v6);
+        assigned.find(|address| self.is_update || self.pool.spans(*address))
     }
 
     /// A free address in the status. The annotation may have been lost when the Service was replaced.

@@ -39,9 +39,11 @@ pub(super) fn parse_cidr(text: &str, skips_ends: bool) -> Option<Range> {
     Some((address(first, is_v6), address(last, is_v6)))
 }
 
+/// Parses `first-last`, or a single address.
 pub(super) fn parse_range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.trim().parse().ok()?;
     let last: IpAddr = last.trim().parse().ok()?;
-    (first.is_ipv6() == last.is_ipv6() && first <= last).then_some((first, last))
+    let is_valid = first.is_ipv6() == last.is_ipv6() && first <= last;
+    if is_valid { Some((first, last)) } else { None }
 }

@@ -5,10 +5,10 @@ use crate::controller::request::spelling::MAX_TYPO_DISTANCE;
 use crate::settings::{distance, shortened};
 
 /// The keys that apply to all namespaces, with their valid values. Any value of `strict` has an effect.
-const SETTINGS: [(&str, &[&str]); 3] =
+const GLOBAL_SETTINGS: [(&str, &[&str]); 3] =
     [("strict", ANY_VALUE), ("search-order", &["asc", "desc"]), ("skip-end-ips-in-cidr", BOOLEANS)];
 /// The keys that end in a namespace or in `global`, with their valid values.
-const SCOPED: [(&str, &[&str]); 4] =
+const NAMESPACED_SETTINGS: [(&str, &[&str]); 4] =
     [("cidr", ANY_VALUE), ("range", ANY_VALUE), ("interface", ANY_VALUE), ("allow-share", BOOLEANS)];
 const ANY_VALUE: &[&str] = &[];
 const BOOLEANS: &[&str] = &["true", "false"];
@@ -18,14 +18,14 @@ const MAX_WARNINGS: usize = 8;
 impl Pool {
     /// A warning for each entry with an invalid value, or with a key that is close to a known one.
     pub(in crate::controller) fn warnings(&self) -> Vec<String> {
-        self.0.iter().filter_map(|(key, value)| warning(key, value.trim())).take(MAX_WARNINGS).collect()
+        self.0.iter().filter_map(|(key, value)| entry_warning(key, value.trim())).take(MAX_WARNINGS).collect()
     }
 }
 
-fn warning(stored: &str, value: &str) -> Option<String> {
+fn entry_warning(stored: &str, value: &str) -> Option<String> {
     let key = stored.to_lowercase();
     let Some(values) = valid_values(&key) else {
-        let intended = intended(&key)?;
+        let intended = intended_key(&key)?;
         return Some(format!("pool key {} is unknown and has no effect; did you mean {intended}?", shortened(stored)));
     };
     if let Some(intended) = intended_global(&key) {
@@ -41,12 +41,12 @@ fn warning(stored: &str, value: &str) -> Option<String> {
 
 /// The valid values of a key; empty if they are not restricted. `None` if the key is unknown.
 fn valid_values(key: &str) -> Option<&'static [&'static str]> {
-    for (name, values) in SETTINGS {
+    for (name, values) in GLOBAL_SETTINGS {
         if key == name {
             return Some(values);
         }
     }
-    for (name, values) in SCOPED {
+    for (name, values) in NAMESPACED_SETTINGS {
         if key.strip_prefix(name).is_some_and(|scope| scope.starts_with('-')) {
             return Some(values);
         }
@@ -57,22 +57,22 @@ fn valid_values(key: &str) -> Option<&'static [&'static str]> {
 /// The global key, if the namespace of a valid key is one edit from `global`. Two edits would include `local`.
 fn intended_global(key: &str) -> Option<String> {
     let (name, scope) = key.rsplit_once('-')?;
-    let is_scoped = SCOPED.iter().any(|(known, _)| *known == name);
+    let is_scoped = NAMESPACED_SETTINGS.iter().any(|(known, _)| *known == name);
     if is_scoped && distance(scope, "global") == 1 { Some(format!("{name}-global")) } else { None }
 }
 
 /// The known key that an unknown one resembles.
-fn intended(key: &str) -> Option<String> {
+fn intended_key(key: &str) -> Option<String> {
     let key = key.replace(['_', '.'], "-");
     let is_close = |text: &str, name: &str| distance(text, name) <= MAX_TYPO_DISTANCE;
-    if let Some((name, _)) = SETTINGS.iter().find(|(name, _)| is_close(&key, name)) {
+    if let Some((name, _)) = GLOBAL_SETTINGS.iter().find(|(name, _)| is_close(&key, name)) {
         return Some((*name).to_owned());
     }
 
     // Both the name and the namespace may contain dashes, and the namespace may be missing.
     let splits = key.match_indices('-').filter_map(|(at, _)| Some((key.get(..at)?, key.get(at + 1..)?)));
     splits.chain([(key.as_str(), "global")]).find_map(|(start, scope)| {
-        let (name, _) = SCOPED.iter().find(|(name, _)| is_close(start, name))?;
+        let (name, _) = NAMESPACED_SETTINGS.iter().find(|(name, _)| is_close(start, name))?;
         Some(format!("{name}-{scope}"))
     })
 }
@@ -91,7 +91,7 @@ mod tests {
             ("allow-share", "allow-share-global"),
             ("allowshare-shop", "allow-share-shop"),
         ] {
-            assert_eq!(intended(key).as_deref(), Some(expected), "{key}");
+            assert_eq!(intended_key(key).as_deref(), Some(expected), "{key}");
         }
     }
 

@@ -4,7 +4,7 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Precon
 use serde_json::{Value, json};
 
 use crate::controller::metallb::object::{Kind, Object};
-use crate::controller::metallb::report::{Key, Report, Written};
+use crate::controller::metallb::report::{ObservedStatus, StatusKey, StatusReconciler};
 use crate::controller::metallb::watch::REQUEST_TIMEOUT;
 use crate::integrations::kube::{CallError, Rejection, Route};
 
@@ -39,11 +39,11 @@ impl StatusClient {
         call.await
     }
 
-    /// Tells `report` which of this node's objects exist.
-    pub(super) async fn list(&mut self, report: &mut Report) -> Result<(), CallError> {
-        let own = ListParams::default().labels(&format!("{WRITER_LABEL}={}", self.writer_id));
-        let mut queries = vec![(Kind::L2Status, own.clone()), (Kind::BgpStatus, own)];
-        if report.has_pools() {
+    /// Tells `reconciler` which of this node's objects exist.
+    pub(super) async fn list(&mut self, reconciler: &mut StatusReconciler) -> Result<(), CallError> {
+        let own_objects = ListParams::default().labels(&format!("{WRITER_LABEL}={}", self.writer_id));
+        let mut queries = vec![(Kind::L2Status, own_objects.clone()), (Kind::BgpStatus, own_objects)];
+        if reconciler.has_pools() {
             queries.push((Kind::Pool, ListParams::default()));
         }
 
@@ -54,13 +54,18 @@ impl StatusClient {
                 async move { api.list(&params).await }
             });
             let Some(list) = list.await? else { continue };
-            report.set_listed(kind, list.items.into_iter().map(|object| (object.name().to_owned(), written(object))));
+            let objects = list.items.into_iter().map(|object| (object.name().to_owned(), observed_status(object)));
+            reconciler.replace_observed(kind, objects);
         }
         Ok(())
     }
 
-    /// With `uid`, leaves an object alone that another node has created since.
-    pub(super) async fn delete(&mut self, Key { kind, name }: &Key, uid: Option<String>) -> Result<(), CallError> {
+    /// Deletes an object. With `uid`, one that another node has created under the same name since is left alone.
+    pub(super) async fn delete(
+        &mut self,
+        StatusKey { kind, name }: &StatusKey,
+        uid: Option<String>,
+    ) -> Result<(), CallError> {
         let preconditions = Some(Preconditions { uid, resource_version: None });
         let params = DeleteParams { preconditions, ..DeleteParams::default() };
         let deletion = self.call(*kind, |api| {
@@ -74,8 +79,8 @@ impl StatusClient {
         }
     }
 
-    /// Replaces an object of the same name, which an earlier owner has left.
-    pub(super) async fn create(&mut self, key: &Key, object: Value) -> Result<(), CallError> {
+    /// Creates an object. If an earlier owner has left one of the same name, that is deleted first.
+    pub(super) async fn create(&mut self, key: &StatusKey, object: Value) -> Result<(), CallError> {
         let request = |api: kube::Api<Object>| {
             let request = kube::core::Request::new(api.resource_url());
             let request = request.create(&PostParams::default(), object.to_string().into_bytes());
@@ -90,7 +95,11 @@ impl StatusClient {
         }
     }
 
-    pub(super) async fn set_status(&mut self, Key { kind, name }: &Key, status: Value) -> Result<Written, CallError> {
+    pub(super) async fn set_status(
+        &mut self,
+        StatusKey { kind, name }: &StatusKey,
+        status: Value,
+    ) -> Result<ObservedStatus, CallError> {
         let patch = Patch::Merge(json!({"status": status}));
         let patched = self.call(*kind, |api| {
             let name = name.clone();
@@ -98,12 +107,12 @@ impl StatusClient {
             async move { api.patch_status(&name, &PatchParams::default(), &patch).await }
         });
         match patched.await? {
-            Some(object) => Ok(written(object)),
+            Some(object) => Ok(observed_status(object)),
             None => Err(CallError::Answer(Rejection::NotFound(name.clone()))),
         }
     }
 }
 
-fn written(object: Object) -> Written {
-    Written { uid: object.metadata.uid, status: object.status }
+fn observed_status(object: Object) -> ObservedStatus {
+    ObservedStatus { uid: object.metadata.uid, status: object.status }
 }

@@ -35,13 +35,13 @@ impl Driver {
     /// Publishes the leases whose elections this node takes part in.
     fn publish_leases(&mut self) {
         let desired = self.placer.output().desired.leases.clone();
-        let earlier = std::mem::replace(&mut self.service_leases, desired.clone());
+        let previous_leases = std::mem::replace(&mut self.service_leases, desired.clone());
         let permanent = self.permanent_leases();
         self.setup.channels.leases.update(|leases| {
-            for lease in desired.changed_keys(&earlier).chain(&permanent) {
+            for lease in desired.changed_keys(&previous_leases).chain(&permanent) {
                 let mut eligible = desired.get(lease).cloned();
                 if eligible.is_none() && permanent.contains(lease) {
-                    // All nodes are eligible.
+                    // An entry without a set of nodes makes all nodes eligible.
                     eligible = Some(None);
                 }
                 leases.put(lease.clone(), eligible);
@@ -88,7 +88,8 @@ impl Driver {
         self.shutdown_progress.set(progress);
     }
 
-    /// Whether this node's epoch has ended, or waiting for that is pointless.
+    /// Whether this node's member Lease is stored as revoked, or the node cannot write it, so that waiting is
+    /// pointless.
     fn is_released(&self) -> bool {
         let agent = &self.placer.agent;
         let membership = agent.membership();

@@ -12,6 +12,7 @@ use crate::controller::ServiceVerdict;
 use crate::ownership::placement::demand::Demand;
 use crate::ownership::placement::plan::{Entry, Node, Phase};
 
+/// The reason for a Service that has an address without an entry in the plan.
 const UNPLACED: &str = "not assigned to any node; see the Service's Events";
 
 /// The node that announces a placed Service.
@@ -91,7 +92,7 @@ impl RenderPass<'_> {
         verdict.is_status_wrong = is_outdated && !self.awaits_probe(verdict);
         self.apply_reason(verdict);
 
-        let owner = self.owner(verdict);
+        let owner = self.service_owner(verdict);
         verdict.is_here = owner.as_ref().is_some_and(|owner| *owner.node == *self.node());
         verdict.served.retain(|address| verdict.addresses.contains(address));
         owner
@@ -104,7 +105,8 @@ impl RenderPass<'_> {
         own.map(|demand| demand.address).collect()
     }
 
-    /// Until the LAN is probed, the status must not make kube-proxy capture the traffic of an address.
+    /// Whether the LAN has yet to be probed for an address of the Service. Until then, the status must not make
+    /// kube-proxy capture its traffic.
     fn awaits_probe(&self, verdict: &ServiceVerdict) -> bool {
         // No probe is coming, or it has already found another host.
         if self.tables.unserved.contains_key(&verdict.name) || has_conflict(verdict) {
@@ -129,11 +131,11 @@ impl RenderPass<'_> {
 
         let has_plan = matches!(self.context.mode, RenderMode::Plan { is_known: true, .. });
         let lacks_entry = verdict.served.iter().any(|address| self.entry(*address).is_none());
-        verdict.why_not = (has_plan && lacks_entry).then(|| UNPLACED.to_owned());
+        verdict.why_not = if has_plan && lacks_entry { Some(UNPLACED.to_owned()) } else { None };
     }
 
     /// The owner of a Service, once it announces all addresses that have no conflict.
-    fn owner(&self, verdict: &ServiceVerdict) -> Option<ServiceOwner> {
+    fn service_owner(&self, verdict: &ServiceVerdict) -> Option<ServiceOwner> {
         if self.tables.unserved.contains_key(&verdict.name) {
             return None;
         }

@@ -30,7 +30,7 @@ impl RenderPass<'_> {
         match self.context.mode {
             RenderMode::Incomplete => {}
             RenderMode::Ecmp => claims.retain(|claim| !self.is_withheld(claim)),
-            // An address that this node had by the plan stays for the overlap.
+            // An address that this node still has to serve by the plan stays claimed while the leases take over.
             RenderMode::Leases => {
                 if let Some(duty) = self.tables.duties.get(&address) {
                     claims.extend(self.placed_claims(address, |_| self.agent.assignment(*duty)));
@@ -46,8 +46,10 @@ impl RenderPass<'_> {
             return None;
         }
         // Unchanged claims share their memory with those of the reconciler.
-        let unchanged = reconciled.filter(|original| ***original == *claims);
-        Some(unchanged.cloned().unwrap_or_else(|| claims.into()))
+        match reconciled {
+            Some(original) if **original == *claims => Some(original.clone()),
+            Some(_) | None => Some(claims.into()),
+        }
     }
 
     /// The verdict and the owner of one Service.
@@ -75,7 +77,7 @@ impl RenderPass<'_> {
     pub(super) fn address_owner(&self, address: IpAddr) -> Option<Node> {
         let entry = self.entry(address)?;
         let is_owned = matches!(self.context.mode, RenderMode::Plan { .. }) && entry.destination().is_some();
-        is_owned.then(|| entry.owner.clone())
+        if is_owned { Some(entry.owner.clone()) } else { None }
     }
 
     /// Whether this node takes part in the election for a lease that Services need.

@@ -66,9 +66,11 @@ impl Renderer<'_> {
         RenderMode::Plan { is_known: self.agent.plan().is_some(), has_lease_follower }
     }
 
+    /// The other live members whose penalty is lower than this node's.
     fn healthier_nodes(&self) -> Vec<(Node, Profile)> {
         let Some(profile) = self.profile else { return Vec::new() };
-        // Draining and lost sessions withdraw the routes anyway, and say nothing about the other nodes.
+        // Impairments are ordered by severity. The worse ones, such as draining and lost sessions, withdraw the routes
+        // anyway, and say nothing about the other nodes.
         let relevant = profile.impairments.iter().filter(|impairment| **impairment <= Impairment::NotReady);
         let own_penalty = relevant.fold(Penalty::NONE, |penalty, impairment| penalty.with(*impairment));
 
