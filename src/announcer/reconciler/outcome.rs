@@ -76,6 +76,9 @@ impl Reconciler {
             Err(_) if operation == Operation::Check => {
                 self.checked.remove(&vip);
                 self.missing.insert(vip);
+                if !self.is_claimed(vip) {
+                    self.unclaimed_unchecked.insert(vip);
+                }
                 self.retry_at = now + RETRY_INTERVAL;
             }
             Err(error) => {

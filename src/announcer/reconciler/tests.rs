@@ -391,3 +391,20 @@ fn the_lan_and_route_claims_of_an_address_are_independent() {
     node.facts.grants.insert(Nodes::All, Grant::Withdraw(Leftovers::Remove));
     assert_eq!(counts(&mut node), (200, 200, 0));
 }
+
+#[test]
+fn a_failed_check_is_repeated_for_an_address_whose_service_is_gone() {
+    let mut node = Node::new(false, BTreeSet::new());
+    node.facts.services.put(vip(1), Some(Arc::from([service(1, lease("a"))])));
+    node.reconcile();
+    node.facts.services.put(vip(1), None);
+    node.reconcile();
+    node.start_job();
+    node.finish_job(|_| Err(JobError::Unknown(BindFailure::local("no answer"))));
+
+    node.now = node.now + RETRY_INTERVAL;
+    node.reconcile();
+    node.start_job();
+    let job = node.job.as_ref().unwrap();
+    assert_eq!((job.operation, &job.vips), (Operation::Check, &vec![vip(1)]));
+}
