@@ -88,6 +88,10 @@ impl Stream {
     /// Removes the next complete message from the buffer.
     fn take_message(&mut self) -> Option<Vec<u8>> {
         let length = usize::from(read_u16(&self.buffer, LENGTH_OFFSET)?);
+        // Data that tcpdump missed can put zeros here. Taking an empty message would never drain the buffer.
+        if length == 0 {
+            return None;
+        }
         let message = self.buffer.get(..length)?.to_vec();
         self.buffer.drain(..length);
         Some(message)
@@ -189,6 +193,13 @@ mod tests {
             at(5, EventKind::Fin),
         ];
         assert_eq!(reassembler.events, expected);
+    }
+
+    #[test]
+    fn a_length_of_zero_yields_no_message() {
+        let mut stream = Stream::starting_at(0);
+        stream.append(0, &[0; 19]);
+        assert_eq!(stream.take_message(), None);
     }
 
     #[test]
